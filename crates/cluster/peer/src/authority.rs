@@ -397,10 +397,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
     new.push(".new");
     let new = PathBuf::from(new);
     let written = || -> io::Result<()> {
-        match fs::remove_file(&new) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        gemel_service::files::remove(&new)?;
         let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
         // Overrides the service's umask.
         file.set_permissions(fs::Permissions::from_mode(mode))?;

@@ -71,7 +71,6 @@ impl LocalIdentity {
     ///
     /// # Errors
     /// The status to reject the connection with.
-    #[allow(clippy::result_large_err)] // the service returns a `Status`
     pub fn check(
         &self,
         hello: &Hello,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use tokio_rustls::server::TlsStream;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use gemel_admission::Slots;
+use gemel_base::sync::Mutex;
 
 /// Maximum concurrent connections from one address. Enough for two links from each other member plus some command-line
 /// clients or, at the console, for several browsers and scripts.
@@ -41,7 +42,7 @@ impl ConnectionLimiter {
     /// Admits one more connection from this address, unless the address is at its limit.
     #[must_use]
     pub fn enter(&self, address: IpAddr) -> Option<ConnectionPermit> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let count = counts.entry(address).or_insert(0);
         if *count >= MAX_OF_ONE_ADDRESS {
             return None;
@@ -60,7 +61,7 @@ pub struct ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut counts = self.limiter.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.limiter.0.lock();
         if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {

@@ -9,7 +9,6 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use gemel_cluster::raft::log::{LogError, Medium};
 
@@ -57,7 +56,7 @@ impl LogFile {
         let lock_path = directory.join(LOCK_NAME);
         let lock = File::options().write(true).create(true).truncate(false).open(&lock_path);
         let lock = lock.map_err(failed(&lock_path))?;
-        if !lock_with_timeout(&lock) {
+        if !gemel_service::files::lock_in_time(&lock) {
             return Err(LogFileError::Locked { path: lock_path });
         }
         let path = directory.join(LOG_NAME);
@@ -182,25 +181,9 @@ impl Medium for LogCopy {
     }
 }
 
-/// Retries briefly, because a killed process keeps its lock until the kernel has cleaned it up.
-fn lock_with_timeout(lock: &File) -> bool {
-    let started = Instant::now();
-    loop {
-        if rustix::fs::flock(lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok() {
-            return true;
-        }
-        if started.elapsed() >= LOCK_TIMEOUT {
-            return false;
-        }
-        std::thread::sleep(LOCK_RETRY);
-    }
-}
-
 /// The log's file name.
 pub const LOG_NAME: &str = "consensus.log";
 const LOCK_NAME: &str = "consensus.lock";
-const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 mod tests {

@@ -11,9 +11,9 @@ mod worker;
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::service::Routes;
@@ -23,6 +23,7 @@ use super::link::LinkEvent;
 use super::log_file::{LogCopy, LogFile, LogFileError};
 use super::settings::PeerSettings;
 use super::tls::KeysError;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::lease::{LeaseTerms, StoreHealth};
 use gemel_cluster::name::NodeName;
@@ -34,6 +35,7 @@ use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, ToMessage, message};
+pub use gemel_service::now_ms as unix_ms;
 use gemel_store_api::outlook::UnmirroredUsage;
 use gemel_store_api::space::Headroom;
 
@@ -257,7 +259,7 @@ impl QuorumHandle {
 
     /// Keeps the reason for an epoch that this member proposes, for [`Self::epoch_reason`].
     pub fn explain_epoch(&self, volume: VolumeId, reason: Message) {
-        let mut reasons = self.epoch_reasons.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reasons = self.epoch_reasons.lock();
         if reasons.len() >= 2 * MAX_VOLUMES {
             let state = self.state();
             reasons.retain(|id, _| state.volume_by_id(*id).is_some());
@@ -268,7 +270,7 @@ impl QuorumHandle {
     /// Why a volume's epoch began. The control state has only the English text, so only the proposer can translate it.
     #[must_use]
     pub fn epoch_reason(&self, record: &VolumeRecord) -> Message {
-        let reasons = self.epoch_reasons.lock().unwrap_or_else(PoisonError::into_inner);
+        let reasons = self.epoch_reasons.lock();
         let own = reasons.get(&record.id).filter(|own| own.as_str() == record.reason);
         own.cloned().unwrap_or_else(|| record.reason_message())
     }
@@ -510,13 +512,6 @@ fn random() -> Result<u64, QuorumError> {
         QuorumError::System(gemel_message::with_os_error(&message!("peer-random-failed", error)))
     })?;
     Ok(number.max(1))
-}
-
-/// The wall clock, in Unix milliseconds.
-#[must_use]
-pub fn unix_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Twice the disk timeout. On a busy machine a thread may have to wait for the CPU; after a short stall its lease is

@@ -1,9 +1,10 @@
 //! What a node's replicator is doing, for status and metrics. None of it is durable.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::Failure;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 
 /// The activity of each volume that the node serves.
@@ -55,15 +56,15 @@ impl Activities {
     /// The activity of a volume.
     #[must_use]
     pub fn of(&self, volume: VolumeId) -> Activity {
-        self.lock().get(&volume).cloned().unwrap_or_default()
+        self.0.lock().get(&volume).cloned().unwrap_or_default()
     }
 
     pub(super) fn update(&self, volume: VolumeId, change: impl FnOnce(&mut Activity)) {
-        change(self.lock().entry(volume).or_default());
+        change(self.0.lock().entry(volume).or_default());
     }
 
     pub(super) fn retain(&self, keep: impl Fn(VolumeId) -> bool) {
-        self.lock().retain(|volume, _| keep(*volume));
+        self.0.lock().retain(|volume, _| keep(*volume));
     }
 
     pub(super) fn begin(&self, volume: VolumeId, transfer: Transfer) {
@@ -113,9 +114,5 @@ impl Activities {
             (activity.problem, activity.problem_unix_ms, activity.problem_requests) =
                 (problem, now_ms, requests);
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Activity>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

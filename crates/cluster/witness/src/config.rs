@@ -7,7 +7,8 @@ use serde::Deserialize;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::settings::PeerSettings;
-use gemel_service::config::{ConfigFile, LoadError};
+pub use gemel_service::config::ConfigError;
+use gemel_service::config::ConfigFile;
 
 /// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/gemel/witness.toml";
@@ -25,53 +26,13 @@ pub struct Config {
     pub pair: PeerSettings,
 }
 
-/// Failure to load the configuration.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The file cannot be read.
-    #[error("cannot read the configuration {path}: {source}; use --config to specify another file")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Cause.
-        source: std::io::Error,
-    },
-    /// The file has a syntax error, an unknown key or an invalid value. The source names the line and key.
-    #[error("invalid configuration {path}: {source}")]
-    Parse {
-        /// The file.
-        path: PathBuf,
-        /// Line, key and cause.
-        source: Box<toml::de::Error>,
-    },
-    /// The values are valid individually but conflict with each other.
-    #[error("invalid configuration {path}: {reason}")]
-    Conflict {
-        /// The file.
-        path: PathBuf,
-        /// A description of the conflict.
-        reason: String,
-    },
-}
-
-impl ConfigError {
-    fn new(path: &Path, error: LoadError) -> Self {
-        let path = path.to_owned();
-        match error {
-            LoadError::Read(source) => Self::Read { path, source },
-            LoadError::Parse(source) => Self::Parse { path, source },
-            LoadError::Conflict(reason) => Self::Conflict { path, reason },
-        }
-    }
-}
-
 impl Config {
     /// Reads and validates the file at `path`.
     ///
     /// # Errors
     /// [`ConfigError`].
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        gemel_service::config::load(path).map_err(|error| ConfigError::new(path, error))
+        Self::parse(path, &gemel_service::config::read(path)?)
     }
 
     /// Parses and validates `text`. `path` is used in error messages.
@@ -79,7 +40,7 @@ impl Config {
     /// # Errors
     /// [`ConfigError`].
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))
+        gemel_service::config::parse(path, text)
     }
 }
 

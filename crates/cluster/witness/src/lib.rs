@@ -10,7 +10,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::config::Config;
 use gemel_cluster::quorum::SeatKind;
@@ -19,12 +18,11 @@ use gemel_peer::quorum::{QuorumHandle, QuorumSetup, start};
 use gemel_service::listen::{check_links, listen_on_links};
 use gemel_service::logging;
 use gemel_service::notify;
+use gemel_service::program::{self, StopSignals};
 use gemel_service::terminal;
 
 /// Exit code when the service fails to start.
 const FAILED: u8 = 1;
-/// Exit code for a usage error (EX_USAGE).
-const USAGE: u8 = 64;
 
 /// The gemel witness.
 #[derive(Debug, Parser)]
@@ -56,13 +54,9 @@ type Failure = Box<dyn std::error::Error>;
 /// Runs `gemel-witness` and returns its exit code.
 #[must_use]
 pub fn run() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match program::arguments::<Arguments>() {
         Ok(arguments) => arguments,
-        Err(message) => {
-            let code = if message.use_stderr() { USAGE } else { 0 };
-            terminal::print_usage(message);
-            return ExitCode::from(code);
-        }
+        Err(code) => return code,
     };
     if arguments.man {
         let page = clap_mangen::Man::new(Arguments::command().name("gemel-witness")).section("8");
@@ -102,8 +96,7 @@ fn check_config(path: &std::path::Path) -> Result<(), Failure> {
 
 async fn serve(arguments: &Arguments) -> Result<(), Failure> {
     // Install the handlers first, so that a signal during startup also causes a clean shutdown.
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut stop = StopSignals::catch()?;
     let Config { name, state_dir: directory, pair: mut settings } = Config::load(&arguments.config)?;
     settings.speaks = settings.speaks.with(&arguments.claim_protocol);
     let listeners = listen_on_links(&settings.listen, "cluster port", "pair.listen")?;
@@ -119,8 +112,7 @@ async fn serve(arguments: &Arguments) -> Result<(), Failure> {
         failed.ok().and_then(|status| status.view.failure.clone())
     };
     let failure = tokio::select! {
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
+        () = stop.recv() => None,
         failure = ended => Some(failure.unwrap_or_else(|| "the quorum thread has exited".into())),
     };
     notify::notify(notify::STOPPING);

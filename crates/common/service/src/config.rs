@@ -1,9 +1,6 @@
-//! Loads the TOML configuration file of a service.
-//!
-//! Parse errors name the line and the key. Each service converts a [`LoadError`] to its own error type, which adds the
-//! file's path.
+//! Loads the TOML configuration file of a service. Parse errors name the line and the key.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 
@@ -13,33 +10,52 @@ pub trait ConfigFile: DeserializeOwned {
     fn conflict(&self) -> Option<String>;
 }
 
-/// Failure to load a configuration file.
-#[derive(Debug)]
-pub enum LoadError {
+/// Failure to load the configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
     /// The file cannot be read.
-    Read(std::io::Error),
-    /// The file has a syntax error, an unknown key or an invalid value.
-    Parse(Box<toml::de::Error>),
-    /// The result of [`ConfigFile::conflict`].
-    Conflict(String),
+    #[error("cannot read the configuration {path}: {source}; use --config to specify another file")]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// Cause.
+        source: std::io::Error,
+    },
+    /// The file has a syntax error, an unknown key or an invalid value. The source names the line and key.
+    #[error("invalid configuration {path}: {source}")]
+    Parse {
+        /// The file.
+        path: PathBuf,
+        /// Line, key and cause.
+        source: Box<toml::de::Error>,
+    },
+    /// The values are valid individually but conflict with each other.
+    #[error("invalid configuration {path}: {reason}")]
+    Conflict {
+        /// The file.
+        path: PathBuf,
+        /// A description of the conflict.
+        reason: String,
+    },
 }
 
-/// Reads and validates the file at `path`.
+/// Reads the text of the file at `path`.
 ///
 /// # Errors
-/// [`LoadError`].
-pub fn load<T: ConfigFile>(path: &Path) -> Result<T, LoadError> {
-    parse(&super::small_file::read_text(path).map_err(LoadError::Read)?)
+/// [`ConfigError::Read`].
+pub fn read(path: &Path) -> Result<String, ConfigError> {
+    super::small_file::read_text(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })
 }
 
-/// Parses and validates the text of a file.
+/// Parses and validates the text of a file. `path` is used in error messages.
 ///
 /// # Errors
-/// [`LoadError::Parse`] or [`LoadError::Conflict`].
-pub fn parse<T: ConfigFile>(text: &str) -> Result<T, LoadError> {
-    let config: T = toml::from_str(text).map_err(|error| LoadError::Parse(Box::new(error)))?;
+/// [`ConfigError::Parse`] or [`ConfigError::Conflict`].
+pub fn parse<T: ConfigFile>(path: &Path, text: &str) -> Result<T, ConfigError> {
+    let config: T = toml::from_str(text)
+        .map_err(|error| ConfigError::Parse { path: path.to_owned(), source: Box::new(error) })?;
     match config.conflict() {
-        Some(reason) => Err(LoadError::Conflict(reason)),
+        Some(reason) => Err(ConfigError::Conflict { path: path.to_owned(), reason }),
         None => Ok(config),
     }
 }
@@ -82,14 +98,16 @@ mod tests {
     fn a_file_is_read_parsed_and_validated() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("range.toml");
-        assert!(matches!(load::<Range>(&path), Err(LoadError::Read(_))));
+        assert!(matches!(read(&path), Err(ConfigError::Read { .. })));
         let load_text = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            load::<Range>(&path)
+            parse::<Range>(&path, &read(&path).unwrap())
         };
         assert_eq!(load_text("min = 1\nmax = 2\n").unwrap().max, 2);
-        assert!(matches!(load_text("min = 3\nmax = 2\n"), Err(LoadError::Conflict(_))));
-        let Err(LoadError::Parse(error)) = load_text("min = 1\nmaks = 2\n") else { panic!("accepted") };
+        assert!(matches!(load_text("min = 3\nmax = 2\n"), Err(ConfigError::Conflict { .. })));
+        let Err(ConfigError::Parse { source: error, .. }) = load_text("min = 1\nmaks = 2\n") else {
+            panic!("accepted")
+        };
         let error = error.to_string();
         assert!(error.contains("line 2") && error.contains("maks"), "{error}");
     }

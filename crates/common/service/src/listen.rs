@@ -80,10 +80,7 @@ pub fn listen_locally(path: &Path) -> Result<(LocalSocket, UnixListener), LocalL
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        match std::fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        crate::files::remove(path)?;
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         // The file takes the socket's mode at bind time (unix(7)), so it never has wider permissions.
         rustix::fs::fchmod(&socket, rustix::fs::Mode::from_raw_mode(0o600))?;

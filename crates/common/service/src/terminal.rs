@@ -65,7 +65,7 @@ pub fn notice(text: &str) {
 }
 
 /// Prints a help text or a usage error, which may quote the program's arguments.
-pub fn print_usage(mut message: clap::Error) {
+pub(crate) fn print_usage(mut message: clap::Error) {
     let has_controls = std::env::args_os().any(|word| word.to_string_lossy().contains(is_control));
     if has_controls && message.use_stderr() {
         let quoted: Vec<_> = message.context().map(|(kind, value)| (kind, value.clone())).collect();

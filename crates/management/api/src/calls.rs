@@ -17,10 +17,11 @@ mod pending;
 pub mod routes;
 pub(crate) mod scope;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, TryFutureExt};
@@ -28,6 +29,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
+use tonic::transport::Channel;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -37,6 +39,7 @@ use self::pending::{PendingVolumes, Reservation};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
 use super::management::{ManagementService, explain_connection_error};
+use gemel_base::sync::Mutex;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::Scope;
@@ -45,7 +48,9 @@ use gemel_control::actor::{Actor, CallSource};
 use gemel_control::control::status;
 use gemel_message::{Message, message};
 use gemel_node::event_log::EventReporter;
+use gemel_node::peer_clients::{clear_forwarded, forwarded};
 use gemel_rpc::error;
+use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::*;
 
@@ -54,8 +59,13 @@ pub(crate) trait Call: Rpc + Sized {
     /// Its routes in the REST API. A call without one cannot be made with JSON.
     const ROUTES: &[Route];
 
-    /// The minimum role that this caller needs.
-    fn role(&self, actor: &Actor) -> Role;
+    /// The lowest role that can make it.
+    const ROLE: Role;
+
+    /// The role that this caller needs for this request. Some options need more than [`Self::ROLE`].
+    fn role(&self, _: &Actor) -> Role {
+        Self::ROLE
+    }
 
     /// The text in the audit log, written as the equivalent command line. Only a call that changes nothing has none.
     fn audit(&self) -> Option<String> {
@@ -63,7 +73,6 @@ pub(crate) trait Call: Rpc + Sized {
     }
 
     /// Allows the request for a token with a scope, after changing it if necessary.
-    #[allow(clippy::result_large_err)] // the type that tonic requires
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.denied(message!("scope-call"))
     }
@@ -81,8 +90,12 @@ pub(crate) trait Call: Rpc + Sized {
         Vec::new()
     }
 
-    /// Removes what a token with a scope must not see.
-    fn filter(_: &mut Self::Response, _: &Tenant) {}
+    /// Removes what a token with a scope must not see. By default, that is the names of other volumes in a volume.
+    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
+        if let Some(volume) = (answer as &mut dyn Any).downcast_mut() {
+            tenant.hide_others(volume);
+        }
+    }
 
     /// Carries it out, on this node or by forwarding it.
     fn run(
@@ -92,8 +105,12 @@ pub(crate) trait Call: Rpc + Sized {
 }
 
 /// A request message, with the response that the protocol file gives it.
-pub(crate) trait Rpc {
-    type Response;
+pub(crate) trait Rpc: Clone + Send {
+    type Response: Any + Send;
+
+    /// Makes the call on another node, as a forwarded one.
+    fn forward(self, other: ManagementClient<Channel>)
+    -> impl Future<Output = Answer<Self::Response>> + Send;
 }
 
 /// The management service behind authorization and auditing.
@@ -139,7 +156,7 @@ impl Calls {
         let (act, result, message) = match refusal {
             None => (act.to_owned(), "done".to_owned(), message!("audit-done", caller, act)),
             Some(reason) => {
-                let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut refusals = self.refusals.lock();
                 let Some(is_last) = refusals.count(name, Instant::now()) else { return };
                 let (act, reason) = (shortened(act), shortened_message(reason));
                 let message = if is_last {
@@ -165,7 +182,6 @@ impl Calls {
     ///
     /// # Errors
     /// If the token has a scope.
-    #[allow(clippy::result_large_err)] // the type that tonic requires
     pub fn check_unscoped(&self, actor: &Actor) -> Result<(), Status> {
         self.tenant(actor)?.map_or(Ok(()), |tenant| tenant.denied(message!("scope-call")))
     }
@@ -189,7 +205,6 @@ impl Calls {
     }
 
     /// The scope of the caller's token, if any. A token that has just been removed is refused, not taken as unrestricted.
-    #[allow(clippy::result_large_err)] // the type that tonic requires
     fn tenant(&self, actor: &Actor) -> Result<Option<Tenant>, Status> {
         let Some((user, token)) = actor.name.split_once('/').filter(|_| actor.way == CallSource::Script)
         else {
@@ -210,7 +225,6 @@ impl Calls {
     }
 
     /// Reserves the volumes that a call adds, under the default limit. The control state enforces any other.
-    #[allow(clippy::result_large_err)] // the type that tonic requires
     fn reserve_volumes(&self, tenant: &Tenant) -> Result<Option<Reservation>, Status> {
         let (label, count) = (tenant.scope.label(), tenant.added.load(Ordering::Relaxed));
         if count == 0 || tenant.state.volume_limit_of(&label).is_some() {
@@ -272,7 +286,6 @@ impl Calls {
         }
     }
 
-    #[allow(clippy::result_large_err)] // the type that tonic requires
     fn admit(&self, actor: &Actor, required: Role, act: Option<&str>, call: &str) -> Result<(), Status> {
         if actor.role >= required {
             return Ok(());
@@ -344,7 +357,6 @@ pub fn role_of<T>(request: &Request<T>) -> Role {
 }
 
 /// The caller of a request: set by the layer that authenticated it, or taken from the Unix socket's peer credentials.
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
     let extensions = request.extensions();
     let local = extensions.get::<UdsConnectInfo>().map(|socket| {
@@ -362,7 +374,7 @@ fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
     request.extensions_mut().insert(actor.clone());
     if actor.way != CallSource::Member {
         // Only a node may forward requests.
-        gemel_node::peer_clients::clear_forwarded(request);
+        clear_forwarded(request);
     }
     Ok(actor)
 }
@@ -374,6 +386,10 @@ macro_rules! calls {
     ($($method:ident($Request:ident) -> $Answer:ident $([$json:ident])?;)*) => {
         $(impl Rpc for $Request {
             type Response = gemel_rpc::management::$Answer;
+
+            async fn forward(self, mut other: ManagementClient<Channel>) -> Answer<Self::Response> {
+                other.$method(forwarded(self)).await
+            }
         })*
 
         fn declared_routes() -> Vec<(&'static str, &'static [Route])> {
@@ -486,7 +502,6 @@ pub struct JsonAnswer {
     pub warnings: Vec<Message>,
 }
 
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn parsed<T: DeserializeOwned>(message: Value, actor: Actor) -> Result<Request<T>, Status> {
     let message = serde_path_to_error::deserialize(message)
         .map_err(|cause| error::status(Code::InvalidArgument, Message::plain(cause)))?;
@@ -495,7 +510,6 @@ fn parsed<T: DeserializeOwned>(message: Value, actor: Actor) -> Result<Request<T
     Ok(request)
 }
 
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn json(response: Response<impl Serialize>) -> Result<JsonAnswer, Status> {
     let mut answer = serde_json::to_value(response.get_ref())
         .map_err(|cause| error::status(Code::Internal, Message::plain(cause)))?;

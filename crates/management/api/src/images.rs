@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::management::{ManagementService, explain_connection_error};
-use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::name::VolumeName;
 use gemel_control::control::{Refusal, images, status};
 use gemel_message::message;
 use gemel_node::peer_clients::{forwarded, is_forwarded};
@@ -21,7 +21,6 @@ use gemel_rpc::management::{
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Passes on the other node's response.
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn relay<T: 'static>(
     response: Result<Response<Streaming<T>>, Status>,
 ) -> Result<Response<Answers<T>>, Status> {
@@ -87,16 +86,12 @@ impl ManagementService {
     pub(super) async fn sessions_of(&self, volume: &str) -> Result<u64, Status> {
         let own = self.control.volumes.volume_here(volume).await.map_err(status)?;
         let mut sessions = u64::from(own.sessions);
-        let others: Vec<NodeName> = self.names_of_others().collect();
-        for node in others.into_iter().filter(|node| self.control.core.is_reachable(node)) {
-            let request = GetVolumeRequest { name: volume.to_owned() };
-            if let Some(mut other) = self.forwarding_client(Some(node), false).await? {
-                match other.get_volume(forwarded(request)).await {
-                    Ok(volume) => sessions += u64::from(volume.into_inner().sessions),
-                    // The other node does not know the volume yet.
-                    Err(status) if status.code() == Code::NotFound => {}
-                    Err(status) => return Err(status),
-                }
+        for node in Vec::from_iter(self.reachable_others()) {
+            match self.send(&node, GetVolumeRequest { name: volume.to_owned() }).await {
+                Ok(theirs) => sessions += theirs.map_or(0, |theirs| u64::from(theirs.get_ref().sessions)),
+                // The other node does not know the volume yet.
+                Err(status) if status.code() == Code::NotFound => {}
+                Err(status) => return Err(status),
             }
         }
         Ok(sessions)

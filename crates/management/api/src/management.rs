@@ -3,15 +3,13 @@
 //! Any node accepts any call. A call that only the other node can handle, because it serves the volume or has the disk,
 //! is forwarded to it, at most one hop. If the volume has just moved, the call is retried on its new primary.
 
-#[macro_use]
-mod forwarding;
-
 mod chap;
 mod cluster;
 mod configuration;
 mod credentials;
 mod disks;
 mod events;
+mod forwarding;
 mod groups;
 mod hosts;
 mod people;
@@ -36,12 +34,12 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 pub use self::forwarding::PEER_QUERY_TIMEOUT;
 pub(crate) use self::forwarding::explain_connection_error;
-use self::forwarding::{MAX_TRIES, RETRY_DELAY, merge};
-use super::calls::audit::{audited, flag, forced, option, size, source_argument};
+use self::forwarding::{forward_or, merge};
+use super::calls::audit::{audited, flag, forced, option, seconds, size, source_argument, switch};
 use super::calls::effects::Labelling;
 use super::calls::routes::{BY_INITIATOR, BY_NAME, Route, Shape, delete, get, patch, post, put};
 use super::calls::scope::{Allowed, Tenant};
-use super::calls::{Call, role_of};
+use super::calls::{Call, Rpc, role_of};
 use super::images::Answers;
 use super::replication::ReplicationHandle;
 use gemel_base::units::VolumeId;
@@ -103,7 +101,6 @@ impl ManagementService {
     }
 
     /// If `is_needed`, refuses until all members have been upgraded: the other node might ignore a request's new fields.
-    #[allow(clippy::result_large_err)] // the type that tonic requires
     fn require_site_format(&self, is_needed: bool) -> Result<(), Status> {
         if is_needed { self.control.core.check_format(SITE_FORMAT).map_err(status) } else { Ok(()) }
     }
@@ -149,6 +146,11 @@ gemel_rpc::with_unary_calls!(service);
 
 fn answer<T>(result: Result<T, Refusal>) -> Answer<T> {
     result.map(Response::new).map_err(status)
+}
+
+/// The answer of a call whose response is empty.
+fn done<T: Default>(result: Result<(), Refusal>) -> Answer<T> {
+    answer(result.map(|()| T::default()))
 }
 
 fn invalid_name(cause: NameError) -> Status {

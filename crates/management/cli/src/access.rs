@@ -1,9 +1,9 @@
 //! `gemel access`: access lists, LUNs, host groups and CHAP secrets.
 
 use serde_json::json;
-use tonic::transport::Channel;
 
 use super::args::{AccessVerb, ChapVerb, GroupVerb};
+use super::client::Client;
 use super::commands::{Output, read_secret};
 use super::error::CliError;
 use super::selection;
@@ -11,7 +11,6 @@ use super::show::table;
 use super::{client, host, volume};
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::former_chap::FORMER_PREFIX;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AccessEntry, AllowAccessRequest, AllowAccessResponse, ChangeHostGroupRequest, ChapCredential,
     ClearChapRequest, DenyAccessRequest, GetStatusRequest, HostGroup, ListAccessRequest,
@@ -20,11 +19,7 @@ use gemel_rpc::management::{
 use gemel_service::terminal;
 
 /// Runs `gemel access`.
-pub async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    verb: AccessVerb,
-) -> Result<(), CliError> {
+pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Result<(), CliError> {
     match verb {
         AccessVerb::Allow { volume, initiator, read_only, lun, force } => {
             volume::require_upgrade(client, read_only).await?;
@@ -101,7 +96,7 @@ pub async fn run(
                 ..Default::default()
             };
             let group = client.change_host_group(request).await?.into_inner();
-            output.one(&group, |group| group_table(std::slice::from_ref(group)))
+            output.row(&group, group_table)
         }
         AccessVerb::Group(GroupVerb::Remove { name }) => {
             client.remove_host_group(RemoveHostGroupRequest { name: name.clone() }).await?;
@@ -135,7 +130,7 @@ pub async fn run(
     }
 }
 
-async fn warn_of_outdated_keys(client: &mut ManagementClient<Channel>) {
+async fn warn_of_outdated_keys(client: &mut Client) {
     // This also makes both nodes look at their sessions again.
     let listed = client.list_hosts(ListHostsRequest::default()).await;
     if listed.is_ok_and(|listed| listed.get_ref().hosts.iter().any(|host| !host.paths.is_empty())) {
@@ -144,7 +139,7 @@ async fn warn_of_outdated_keys(client: &mut ManagementClient<Channel>) {
 }
 
 /// Prints the active alerts of a kind that the command may have raised. The command has succeeded even if this fails.
-async fn show_alerts(client: &mut ManagementClient<Channel>, kind: &str) {
+async fn show_alerts(client: &mut Client, kind: &str) {
     let Ok(status) = client.get_status(GetStatusRequest::default()).await else { return };
     for alert in status.get_ref().attention.iter().filter(|alert| alert.kind == kind) {
         terminal::notice(&format!("warning: {}. {}", alert.message, alert.action));

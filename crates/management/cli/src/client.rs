@@ -22,11 +22,25 @@ use gemel_rpc::management::management_client::ManagementClient;
 /// The timeout for connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A connection to a node.
+pub type Client = ManagementClient<Channel>;
+
+/// How to reach the cluster: the options `--cluster` and `--identity`.
+#[derive(Clone, Copy)]
+pub(crate) struct Endpoints<'a> {
+    pub addresses: &'a [String],
+    pub identity: Option<&'a Path>,
+}
+
+impl Endpoints<'_> {
+    /// Connects to any node that responds, which may change from call to call.
+    pub async fn connect(self) -> Result<Client, CliError> {
+        connect(self.addresses, self.identity).await
+    }
+}
+
 /// Fails unless the cluster has the `needed` format, if any. An older release would ignore the new fields of a request.
-pub async fn require_format(
-    client: &mut ManagementClient<Channel>,
-    needed: Option<u32>,
-) -> Result<(), CliError> {
+pub async fn require_format(client: &mut Client, needed: Option<u32>) -> Result<(), CliError> {
     match needed {
         Some(needed) if client.get_cluster(GetClusterRequest {}).await?.get_ref().format < needed => {
             Err(CliError::Refused(
@@ -46,10 +60,7 @@ pub fn warned<T>(response: tonic::Response<T>) -> tonic::Response<T> {
 }
 
 /// Connects to the first of `endpoints` that accepts a connection.
-pub async fn connect(
-    endpoints: &[String],
-    identity: Option<&Path>,
-) -> Result<ManagementClient<Channel>, CliError> {
+pub async fn connect(endpoints: &[String], identity: Option<&Path>) -> Result<Client, CliError> {
     let (mut failures, mut is_distrusted) = (Vec::new(), false);
     for endpoint in endpoints {
         let file = match endpoint.strip_prefix("unix:") {

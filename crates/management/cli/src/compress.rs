@@ -2,19 +2,17 @@
 
 use std::time::Duration;
 
-use tonic::transport::Channel;
-
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::show;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{CompressPoolRequest, GetClusterRequest, GetPoolRequest, Pool, PoolState};
 use gemel_rpc::size::show as size;
 use gemel_service::terminal;
 
 /// Runs the command. It prints the pool of `node`, or else that of the connected node.
 pub async fn run(
-    client: &mut ManagementClient<Channel>,
+    client: &mut Client,
     output: Output,
     node: Option<String>,
     waits: bool,
@@ -44,7 +42,7 @@ pub async fn run(
     output.one(&pools[0], show::pool)
 }
 
-async fn until_done(client: &mut ManagementClient<Channel>, pool: &mut Pool) -> Result<(), CliError> {
+async fn until_done(client: &mut Client, pool: &mut Pool) -> Result<(), CliError> {
     let mut reported = String::new();
     while let Some(compression) = pool.compression.filter(|compression| compression.running) {
         if pool.state() == PoolState::Offline {

@@ -1,7 +1,7 @@
 //! Command errors and their exit codes.
 
 /// Exit code: usage error.
-pub const USAGE: u8 = 64;
+pub const USAGE: u8 = gemel_service::program::USAGE;
 /// Exit code: the node understood the command and refused it.
 pub const REFUSED: u8 = 65;
 /// Exit code: no node could be reached.

@@ -3,15 +3,15 @@
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::show;
-use super::snapshot::{point_in_time, since_epoch_ms};
+use super::snapshot::point_in_time;
 use gemel_rpc::NODE_FILTER_KEY;
 use gemel_rpc::management::StreamEventsRequest;
-use gemel_rpc::management::management_client::ManagementClient;
+use gemel_service::unix_ms;
 
 /// `gemel event`
 #[derive(Debug, Subcommand)]
@@ -61,16 +61,12 @@ pub struct Filter {
 }
 
 /// Runs the command.
-pub async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    verb: EventVerb,
-) -> Result<(), CliError> {
+pub async fn run(client: &mut Client, output: Output, verb: EventVerb) -> Result<(), CliError> {
     let (limit, filter, follow, times) = match verb {
         EventVerb::List { limit, filter, since, until } => (limit, filter, false, [since, until]),
         EventVerb::Follow { limit, filter } => (limit, filter, true, [None; 2]),
     };
-    let [since_ms, until_ms] = times.map(|time| time.map_or(0, since_epoch_ms));
+    let [since_ms, until_ms] = times.map(|time| time.map_or(0, unix_ms));
     let filters = StreamEventsRequest {
         search: filter.search.join(" "),
         severity: filter.severity.unwrap_or_default().to_lowercase(),

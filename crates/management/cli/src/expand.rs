@@ -2,24 +2,18 @@
 //!
 //! With `--json`, standard output gets one object: the plan of a dry run, or else the result.
 
-use tonic::transport::Channel;
-
 use super::args::ExpandArguments;
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::prompt;
 use gemel_message::Message;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{ExpandPoolRequest, PoolExpansion};
 use gemel_rpc::size::show as size;
 use gemel_service::terminal;
 
 /// Runs the command.
-pub async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    arguments: ExpandArguments,
-) -> Result<(), CliError> {
+pub async fn run(client: &mut Client, output: Output, arguments: ExpandArguments) -> Result<(), CliError> {
     let ExpandArguments { disks, node, fast, parity, force, dry_run, yes } = arguments;
     let request = ExpandPoolRequest {
         paths: disks,

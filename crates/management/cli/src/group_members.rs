@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
 
-use super::client::require_format;
+use super::client::{Client, require_format};
 use super::error::CliError;
-use super::replication::Client;
 use super::selection;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::policy::is_scratch;

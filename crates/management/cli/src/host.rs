@@ -1,14 +1,13 @@
 //! `gemel host` and `gemel reservation`, and the check for hosts that depend on a node.
 
 use clap::Subcommand;
-use tonic::transport::Channel;
 
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::prompt;
 use super::show::table;
 use super::top::latency;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AcknowledgeHostRequest, ChangeHostRequest, ClearReservationsRequest, GetClusterRequest, GetStatusRequest,
     Host, HostGroup, HostPath, ListHostGroupsRequest, ListHostsRequest, ListNamedHostsRequest,
@@ -17,8 +16,6 @@ use gemel_rpc::management::{
 use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_seconds;
 use gemel_service::terminal;
-
-type Client = ManagementClient<Channel>;
 
 /// `gemel host`
 #[derive(Debug, Subcommand)]

@@ -54,10 +54,8 @@ mod volume;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use futures::future::LocalBoxFuture;
-use gemel_message::Message;
-use gemel_service::terminal;
+use gemel_service::program;
 
 use self::error::CliError;
 use self::setup_args::SetupArguments;
@@ -68,18 +66,14 @@ pub type RunSetup = fn(SetupArguments) -> LocalBoxFuture<'static, Result<(), Cli
 /// Runs the command line of this process and returns its exit code.
 #[must_use]
 pub fn run(setup: RunSetup) -> ExitCode {
-    let arguments = match args::Arguments::try_parse() {
+    let arguments = match program::arguments::<args::Arguments>() {
         Ok(arguments) => arguments,
-        Err(message) => {
-            let code = if message.use_stderr() { error::USAGE } else { 0 };
-            terminal::print_usage(message);
-            return ExitCode::from(code);
-        }
+        Err(code) => return code,
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            print_error(&format!("cannot start the event loop: {error}"));
+            program::print_error("gemel", &format!("cannot start the event loop: {error}"));
             return ExitCode::from(error::LOCAL);
         }
     };
@@ -87,18 +81,8 @@ pub fn run(setup: RunSetup) -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) if error.is_closed_output() => ExitCode::SUCCESS,
         Err(error) => {
-            print_error(&error.to_string());
+            program::print_error("gemel", &error.to_string());
             ExitCode::from(error.exit_code())
         }
-    }
-}
-
-/// Prints an error, with the operating system's error number on a line of its own.
-#[allow(clippy::print_stderr)] // the text is escaped here
-fn print_error(text: &str) {
-    let message = Message::plain(text);
-    eprintln!("gemel: {}", terminal::error(&message));
-    if let Some(number) = message.os_error() {
-        eprintln!("  os error: {number}");
     }
 }

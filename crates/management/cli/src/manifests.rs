@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
-use super::replication::Client;
 use gemel_rpc::claims;
 use gemel_rpc::management::{ListVolumesRequest, Volume};
 use gemel_service::terminal;

@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
-use super::client::{require_format, warned};
+use super::client::{Client, require_format, warned};
 use super::commands::Output;
 use super::error::CliError;
 use super::host;
 use super::show::table;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AttachPolicyRequest, ListPoliciesRequest, Policy, PolicySchedule, RemovePolicyRequest, SetPolicyRequest,
 };
@@ -104,11 +102,7 @@ pub struct Subjects {
 }
 
 /// Runs the command.
-pub async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    verb: PolicyVerb,
-) -> Result<(), CliError> {
+pub async fn run(client: &mut Client, output: Output, verb: PolicyVerb) -> Result<(), CliError> {
     if let PolicyVerb::Add(rules) | PolicyVerb::Set { rules, .. } = &verb {
         require_format(client, rules.group_by.as_ref().map(|_| INTEGRITY_FORMAT)).await?;
     }
@@ -133,7 +127,7 @@ pub async fn run(
             return output.done("removed", &name);
         }
     };
-    output.one(&warned(policy).into_inner(), |policy| policies(std::slice::from_ref(policy)))
+    output.row(&warned(policy).into_inner(), policies)
 }
 
 impl Rules {

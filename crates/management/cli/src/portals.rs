@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
 
+use super::client::Endpoints;
 use crate::client;
 use crate::error::CliError;
 use crate::test_host::Protocol;
@@ -21,10 +21,9 @@ use gemel_rpc::management::{GetClusterRequest, Node};
 pub(super) async fn find(
     nodes: &[Node],
     protocol: Protocol,
-    endpoints: &[String],
-    identity: Option<&Path>,
+    endpoints: Endpoints<'_>,
 ) -> Result<Vec<SocketAddr>, CliError> {
-    let addresses = addresses(endpoints, identity).await;
+    let addresses = addresses(endpoints).await;
     let portals = nodes.iter().map(|node| {
         let known = addresses.get(&node.name).or(addresses.get(SINGLE_NODE)).map_or(&[][..], Vec::as_slice);
         let portals = if protocol == Protocol::Nvme { &node.nvme_portals } else { &node.portals };
@@ -43,11 +42,11 @@ pub(super) async fn find(
 }
 
 /// The addresses of each node, the best one first.
-async fn addresses(endpoints: &[String], identity: Option<&Path>) -> BTreeMap<String, Vec<IpAddr>> {
+async fn addresses(endpoints: Endpoints<'_>) -> BTreeMap<String, Vec<IpAddr>> {
     let (mut reached, mut reported) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-    for endpoint in endpoints {
+    for endpoint in endpoints.addresses {
         // If the command line cannot reach this endpoint, the test host cannot either.
-        let Ok(mut client) = client::connect(std::slice::from_ref(endpoint), identity).await else {
+        let Ok(mut client) = client::connect(std::slice::from_ref(endpoint), endpoints.identity).await else {
             continue;
         };
         let Ok(cluster) = client.get_cluster(GetClusterRequest {}).await else { continue };

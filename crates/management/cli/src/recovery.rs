@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::prompt;
-use super::replication::{Client, Listed, StallDetector, list, warn_of_living_source};
+use super::replication::{Listed, StallDetector, list, warn_of_living_source};
 use super::show::table;
 use gemel_rpc::management::{
     AcceptByLabelRequest, GetRecoveryPlanRequest, OrphanedReplica, PromoteByLabelRequest,

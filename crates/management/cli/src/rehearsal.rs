@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::prompt;
 use super::recovery::reason;
-use super::replication::Client;
 use super::show::table;
 use gemel_rpc::management::{EndRehearsalRequest, RecoveryMachine, Rehearsal, StartRehearsalRequest};
 use gemel_rpc::time::{parse_duration, show_duration, show_seconds};

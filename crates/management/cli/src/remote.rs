@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
 use super::args::size;
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::show::table;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AddRemoteRequest, CreateRemoteTokenRequest, ListRemotesRequest, Remote, RemoteToken, RemoveRemoteRequest,
     SetRemoteRequest,
@@ -81,21 +80,16 @@ pub struct Limits {
 }
 
 /// Runs the command.
-pub async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    verb: RemoteVerb,
-) -> Result<(), CliError> {
-    let one = |remote: &Remote| remotes(std::slice::from_ref(remote));
+pub async fn run(client: &mut Client, output: Output, verb: RemoteVerb) -> Result<(), CliError> {
     match verb {
         RemoteVerb::Token { name, address: addresses, limits: Limits { quota: quota_bytes, keep } } => {
             let (name, keep_seconds) = (name.unwrap_or_default(), keep.map(|keep| keep.as_secs()));
             let request = CreateRemoteTokenRequest { name, addresses, quota_bytes, keep_seconds };
             output.one(client.create_remote_token(request).await?.get_ref(), token_text)
         }
-        RemoteVerb::Add { name, token, address: addresses, replace } => output.one(
+        RemoteVerb::Add { name, token, address: addresses, replace } => output.row(
             client.add_remote(AddRemoteRequest { name, token, addresses, replace }).await?.get_ref(),
-            one,
+            remotes,
         ),
         RemoteVerb::List => {
             output.list(&client.list_remotes(ListRemotesRequest {}).await?.get_ref().remotes, remotes)
@@ -109,7 +103,7 @@ pub async fn run(
             let bandwidth = (!bandwidth.is_empty()).then(|| bandwidth.join(","));
             let keep_seconds = keep.map(|keep| keep.as_secs());
             let request = SetRemoteRequest { name, quota_bytes, keep_seconds, bandwidth, addresses };
-            output.one(client.set_remote(request).await?.get_ref(), one)
+            output.row(client.set_remote(request).await?.get_ref(), remotes)
         }
         RemoteVerb::Remove { name } => {
             super::client::warned(client.remove_remote(RemoveRemoteRequest { name: name.clone() }).await?);

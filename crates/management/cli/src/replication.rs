@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use tonic::Response;
-use tonic::transport::Channel;
 
-use super::client::warned;
+use super::client::{Client, warned};
 use super::commands::Output;
 use super::error::CliError;
 use super::image::progress::Progress;
@@ -15,7 +14,6 @@ use super::prompt;
 use super::recovery::{self, PromoteOptions, PruneOptions};
 use super::rehearsal::{self, RehearseOptions};
 use super::show::table;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AcceptReplicationRequest, AddReplicationRequest, ListRemotesRequest, ListReplicationsRequest,
     ListReplicationsResponse, PromoteReplicaRequest, Remote, RemoveReplicationRequest, Replication,
@@ -158,8 +156,6 @@ pub struct Schedule {
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     objective: Option<u64>,
 }
-
-pub(super) type Client = ManagementClient<Channel>;
 
 /// Runs the command.
 pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> Result<(), CliError> {

@@ -3,23 +3,20 @@
 use std::time::SystemTime;
 
 use clap::Args;
-use tonic::transport::Channel;
 
-use super::client::require_format;
+use super::client::{Client, require_format};
 use super::commands::Output;
 use super::error::CliError;
 use super::group_members::{Target, members};
 use super::show;
-use super::snapshot::{point_in_time, since_epoch_ms};
+use super::snapshot::point_in_time;
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CloneGroupRequest, CloneVolumeRequest, RollBackGroupRequest, RollBackGroupResponse,
     RollBackSnapshotRequest, Snapshot, Volume,
 };
 use gemel_rpc::time::show_seconds;
-
-type Client = ManagementClient<Channel>;
+use gemel_service::unix_ms;
 
 /// The volumes to roll back, and their target.
 #[derive(Debug, Args)]
@@ -109,7 +106,7 @@ impl CloneArguments {
             volume: volume.to_owned(),
             snapshot: snapshot.to_owned(),
             name,
-            at_ms: self.at.map(since_epoch_ms),
+            at_ms: self.at.map(unix_ms),
             if_not_exists: false,
             size_bytes: self.size.unwrap_or(0),
             labels: self.label.into_iter().chain(self.set_label).collect(),
@@ -129,7 +126,7 @@ pub(super) async fn clone_group(
     if !typed.is_empty() {
         set_label.append(&mut label);
     }
-    let at_ms = at.map(since_epoch_ms);
+    let at_ms = at.map(unix_ms);
     let volumes =
         members(client, &typed, &label, Target { snapshot: &snapshot, at_ms, is_clone: true }).await?;
     let request = CloneGroupRequest {
@@ -154,7 +151,7 @@ pub(super) async fn roll_back(
     arguments: RollbackArguments,
 ) -> Result<(), CliError> {
     let RollbackArguments { source, label, at, confirm, force, discard, abandon } = arguments;
-    let ((typed, snapshot), at_ms) = (split_snapshot(&source)?, at.map(since_epoch_ms));
+    let ((typed, snapshot), at_ms) = (split_snapshot(&source)?, at.map(unix_ms));
     match (snapshot.is_empty(), at_ms) {
         (false, Some(_)) => return Err(usage("with --at, specify only the volume, without a snapshot")),
         (true, None) if !abandon => {

@@ -1,14 +1,10 @@
 //! Commands for several volumes: a list of names, and `label:KEY=VALUE` for all volumes with a label.
 
-use tonic::transport::Channel;
-
+use super::client::Client;
 use super::error::CliError;
 use super::{host, volume};
 use gemel_rpc::management::ListVolumesRequest;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_service::terminal;
-
-type Client = ManagementClient<Channel>;
 
 /// The help text of an argument that selects volumes.
 pub const HELP: &str = "Volume names, or label:KEY=VALUE for all volumes with that label";

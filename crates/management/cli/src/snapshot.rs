@@ -5,9 +5,8 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
 use clap::Subcommand;
-use tonic::transport::Channel;
 
-use super::client::require_format;
+use super::client::{Client, require_format};
 use super::commands::Output;
 use super::error::CliError;
 use super::image::DiffArguments;
@@ -16,7 +15,6 @@ use super::selection::{self, HELP};
 use super::volume::for_each;
 use super::{image, show};
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CreateSnapshotGroupRequest, CreateSnapshotRequest, DeleteSnapshotRequest, GetVolumeRequest,
     ListSnapshotsRequest, ListVolumesRequest, SetRetentionWindowRequest, SetSnapshotScheduleRequest,
@@ -24,6 +22,7 @@ use gemel_rpc::management::{
 };
 use gemel_rpc::time::show_seconds;
 use gemel_service::terminal;
+use gemel_service::unix_ms;
 
 /// `gemel snapshot`
 #[derive(Debug, Subcommand)]
@@ -132,16 +131,12 @@ impl FromStr for SnapshotName {
 }
 
 /// Sends the request and prints the response.
-pub(super) async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    verb: SnapshotVerb,
-) -> Result<(), CliError> {
+pub(super) async fn run(client: &mut Client, output: Output, verb: SnapshotVerb) -> Result<(), CliError> {
     match verb {
         SnapshotVerb::Create { mut snapshots, protect_until, crash_consistent, group_by } => {
             let last = snapshots.pop().unwrap_or_default();
             let (volume, name) = last.split_once('@').unwrap_or((&last, ""));
-            let protected_until_ms = protect_until.map(since_epoch_ms);
+            let protected_until_ms = protect_until.map(unix_ms);
             let (volume, name) = (volume.to_owned(), name.to_owned());
             if snapshots.iter().any(|volume| volume.contains('@')) {
                 return Err(CliError::Usage(
@@ -173,7 +168,7 @@ pub(super) async fn run(
                 if_not_exists: false,
             };
             let taken = client.create_snapshot(request).await?.into_inner();
-            output.one(&taken, |taken| show::snapshots(std::slice::from_ref(taken)))
+            output.row(&taken, show::snapshots)
         }
         SnapshotVerb::List { volume } => {
             let request = ListSnapshotsRequest {
@@ -200,7 +195,7 @@ pub(super) async fn run(
         SnapshotVerb::Diff(arguments) => image::diff(client, output, arguments).await,
         SnapshotVerb::Window { volume, window } => {
             let seconds = Some(window.as_secs());
-            let set = async |client: &mut ManagementClient<Channel>, volume| {
+            let set = async |client: &mut Client, volume| {
                 Ok(client.set_retention_window(SetRetentionWindowRequest { volume, seconds }).await?)
             };
             for_each(client, output, (&[volume], false), set).await
@@ -209,7 +204,7 @@ pub(super) async fn run(
             let every_seconds = every.map_or(0, |every| every.as_secs());
             // Zero means all schedules.
             let ended = every.filter(|_| keep.is_none()).map_or(0, |every| every.as_secs().max(1));
-            let set = async |client: &mut ManagementClient<Channel>, volume: String| {
+            let set = async |client: &mut Client, volume: String| {
                 let mut protect_seconds = protect_for.map_or(0, |length| length.as_secs());
                 // The request replaces the whole schedule, and an omitted protection has to stay.
                 if keep.is_some() && protect_for.is_none() {
@@ -245,7 +240,7 @@ pub(super) async fn run(
 
 /// All groups get the same snapshot name. One that is refused does not stop the others.
 async fn create_by_group(
-    client: &mut ManagementClient<Channel>,
+    client: &mut Client,
     output: Output,
     mut request: CreateSnapshotGroupRequest,
     key: &str,
@@ -261,7 +256,7 @@ async fn create_by_group(
         groups.entry(group).or_default().push(volume);
     }
     if request.name.is_empty() {
-        request.name = show_seconds(since_epoch_ms(SystemTime::now()));
+        request.name = show_seconds(gemel_service::now_ms());
     }
     let (count, mut taken, mut refused) = (groups.len(), Vec::new(), 0);
     for (group, volumes) in groups {
@@ -280,11 +275,6 @@ async fn create_by_group(
     } else {
         Ok(())
     }
-}
-
-pub(super) fn since_epoch_ms(time: SystemTime) -> u64 {
-    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Parses a time, or an age such as `25min`.

@@ -12,11 +12,10 @@ use std::time::{Duration, SystemTime};
 use clap::Subcommand;
 use serde::Serialize;
 use tokio::process::Command;
-use tonic::transport::Channel;
 
+use super::client::Client;
 use super::error::CliError;
 use gemel_cluster::state::alert::without_credentials;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     GetClusterRequest, GetPoolRequest, GetStatusRequest, ListAccessRequest, ListAlertsRequest,
     ListDisksRequest, ListSnapshotsRequest, ListUsersRequest, StreamEventsRequest,
@@ -67,10 +66,7 @@ struct Bundle {
 }
 
 /// Creates a bundle. If no node is reachable, the bundle contains the reason and the local information.
-pub async fn run(
-    connected: Result<ManagementClient<Channel>, CliError>,
-    file: Option<PathBuf>,
-) -> Result<Created, CliError> {
+pub async fn run(connected: Result<Client, CliError>, file: Option<PathBuf>) -> Result<Created, CliError> {
     let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "");
     let name = format!("gemel-support-{time}");
     let file = file.unwrap_or_else(|| format!("{name}.tar.gz").into());
@@ -97,10 +93,7 @@ pub async fn run(
 }
 
 impl Bundle {
-    async fn gather(
-        &mut self,
-        connected: Result<ManagementClient<Channel>, CliError>,
-    ) -> Result<(), CliError> {
+    async fn gather(&mut self, connected: Result<Client, CliError>) -> Result<(), CliError> {
         self.add("version.txt", &format!("gemel {}\n", env!("CARGO_PKG_VERSION")))?;
         match connected {
             Ok(mut client) => self.add_cluster(&mut client).await?,
@@ -122,7 +115,7 @@ impl Bundle {
         Ok(())
     }
 
-    async fn add_cluster(&mut self, client: &mut ManagementClient<Channel>) -> Result<(), CliError> {
+    async fn add_cluster(&mut self, client: &mut Client) -> Result<(), CliError> {
         let status = client.get_status(GetStatusRequest {}).await.map(tonic::Response::into_inner);
         let nodes: Vec<String> =
             status.iter().flat_map(|status| &status.nodes).map(|node| node.name.clone()).collect();
@@ -178,7 +171,7 @@ impl Bundle {
     }
 }
 
-async fn events(client: &mut ManagementClient<Channel>) -> Result<String, tonic::Status> {
+async fn events(client: &mut Client) -> Result<String, tonic::Status> {
     let request = StreamEventsRequest { limit: EVENTS, ..StreamEventsRequest::default() };
     let mut events = client.stream_events(request).await?.into_inner();
     let mut text = String::new();

@@ -1,20 +1,16 @@
 //! The temporary host of a drill or a benchmark: its name and secret, its access, and the means to clean up after it.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use tokio::signal::unix::{SignalKind, signal};
-use tonic::transport::Channel;
-
-use crate::client;
+use super::client::{Client, Endpoints};
 use crate::error::CliError;
 use gemel_base::dhchap_key::DhchapKey;
 use gemel_iscsi::initiator::ChapSecret;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AllowAccessRequest, ChangeHostRequest, ChapCredential, ClearChapRequest, RemoveHostRequest,
     SetChapRequest,
 };
+use gemel_service::program::StopSignals;
 
 /// The protocol of a test host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -26,9 +22,7 @@ pub enum Protocol {
 
 /// Generates a unique name for a test volume, and the test host's name and secret.
 pub fn names(prefix: &str, protocol: Protocol) -> Result<(String, ChapSecret), CliError> {
-    let mut random = [0; 36];
-    getrandom::fill(&mut random)
-        .map_err(|error| CliError::Local(format!("cannot get random bytes: {error}")))?;
+    let random: [u8; 36] = crate::cluster::init::random()?;
     let volume = format!("{prefix}-{}", hex::encode(&random[..4]));
     let (kind, secret) = match protocol {
         Protocol::Iscsi => ("iqn", hex::encode(&random[20..])),
@@ -50,11 +44,7 @@ fn host_name(host: &ChapSecret) -> Option<String> {
 
 /// Sets the host's secret, which the cluster may require (`iscsi.require_chap`), and gives it access to `volume`. Returns the
 /// target or subsystem that has the volume as LUN 0.
-pub async fn allow(
-    client: &mut ManagementClient<Channel>,
-    host: &ChapSecret,
-    volume: &str,
-) -> Result<String, CliError> {
+pub async fn allow(client: &mut Client, host: &ChapSecret, volume: &str) -> Result<String, CliError> {
     let (initiator, secret) = (host.name.clone(), String::from_utf8_lossy(&host.secret).into_owned());
     let incoming = Some(ChapCredential { user: initiator.clone(), secret });
     client.set_chap(SetChapRequest { initiator, incoming, ..SetChapRequest::default() }).await?;
@@ -74,18 +64,13 @@ pub async fn allow(
 }
 
 /// Removes a host that has no access any more, with its secret.
-pub async fn remove(
-    endpoints: &[String],
-    identity: Option<&Path>,
-    timeout: Duration,
-    host: &ChapSecret,
-) -> Result<(), CliError> {
-    retry_request(endpoints, identity, timeout, async |mut client| {
+pub async fn remove(endpoints: Endpoints<'_>, timeout: Duration, host: &ChapSecret) -> Result<(), CliError> {
+    retry_request(endpoints, timeout, async |mut client| {
         client.clear_chap(ClearChapRequest { initiator: host.name.clone() }).await.map(drop)
     })
     .await?;
     let Some(name) = host_name(host) else { return Ok(()) };
-    retry_request(endpoints, identity, timeout, async |mut client| {
+    retry_request(endpoints, timeout, async |mut client| {
         client.remove_host(RemoveHostRequest { name: name.clone() }).await.map(drop)
     })
     .await
@@ -97,29 +82,36 @@ pub fn removal(host: &ChapSecret) -> String {
     format!("gemel access chap clear {}{}", host.name, named.unwrap_or_default())
 }
 
-/// Completes on Ctrl-C or SIGTERM.
-pub async fn interruption() {
-    let received = async |kind| match signal(kind) {
-        Ok(mut signals) => signals.recv().await.unwrap_or_default(),
-        // If the signal cannot be handled, the command runs to its end.
-        Err(_) => std::future::pending().await,
-    };
+/// Runs `work`. Gives it up with the error `reason` at SIGINT or SIGTERM.
+pub async fn unless_interrupted<T>(
+    reason: &str,
+    work: impl Future<Output = Result<T, CliError>>,
+) -> Result<T, CliError> {
+    // If the signals cannot be handled, the command runs to its end.
+    let Ok(mut signals) = StopSignals::catch() else { return work.await };
     tokio::select! {
-        () = received(SignalKind::interrupt()) => {}
-        () = received(SignalKind::terminate()) => {}
+        done = work => done,
+        () = signals.recv() => Err(CliError::Refused(reason.to_owned())),
+    }
+}
+
+/// The result of a run, given that of the clean-up after it.
+pub fn with_clean_up<T>(run: Result<T, CliError>, clean_up: Result<(), CliError>) -> Result<T, CliError> {
+    match (run, clean_up) {
+        (Err(error), Err(left)) => Err(CliError::Refused(format!("{error}. In addition, {left}"))),
+        (run, clean_up) => clean_up.and(run),
     }
 }
 
 /// Retries a request until a node carries it out, or `timeout` has passed. `NotFound` counts as success.
 pub async fn retry_request(
-    endpoints: &[String],
-    identity: Option<&Path>,
+    endpoints: Endpoints<'_>,
     timeout: Duration,
-    act: impl AsyncFn(ManagementClient<Channel>) -> Result<(), tonic::Status>,
+    act: impl AsyncFn(Client) -> Result<(), tonic::Status>,
 ) -> Result<(), CliError> {
     let began = Instant::now();
     loop {
-        let error = match client::connect(endpoints, identity).await {
+        let error = match endpoints.connect().await {
             Err(error) => error,
             Ok(client) => match act(client).await {
                 Ok(()) => return Ok(()),

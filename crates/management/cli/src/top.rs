@@ -4,12 +4,11 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use tonic::transport::Channel;
 
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::show::table;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{GetLoadRequest, IoLoad, Load};
 use gemel_rpc::size::show as size;
 use gemel_rpc::time::{parse_duration, show_duration};
@@ -48,11 +47,7 @@ enum Order {
 }
 
 /// Runs the command.
-pub async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    arguments: TopArguments,
-) -> Result<(), CliError> {
+pub async fn run(client: &mut Client, output: Output, arguments: TopArguments) -> Result<(), CliError> {
     let TopArguments { last, volume, host, sort, rows, count, once } = arguments;
     let is_live = std::io::stdout().is_terminal() && !output.is_json() && !once && count.is_none();
     let seconds = last.map_or(0, |last| last.as_secs().max(1));

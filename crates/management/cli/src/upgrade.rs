@@ -4,16 +4,13 @@
 //! in maintenance. After a stop, the same command continues with the members that have an older version.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde::Serialize;
-use tonic::transport::Channel;
 
-use super::client;
+use super::client::Endpoints;
 use super::error::CliError;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     Cluster, GetClusterRequest, GetStatusRequest, Member, NodeState, SetMaintenanceRequest, Status,
     VolumeState,
@@ -65,17 +62,12 @@ impl Upgraded {
 
 struct Upgrade<'a> {
     wanted: &'a UpgradeArguments,
-    endpoints: &'a [String],
-    identity: Option<&'a Path>,
+    endpoints: Endpoints<'a>,
 }
 
 /// Runs the command.
-pub async fn run(
-    wanted: &UpgradeArguments,
-    endpoints: &[String],
-    identity: Option<&Path>,
-) -> Result<Vec<Upgraded>, CliError> {
-    let upgrade = Upgrade { wanted, endpoints, identity };
+pub async fn run(wanted: &UpgradeArguments, endpoints: Endpoints<'_>) -> Result<Vec<Upgraded>, CliError> {
+    let upgrade = Upgrade { wanted, endpoints };
     let (status, cluster) = upgrade.look().await?;
     doubt(&status, &cluster, &wanted.ignore_alert)
         .map_or(Ok(()), |doubt| Err(CliError::Refused(format!("nothing was done: {doubt}"))))?;
@@ -209,31 +201,20 @@ impl Upgrade<'_> {
     }
 
     async fn maintenance(&self, node: &str, on: bool) -> Result<(), String> {
-        let set = async {
-            Ok::<_, CliError>(
-                self.connect()
-                    .await?
-                    .set_maintenance(SetMaintenanceRequest { node: node.to_owned(), on })
-                    .await?,
-            )
-        };
-        set.await.map(drop).map_err(|error| error.to_string())
+        let mut client = self.endpoints.connect().await.map_err(|error| error.to_string())?;
+        let set = client.set_maintenance(SetMaintenanceRequest { node: node.to_owned(), on }).await;
+        set.map(drop).map_err(|status| CliError::from(status).to_string())
     }
 
     async fn look(&self) -> Result<(Status, Cluster), CliError> {
         let asked = async {
-            let mut client = self.connect().await?;
+            let mut client = self.endpoints.connect().await?;
             let status = client.get_status(GetStatusRequest {}).await?.into_inner();
             Ok((status, client.get_cluster(GetClusterRequest {}).await?.into_inner()))
         };
         tokio::time::timeout(QUERY_TIMEOUT, asked)
             .await
             .unwrap_or_else(|_| Err(CliError::Unreachable("the node does not respond".to_owned())))
-    }
-
-    /// Anew each time, because the node restarts.
-    async fn connect(&self) -> Result<ManagementClient<Channel>, CliError> {
-        client::connect(self.endpoints, self.identity).await
     }
 }
 

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use tonic::transport::Channel;
 
+use super::args::word;
+use super::client::Client;
 use super::commands::{Output, read_secret};
 use super::error::CliError;
 use super::show::table;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AddUserRequest, ApiToken, ApiTokenFacts, CreateApiTokenRequest, ListScopesRequest, ListUsersRequest,
     RemoveApiTokenRequest, RemoveUserRequest, SetPasswordRequest, SetScopeRequest, SetUserRoleRequest,
@@ -142,23 +142,8 @@ pub enum UserRole {
     Administrator,
 }
 
-impl UserRole {
-    fn name(self) -> String {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-            Self::Administrator => "administrator",
-        }
-        .to_owned()
-    }
-}
-
 /// Sends the request and prints the response.
-pub(super) async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    verb: UserVerb,
-) -> Result<(), CliError> {
+pub(super) async fn run(client: &mut Client, output: Output, verb: UserVerb) -> Result<(), CliError> {
     match verb {
         UserVerb::List => {
             let listed = client.list_users(ListUsersRequest {}).await?.into_inner();
@@ -166,7 +151,7 @@ pub(super) async fn run(
         }
         UserVerb::Add { name, role, password } => {
             let request =
-                AddUserRequest { name, role: role.name(), password: password.read()?, if_not_exists: false };
+                AddUserRequest { name, role: word(&role), password: password.read()?, if_not_exists: false };
             output.one(&client.add_user(request).await?.into_inner(), access)
         }
         UserVerb::Remove { name } => {
@@ -175,8 +160,8 @@ pub(super) async fn run(
         }
         UserVerb::Role { name, role } => {
             let user =
-                client.set_user_role(SetUserRoleRequest { name, role: role.name() }).await?.into_inner();
-            output.one(&user, |user| users(std::slice::from_ref(user)))
+                client.set_user_role(SetUserRoleRequest { name, role: word(&role) }).await?.into_inner();
+            output.row(&user, users)
         }
         UserVerb::Password { name, password } => {
             let request = SetPasswordRequest { name, password: password.read()? };
@@ -201,16 +186,12 @@ pub(super) async fn run(
                 .set_scope(SetScopeRequest { label, max_volumes: Some(max_volumes) })
                 .await?
                 .into_inner();
-            output.one(&scope, |scope| scopes(std::slice::from_ref(scope)))
+            output.row(&scope, scopes)
         }
     }
 }
 
-async fn token(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    verb: TokenVerb,
-) -> Result<(), CliError> {
+async fn token(client: &mut Client, output: Output, verb: TokenVerb) -> Result<(), CliError> {
     match verb {
         TokenVerb::Create { user, name, role, valid, scope, quota } => {
             // An older release would create a token without limits.
@@ -222,7 +203,7 @@ async fn token(
             if scope.as_ref().is_some_and(|scope| scope.is_empty()) {
                 return Err(CliError::Usage("--scope is empty: write it as KEY=VALUE".to_owned()));
             }
-            let role = role.map(UserRole::name).unwrap_or_default();
+            let role = role.as_ref().map(word).unwrap_or_default();
             let valid_seconds = valid.map_or(0, |valid| valid.as_secs().max(1));
             let request = CreateApiTokenRequest {
                 user,

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use tonic::transport::Channel;
-
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::show::table;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{GetVerificationRequest, Verification, VerifyVolumeRequest};
 use gemel_rpc::size;
 use gemel_rpc::time::show_seconds;
@@ -30,11 +28,7 @@ pub struct VerifyArguments {
 }
 
 /// Runs the command.
-pub async fn run(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    arguments: VerifyArguments,
-) -> Result<(), CliError> {
+pub async fn run(client: &mut Client, output: Output, arguments: VerifyArguments) -> Result<(), CliError> {
     let VerifyArguments { name, wait, status, cancel } = arguments;
     let query = || GetVerificationRequest { name: name.clone() };
     let first = match status {

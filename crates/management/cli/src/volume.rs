@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use serde_json::json;
 use tonic::Response;
-use tonic::transport::Channel;
 
-use super::args::{Tier, VolumeVerb};
-use super::client::require_format;
+use super::args::{Tier, VolumeVerb, word};
+use super::client::{Client, require_format};
 use super::commands::Output;
 use super::error::CliError;
 use super::{host, image, prompt, selection, show};
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AdoptVolumesRequest, CreateVolumeRequest, DeleteVolumeRequest, DeleteVolumeResponse, DetachCloneRequest,
     GetVolumeRequest, ListChapRequest, ListVolumesRequest, MoveVolumeRequest, PurgeVolumeRequest,
@@ -21,8 +19,6 @@ use gemel_rpc::management::{
 };
 use gemel_rpc::time::show_seconds;
 use gemel_service::terminal;
-
-type Client = ManagementClient<Channel>;
 
 /// Runs the command.
 pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Result<(), CliError> {
@@ -47,7 +43,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 physical_sector_bytes: sector.physical_bytes,
                 local,
                 primary: primary.unwrap_or_default(),
-                tier: tier.map_or("", Tier::name).to_owned(),
+                tier: tier.as_ref().map(word).unwrap_or_default(),
                 compress: compression(client, compress).await?,
                 description: description.unwrap_or_default(),
                 labels: label.into_iter().collect(),
@@ -77,7 +73,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 bandwidth_bytes_per_second: bandwidth,
                 quota_bytes: quota,
                 reserved_bytes: reserve,
-                tier: tier.map_or("", Tier::name).to_owned(),
+                tier: tier.as_ref().map(word).unwrap_or_default(),
                 compress: compression(client, compress).await?,
                 description,
                 labels: remove_label.into_iter().chain(label).collect(),

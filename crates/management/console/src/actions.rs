@@ -2,7 +2,7 @@
 //! CSRF token and the confirmation of destructive actions.
 
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::{FromRequest, Path};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
@@ -26,8 +26,8 @@ const LISTED_RESULTS: usize = 8;
 const SECRETS: [&str; 6] = ["password", "secret", "token", "present", "again", "code"];
 
 /// A form with a valid CSRF token.
-pub struct Submission<'a> {
-    pub console: &'a Console,
+pub struct Submission {
+    pub console: Console,
     pub session: Session,
     pub language: Language,
     pub fields: Fields,
@@ -64,16 +64,7 @@ impl From<ReadError> for Refusal {
 }
 
 /// `POST /act/CALL`
-pub async fn act(
-    State(console): State<Console>,
-    Path(call): Path<String>,
-    user: SignedInUser,
-    body: Bytes,
-) -> Response {
-    let form = match Submission::new(&console, user, &body) {
-        Ok(form) => form,
-        Err(expired) => return *expired,
-    };
+pub async fn act(Path(call): Path<String>, form: Submission) -> Response {
     let Some(call) = schema::call(&call).filter(|_| Calls::has(&call)) else {
         return StatusCode::NOT_FOUND.into_response();
     };
@@ -82,17 +73,26 @@ pub async fn act(
     done.unwrap_or_else(|refusal| form.refuse(&refusal))
 }
 
-impl<'a> Submission<'a> {
+impl FromRequest<Console> for Submission {
+    type Rejection = Response;
+
+    async fn from_request(request: axum::extract::Request, console: &Console) -> Result<Self, Response> {
+        let (user, body) = <(SignedInUser, Bytes)>::from_request(request, console).await?;
+        Self::new(console, user, &body).map_err(|expired| *expired)
+    }
+}
+
+impl Submission {
     /// # Errors
     /// The response, if the form belongs to another session.
-    pub fn new(console: &'a Console, user: SignedInUser, body: &[u8]) -> Result<Self, Box<Response>> {
+    pub fn new(console: &Console, user: SignedInUser, body: &[u8]) -> Result<Self, Box<Response>> {
         let (SignedInUser { session, language }, fields) = (user, Fields::parse(body));
         if !fields.is_of(&session) {
             return Err(Box::new(
                 (StatusCode::FORBIDDEN, language.label("console-form-expired")).into_response(),
             ));
         }
-        Ok(Self { console, session, language, fields })
+        Ok(Self { console: console.clone(), session, language, fields })
     }
 
     /// Runs a call as the user.
@@ -130,7 +130,7 @@ impl<'a> Submission<'a> {
     async fn run_one(&self, call: &Call) -> Result<Response, Refusal> {
         let mut request = self.read(call)?;
         if let Some(name) =
-            confirmation::missing(self.console, call.name, &request, self.fields.get("confirm")).await
+            confirmation::missing(&self.console, call.name, &request, self.fields.get("confirm")).await
         {
             return Err(Refusal::at("confirm", message!("console-confirmation-required", name)));
         }
@@ -163,7 +163,7 @@ impl<'a> Submission<'a> {
         let names: Vec<_> = schema::list(self.fields.get(EACH)).collect();
         if self.fields.get("confirm").trim() != names.len().to_string() {
             for name in &names {
-                if confirmation::missing(self.console, call.name, &request_for(name), "").await.is_some() {
+                if confirmation::missing(&self.console, call.name, &request_for(name), "").await.is_some() {
                     return Err(Refusal::at(
                         "confirm",
                         message!("console-confirmation-required", name = names.len()),
@@ -257,7 +257,11 @@ fn field_at_fault<'a>(error: &Message, fields: &[(&'a str, &str)]) -> Option<&'a
 /// The page to return to, always within this console. `PAGE#OTHER` means `OTHER` on success, for when `PAGE` is deleted.
 fn back(wanted: &str, is_done: bool) -> &str {
     let (page, after) = wanted.split_once('#').unwrap_or((wanted, ""));
-    let page = if is_done && after.starts_with('/') { after } else { page };
+    own_page(if is_done && after.starts_with('/') { after } else { page })
+}
+
+/// `page` if it is a path of this console, so that no link or form can redirect a user to another site. Otherwise the start page.
+pub fn own_page(page: &str) -> &str {
     let is_own =
         page.starts_with('/') && !page.starts_with("//") && page.bytes().all(|byte| byte.is_ascii_graphic());
     if is_own && !page.contains('\\') { page } else { "/" }

@@ -6,8 +6,8 @@ use tonic::Request;
 
 use super::dialog::Field;
 use super::event_page::severities;
-use super::html::{cell, failed, table, time};
-use super::layout::{Content, Page};
+use super::html::{cell, time};
+use super::layout::{Content, Page, Unavailable};
 use super::widgets::{card, row_actions};
 use super::words::Words;
 use gemel_message::{Message, message};
@@ -19,19 +19,12 @@ use gemel_rpc::management::{Alert, Attention, ListAlertsRequest, Severity};
 const MAX_ALERTS: usize = 200;
 
 /// `GET /alerts`
-pub async fn alerts(page: Page) -> Response {
-    let recipients = match page.console.calls.look().list_alerts(Request::new(ListAlertsRequest {})).await {
-        Ok(listed) => listed.into_inner().alerts,
-        Err(refusal) => return failed(page.language, &refusal),
-    };
+pub async fn alerts(page: Page) -> Result<Response, Unavailable> {
+    let recipients =
+        page.require(page.console.calls.look().list_alerts(Request::new(ListAlertsRequest {})).await)?.alerts;
     let rows: Vec<_> = recipients.iter().map(|alert| recipient_row(&page, alert)).collect();
-    let head = [
-        page.label("console-name"),
-        page.label("console-destination"),
-        page.label("console-minimum-severity"),
-        page.label("console-last-delivery"),
-        "",
-    ];
+    let head =
+        ["console-name", "console-destination", "console-minimum-severity", "console-last-delivery", ""];
     let add = |opener| page.dialog("set_alert", opener, "console-save").for_administrators();
     let buttons = html! {
         (add("console-add-email-title").fields(mail_fields(&page)).fields(when_fields(&page)))
@@ -44,9 +37,14 @@ pub async fn alerts(page: Page) -> Response {
     let words = page.language.words();
     let main = html! {
         (card(words.attention, "", active_alerts(&page.status.attention, MAX_ALERTS, words)))
-        (card(page.label("console-alert-recipients"), buttons, table(page.view(), &head, &rows)))
+        (card(page.label("console-alert-recipients"), buttons, page.table(&head, rows)))
     };
-    page.respond(Content { title: page.label("console-alerts"), main, is_live: true, ..Content::default() })
+    Ok(page.respond(Content {
+        title: page.label("console-alerts"),
+        main,
+        is_live: true,
+        ..Content::default()
+    }))
 }
 
 /// The first `most` alerts, each with its cause, what is safe, and what to do.

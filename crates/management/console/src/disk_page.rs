@@ -8,8 +8,8 @@ use tonic::Request;
 use super::Console;
 use super::dialog::{Dialog, Field};
 use super::expansion_page;
-use super::html::{cell, table, time};
-use super::layout::{Content, Page};
+use super::html::{cell, time};
+use super::layout::{Content, Page, Unavailable};
 use super::widgets::{badge, capacity, card, facts, meter, row_actions};
 use super::words::Language;
 use gemel_api::management::PEER_QUERY_TIMEOUT;
@@ -21,10 +21,8 @@ use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_duration;
 
 /// `GET /disks`
-pub async fn disks(page: Page) -> Response {
-    if let Some(error) = page.status_error() {
-        return error;
-    }
+pub async fn disks(page: Page) -> Result<Response, Unavailable> {
+    page.require_status()?;
     let pools =
         join_all(page.status.pools.iter().map(|pool| with_unused_disks(&page.console, pool.clone()))).await;
     let main = html! {
@@ -35,7 +33,12 @@ pub async fn disks(page: Page) -> Response {
             }
         }
     };
-    page.respond(Content { title: page.label("console-disks"), main, is_live: true, ..Content::default() })
+    Ok(page.respond(Content {
+        title: page.label("console-disks"),
+        main,
+        is_live: true,
+        ..Content::default()
+    }))
 }
 
 /// The name of a node's pool, with its state, or with that of the node if the pool is unknown.
@@ -68,9 +71,15 @@ async fn with_unused_disks(console: &Console, pool: Pool) -> Pool {
 }
 
 fn pool_part(page: &Page, pool: &Pool) -> Markup {
-    let head =
-        ["console-slot", "console-path", "console-state", "console-size", "console-errors", "console-health"];
-    let head: Vec<_> = head.into_iter().map(|id| page.label(id)).chain([""]).collect();
+    let head = [
+        "console-slot",
+        "console-path",
+        "console-state",
+        "console-size",
+        "console-errors",
+        "console-health",
+        "",
+    ];
     let rows: Vec<_> = pool.disks.iter().map(|disk| disk_row(page, pool, disk)).collect();
     let priorities = [
         ("low", page.label("console-priority-low")),
@@ -94,7 +103,7 @@ fn pool_part(page: &Page, pool: &Pool) -> Markup {
     let body = html! {
         (capacity(page.language, pool, warning_percent(&page.console)))
         @for line in pool.details() { p.muted { (page.text(&line)) } }
-        (table(page.view(), &head, &rows))
+        (page.table(&head, rows))
         (facts([(page.label("console-scrub"), scrub(page, pool)), (page.label("console-unused-disks"), unused)]))
     };
     let node = Node { name: pool.node.clone(), ..Node::default() };

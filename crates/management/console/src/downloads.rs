@@ -1,31 +1,19 @@
 //! The files that administrators can download: the configuration backup and the support bundle. Both are requested with a form,
 //! so that another site cannot start a download.
 
-use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tonic::Request;
 
-use super::Console;
 use super::actions::{Refusal, Submission};
-use super::visitor::SignedInUser;
 use gemel_cluster::state::user::Role;
 use gemel_message::message;
 use gemel_rpc::management::GetBackupRequest;
 use gemel_rpc::management::management_server::Management;
 
 /// `POST /download/WHAT`
-pub async fn download(
-    State(console): State<Console>,
-    Path(what): Path<String>,
-    user: SignedInUser,
-    body: Bytes,
-) -> Response {
-    let form = match Submission::new(&console, user, &body) {
-        Ok(form) => form,
-        Err(expired) => return *expired,
-    };
+pub async fn download(Path(what): Path<String>, form: Submission) -> Response {
     let (contents, extension) = match what.as_str() {
         _ if form.session.actor.role < Role::Administrator => return StatusCode::FORBIDDEN.into_response(),
         "backup" => (backup(&form).await, "json"),
@@ -39,14 +27,14 @@ pub async fn download(
     contents.map_or_else(|refusal| form.refuse(&refusal), |contents| (headers, contents).into_response())
 }
 
-async fn backup(form: &Submission<'_>) -> Result<Vec<u8>, Refusal> {
+async fn backup(form: &Submission) -> Result<Vec<u8>, Refusal> {
     let mut request = Request::new(GetBackupRequest {});
     request.extensions_mut().insert(form.session.actor.clone());
     Ok(Management::get_backup(&*form.console.calls, request).await?.into_inner().contents.into_bytes())
 }
 
 /// Runs `gemel support bundle`, which is installed beside this program.
-async fn support_bundle(form: &Submission<'_>) -> Result<Vec<u8>, Refusal> {
+async fn support_bundle(form: &Submission) -> Result<Vec<u8>, Refusal> {
     let made = async {
         let place = tempfile::tempdir()?;
         let file = place.path().join("bundle.tar.gz");

@@ -7,8 +7,8 @@ use maud::{Markup, html};
 use tonic::Request;
 
 use super::dialog::{Dialog, Field};
-use super::html::{cell, failed, table, time};
-use super::layout::{Content, Page};
+use super::html::{cell, time};
+use super::layout::{Content, Page, Unavailable};
 use super::list::{Column, Key, Row, list, matches, search};
 use super::present;
 use super::top_page::{latency, missing_nodes, throughput};
@@ -100,11 +100,9 @@ fn volume_links(page: &Page, volumes: &[String]) -> Markup {
 }
 
 /// `GET /hosts`
-pub async fn connected(page: Page) -> Response {
-    let listed = match page.console.calls.look().list_hosts(Request::new(ListHostsRequest::default())).await {
-        Ok(listed) => listed.into_inner(),
-        Err(refusal) => return failed(page.language, &refusal),
-    };
+pub async fn connected(page: Page) -> Result<Response, Unavailable> {
+    let listed =
+        page.require(page.console.calls.look().list_hosts(Request::new(ListHostsRequest::default())).await)?;
     let text = |host: &Host| {
         format!("{} {} {} {}", host.name, host.initiator, host.addresses.join(" "), host.volumes.join(" "))
     };
@@ -122,10 +120,10 @@ pub async fn connected(page: Page) -> Response {
         (missing_nodes(&page, &listed.missing_nodes))
         (searchable(&page, html! { (connected_part(&page, hosts)) (rejected_logins_part(&page)) }))
         @if !rows.is_empty() {
-            (card(page.label("console-acknowledged-hosts"), "", table(page.view(), &[page.label("console-initiator"), ""], &rows)))
+            (card(page.label("console-acknowledged-hosts"), "", page.table(&["console-initiator", ""], rows)))
         }
     };
-    respond(&page, html! {}, body)
+    Ok(respond(&page, html! {}, body))
 }
 
 /// The table of connected hosts.
@@ -195,12 +193,10 @@ pub fn revoke_dialog<'a>(page: &'a Page, entry: &AccessEntry) -> Dialog<'a> {
 }
 
 /// `GET /hosts/access`
-pub async fn access(page: Page) -> Response {
-    let entries =
-        match page.console.calls.look().list_access(Request::new(ListAccessRequest::default())).await {
-            Ok(listed) => listed.into_inner().entries,
-            Err(refusal) => return failed(page.language, &refusal),
-        };
+pub async fn access(page: Page) -> Result<Response, Unavailable> {
+    let entries = page
+        .require(page.console.calls.look().list_access(Request::new(ListAccessRequest::default())).await)?
+        .entries;
     let columns: [Column<AccessEntry>; 4] = [
         Column::sorted(page.label("console-initiator"), "initiator", |entry| Key::text(&entry.initiator)),
         Column::sorted(page.label("console-volume"), "volume", |entry| Key::text(&entry.volume)),
@@ -216,29 +212,26 @@ pub async fn access(page: Page) -> Response {
             vec![cell(&entry.initiator), volume_link(&entry.volume), access_mode(&page, entry), revoke],
         )
     });
-    respond(&page, html! { (present::allow_dialog(&page, None)) }, searchable(&page, rows))
+    Ok(respond(&page, html! { (present::allow_dialog(&page, None)) }, searchable(&page, rows)))
 }
 
 /// `GET /hosts/groups`
-pub async fn groups(page: Page) -> Response {
-    let credentials = match page.console.calls.look().list_chap(Request::new(ListChapRequest {})).await {
-        Ok(listed) => listed.into_inner().credentials,
-        Err(refusal) => return failed(page.language, &refusal),
-    };
+pub async fn groups(page: Page) -> Result<Response, Unavailable> {
+    let credentials = page
+        .require(page.console.calls.look().list_chap(Request::new(ListChapRequest {})).await)?
+        .credentials;
     let groups = page.console.control.hosts.host_groups();
     let known = known_initiators(&page, &groups);
-    let hosts = match page.console.calls.look().list_named_hosts(Request::new(ListNamedHostsRequest {})).await
-    {
-        Ok(listed) => listed.into_inner().hosts,
-        Err(refusal) => return failed(page.language, &refusal),
-    };
+    let hosts = page
+        .require(page.console.calls.look().list_named_hosts(Request::new(ListNamedHostsRequest {})).await)?
+        .hosts;
     let members = known_hosts(&page).into_iter().chain(known.clone()).collect();
     let body = html! {
         (named_part(&page, &hosts, known))
         (group_part(&page, &groups, members))
         (chap_part(&page, &credentials, known_entries(&page)))
     };
-    respond(&page, html! {}, body)
+    Ok(respond(&page, html! {}, body))
 }
 
 fn named_part(page: &Page, hosts: &[NamedHost], known: Vec<(String, String)>) -> Markup {
@@ -263,18 +256,13 @@ fn named_part(page: &Page, hosts: &[NamedHost], known: Vec<(String, String)>) ->
             row_actions(html! { (edit) (remove) }),
         ]
     });
-    let head = [
-        page.label("console-named-host"),
-        page.label("console-initiators"),
-        page.label("console-volumes"),
-        "",
-    ];
+    let head = ["console-named-host", "console-initiators", "console-volumes", ""];
     let add =
         page.dialog("change_host", "console-add-host-title", "console-save").hidden("create", true).fields([
             Field::text("name", "console-host-name"),
             Field::suggesting("initiators", "console-initiators-to-add", known),
         ]);
-    card(page.label("console-hosts"), add, table(page.view(), &head, &rows.collect::<Vec<_>>()))
+    card(page.label("console-hosts"), add, page.table(&head, rows))
 }
 
 fn name_and_target(name: &str, target: &str) -> Markup {
@@ -310,8 +298,7 @@ fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -
             row_actions(html! { (take_out) (remove) }),
         ]
     });
-    let head =
-        [page.label("console-group"), page.label("console-initiators"), page.label("console-volumes"), ""];
+    let head = ["console-group", "console-initiators", "console-volumes", ""];
     let edit = page
         .dialog("change_host_group", "console-edit-group-title", "console-save")
         .help("console-group-help")
@@ -319,7 +306,7 @@ fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -
             Field::text("name", "console-group-name"),
             Field::suggesting("added", "console-initiators-to-add", known).optional(),
         ]);
-    card(page.label("console-host-groups"), edit, table(page.view(), &head, &rows.collect::<Vec<_>>()))
+    card(page.label("console-host-groups"), edit, page.table(&head, rows))
 }
 
 fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) -> Markup {
@@ -330,12 +317,7 @@ fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) ->
             [&chap.incoming, &chap.outgoing].map(|user| cell(user.as_ref().map_or("", |user| &user.user)));
         vec![cell(&chap.initiator), incoming, outgoing, row_actions(remove)]
     });
-    let head = [
-        page.label("console-initiator"),
-        page.label("console-chap-user"),
-        page.label("console-mutual-chap-user"),
-        "",
-    ];
+    let head = ["console-initiator", "console-chap-user", "console-mutual-chap-user", ""];
     let set = page.dialog("set_chap", "console-set-chap-title", "console-save").fields([
         Field::suggesting("initiator", "console-chap-owner", known),
         Field::text("incoming.user", "console-chap-user"),
@@ -343,16 +325,13 @@ fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) ->
         Field::text("outgoing.user", "console-mutual-chap-user").optional(),
         Field::secret("outgoing.secret", "console-mutual-chap-secret", "off").optional(),
     ]);
-    card(page.label("console-chap"), set, table(page.view(), &head, &rows.collect::<Vec<_>>()))
+    card(page.label("console-chap"), set, page.table(&head, rows))
 }
 
 /// `GET /hosts/reservations`
-pub async fn reservations(page: Page) -> Response {
+pub async fn reservations(page: Page) -> Result<Response, Unavailable> {
     let wanted = Request::new(ListReservationsRequest::default());
-    let reservations = match page.console.calls.look().list_reservations(wanted).await {
-        Ok(listed) => listed.into_inner().reservations,
-        Err(refusal) => return failed(page.language, &refusal),
-    };
+    let reservations = page.require(page.console.calls.look().list_reservations(wanted).await)?.reservations;
     let columns: [Column<Reservation>; 5] = [
         Column::sorted(page.label("console-volume"), "volume", |reservation| Key::text(&reservation.volume)),
         Column::plain(page.label("console-type")),
@@ -392,9 +371,9 @@ pub async fn reservations(page: Page) -> Response {
         ];
         (volume.clone(), cells)
     });
-    respond(
+    Ok(respond(
         &page,
         html! {},
         searchable(&page, html! { p.muted { (page.label("console-reservations-help")) } (rows) }),
-    )
+    ))
 }

@@ -75,6 +75,15 @@ impl FromRequestParts<Console> for Page {
     }
 }
 
+/// The response when a page cannot be rendered.
+pub struct Unavailable(Box<Response>);
+
+impl IntoResponse for Unavailable {
+    fn into_response(self) -> Response {
+        *self.0
+    }
+}
+
 impl Page {
     pub fn view(&self) -> View<'_> {
         View { console: &self.console, session: &self.session, language: self.language }
@@ -90,13 +99,28 @@ impl Page {
         self.language.render(message)
     }
 
+    /// A table whose columns are titled by these labels. The column of buttons has the empty one.
+    pub fn table(&self, labels: &[&'static str], rows: impl IntoIterator<Item = Vec<Markup>>) -> Markup {
+        let head = Vec::from_iter(labels.iter().map(|id| if id.is_empty() { "" } else { self.label(id) }));
+        super::html::table(self.view(), &head, &Vec::from_iter(rows))
+    }
+
     pub fn may(&self, least: Role) -> bool {
         self.view().may(least)
     }
 
-    /// Why there is no status. A page that shows nothing else responds with this.
-    pub fn status_error(&self) -> Option<Response> {
-        self.status_error.as_ref().map(|error| super::html::failed(self.language, error))
+    /// Fails without a status, for a page that shows nothing else.
+    pub fn require_status(&self) -> Result<(), Unavailable> {
+        self.status_error.as_ref().map_or(Ok(()), |error| Err(self.unavailable(error)))
+    }
+
+    /// The answer to a query that the page cannot do without.
+    pub fn require<T>(&self, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Unavailable> {
+        answer.map(tonic::Response::into_inner).map_err(|error| self.unavailable(&error))
+    }
+
+    fn unavailable(&self, error: &tonic::Status) -> Unavailable {
+        Unavailable(Box::new(super::html::failed(self.language, error)))
     }
 
     pub fn node(&self, name: &str) -> Option<&Node> {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::dialog::{Dialog, Field};
 use super::html::cell;
-use super::layout::{Content, Page};
+use super::layout::{Content, Page, Unavailable};
 use super::widgets::{badge, card, facts, row_actions};
 use gemel_message::message;
 use gemel_rpc::management::{Cluster, Node, NodeState};
@@ -13,10 +13,8 @@ use gemel_rpc::text::decode;
 use gemel_rpc::time::show_duration;
 
 /// `GET /nodes`
-pub async fn nodes(page: Page) -> Response {
-    if let Some(error) = page.status_error() {
-        return error;
-    }
+pub async fn nodes(page: Page) -> Result<Response, Unavailable> {
+    page.require_status()?;
     let (status, cluster) = (&page.status, page.console.control.members.cluster());
     let main = html! {
         div.columns {
@@ -52,13 +50,13 @@ pub async fn nodes(page: Page) -> Response {
         (download("console-bundle-title", "/download/support").help("console-bundle-help"))
         (shut_down.danger(&status.cluster, "console-shut-down-cluster-warning"))
     };
-    page.respond(Content {
+    Ok(page.respond(Content {
         title: page.label("console-nodes"),
         actions,
         main,
         is_live: true,
         ..Content::default()
-    })
+    }))
 }
 
 /// What is known of any member, node or witness.

@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use tonic::Request;
 
 use super::dialog::{Dialog, Field};
-use super::html::{cell, failed, table, time};
-use super::layout::{Content, Page};
+use super::html::{cell, time};
+use super::layout::{Content, Page, Unavailable};
 use super::widgets::{card, facts, row_actions, volume_link};
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
@@ -14,11 +14,10 @@ use gemel_rpc::management::{ListPoliciesRequest, Policy};
 use gemel_rpc::time::show_duration;
 
 /// `GET /policies`
-pub async fn policies(page: Page) -> Response {
-    let policies = match page.console.calls.look().list_policies(Request::new(ListPoliciesRequest {})).await {
-        Ok(listed) => listed.into_inner().policies,
-        Err(refusal) => return failed(page.language, &refusal),
-    };
+pub async fn policies(page: Page) -> Result<Response, Unavailable> {
+    let policies = page
+        .require(page.console.calls.look().list_policies(Request::new(ListPoliciesRequest {})).await)?
+        .policies;
     let count = page.status.volumes.iter().filter(|volume| volume.protected == Some(false)).count();
     let main = html! {
         @if count > 0 { p.notice { a href="/volumes?view=unprotected" { (page.text(&message!("console-unprotected-count", count))) } } }
@@ -31,13 +30,13 @@ pub async fn policies(page: Page) -> Response {
         .primary();
     let add = add.hidden("create", true).field(Field::text("name", "console-name"));
     let add = add.fields(schedule_fields()).fields(rule_fields(&page, &Policy::default()));
-    page.respond(Content {
+    Ok(page.respond(Content {
         title: page.label("console-policies"),
         actions: html! { (add) },
         main,
         is_live: true,
         ..Content::default()
-    })
+    }))
 }
 
 fn schedule_fields() -> [Field; 5] {
@@ -110,9 +109,13 @@ fn policy_part(page: &Page, policy: &Policy) -> Markup {
         ];
         texts.into_iter().map(cell).chain([row_actions(remove)]).collect()
     });
-    let head =
-        ["console-schedule-interval", "console-time", "console-schedule-keep", "console-schedule-protection"];
-    let head: Vec<_> = head.into_iter().map(|id| page.label(id)).chain([""]).collect();
+    let head = [
+        "console-schedule-interval",
+        "console-time",
+        "console-schedule-keep",
+        "console-schedule-protection",
+        "",
+    ];
     let attached = html! {
         @for label in &policy.attached_labels { span.tag { (label) } " " }
         @for volume in &policy.volumes { (volume_link(volume)) " " }
@@ -129,7 +132,7 @@ fn policy_part(page: &Page, policy: &Policy) -> Markup {
             (page.label("console-point-in-time-recovery"), cell(window.unwrap_or_default())),
             (page.label("console-policy-remote"), cell(&policy.remote)),
         ]))
-        (table(page.view(), &head, &rows.collect::<Vec<Vec<Markup>>>()))
+        (page.table(&head, rows))
     };
     let buttons = html! {
         (attachment("console-attach-title", "console-save"))

@@ -1,18 +1,14 @@
 //! Gives a host a disk in one dialog: creates the volume if it is new, names the host if it has no name, and maps the
 //! volume as a LUN.
 
-use axum::body::Bytes;
-use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Map, Value, json};
 
-use super::Console;
 use super::actions::{Refusal, Submission};
 use super::dialog::{Dialog, Field};
 use super::host_commands::KINDS;
 use super::host_pages::initiator_field;
 use super::layout::Page;
-use super::visitor::SignedInUser;
 use gemel_cluster::name::{HostName, InitiatorName};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::access::AllowedInitiator;
@@ -47,11 +43,7 @@ pub fn allow_dialog<'a>(page: &'a Page, volume: Option<&str>) -> Dialog<'a> {
 }
 
 /// `POST /present`
-pub async fn present(State(console): State<Console>, user: SignedInUser, body: Bytes) -> Response {
-    let form = match Submission::new(&console, user, &body) {
-        Ok(form) => form,
-        Err(expired) => return *expired,
-    };
+pub async fn present(form: Submission) -> Response {
     let presented = async {
         let entry = entry(&form)?;
         match form.fields.get("volume").trim() {
@@ -70,7 +62,7 @@ pub async fn present(State(console): State<Console>, user: SignedInUser, body: B
 }
 
 /// The host or group that the form names. It is checked first, so that a typing error changes nothing.
-fn entry(form: &Submission<'_>) -> Result<AllowedInitiator, Refusal> {
+fn entry(form: &Submission) -> Result<AllowedInitiator, Refusal> {
     let typed = form.fields.get("initiator").trim().trim_start_matches("InitiatorName=");
     let entry =
         typed.parse::<AllowedInitiator>().map_err(|error| Refusal::at("initiator", error.to_message()))?;
@@ -86,7 +78,7 @@ fn entry(form: &Submission<'_>) -> Result<AllowedInitiator, Refusal> {
     Ok(entry)
 }
 
-async fn create_and_allow(form: &Submission<'_>, entry: AllowedInitiator) -> Result<Response, Refusal> {
+async fn create_and_allow(form: &Submission, entry: AllowedInitiator) -> Result<Response, Refusal> {
     let request = schema::read(
         "CreateVolumeRequest",
         ["name", "size_bytes"].map(|name| (name, form.fields.get(name))),
@@ -108,7 +100,7 @@ async fn create_and_allow(form: &Submission<'_>, entry: AllowedInitiator) -> Res
 
 /// Allows access. Returns the entry that was made.
 async fn allow(
-    form: &Submission<'_>,
+    form: &Submission,
     volume: &str,
     entry: AllowedInitiator,
 ) -> Result<AllowedInitiator, Refusal> {
@@ -118,13 +110,13 @@ async fn allow(
 }
 
 /// What the requests of a bulk action that allows access have in common.
-pub async fn bulk_request(form: &Submission<'_>) -> Result<Map<String, Value>, Refusal> {
+pub async fn bulk_request(form: &Submission) -> Result<Map<String, Value>, Refusal> {
     Ok(access_request(form, entry(form)?).await?.1)
 }
 
 /// The entry to make, and the request without its volume. It asks for a LUN where that is possible, and names the host for that.
 async fn access_request(
-    form: &Submission<'_>,
+    form: &Submission,
     mut entry: AllowedInitiator,
 ) -> Result<(AllowedInitiator, Map<String, Value>), Refusal> {
     let (control, is_set) = (&form.console.control, |name| !form.fields.get(name).is_empty());

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use tonic::Request;
 
 use super::dialog::Field;
-use super::html::{cell, table, time};
+use super::html::{cell, time};
 use super::layout::Page;
 use super::replication_page::remote_choice;
 use super::widgets::{card, volume_link};
@@ -103,7 +103,7 @@ fn disks(page: &Page, machines: &[RecoveryMachine]) -> Markup {
         "console-volume",
     ];
     html! {
-        (table(page.view(), &head.map(|id| page.label(id)), &rows))
+        (page.table(&head, rows))
         @if all.len() > MAX_ROWS { p { (page.text(&message!("console-and-more", count = all.len() - MAX_ROWS))) } }
     }
 }

@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use tonic::Request;
 
 use super::dialog::Field;
-use super::html::{cell, failed, table, time};
-use super::layout::{Content, Page};
+use super::html::{cell, time};
+use super::layout::{Content, Page, Unavailable};
 use super::widgets::{card, meter, row_actions, volume_link};
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{ListRemotesRequest, Remote, Replication};
@@ -14,17 +14,22 @@ use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_duration;
 
 /// `GET /replication`
-pub async fn replication(page: Page) -> Response {
-    let remotes = match page.console.calls.look().list_remotes(Request::new(ListRemotesRequest {})).await {
-        Ok(listed) => listed.into_inner().remotes,
-        Err(refusal) => return failed(page.language, &refusal),
-    };
+pub async fn replication(page: Page) -> Result<Response, Unavailable> {
+    let remotes = page
+        .require(page.console.calls.look().list_remotes(Request::new(ListRemotesRequest {})).await)?
+        .remotes;
     let mut all: Vec<_> =
         page.status.volumes.iter().filter_map(|volume| volume.replication.as_ref()).collect();
     all.sort_by_key(|own| (["ok", "transferring"].contains(&own.state.as_str()), &own.volume));
     let rows: Vec<_> = all.iter().take(MAX_ROWS).map(|own| row(&page, own, &remotes)).collect();
-    let head =
-        ["console-volume", "console-direction", "console-state", "console-last-point", "console-objective"];
+    let head = [
+        "console-volume",
+        "console-direction",
+        "console-state",
+        "console-last-point",
+        "console-objective",
+        "",
+    ];
     let remote_rows: Vec<_> = remotes.iter().map(|remote| remote_row(&page, remote)).collect();
     let remote_head = [
         "console-name",
@@ -32,9 +37,8 @@ pub async fn replication(page: Page) -> Response {
         "console-space-here",
         "console-keep-points",
         "console-bandwidth-limits",
+        "",
     ];
-    let labels =
-        |ids: [&'static str; 5]| ids.map(|id| page.label(id)).into_iter().chain([""]).collect::<Vec<_>>();
     let pairing = html! {
         (page.dialog("add_remote", "console-add-remote-title", "console-save").for_administrators().help("console-add-remote-help")
             .fields([Field::text("name", "console-name"), Field::secret("token", "console-pairing-token", "off"), addresses()]))
@@ -45,12 +49,12 @@ pub async fn replication(page: Page) -> Response {
     let main = html! {
         @if !(all.is_empty() && remotes.is_empty()) { (recovery) }
         (card(page.label("console-replicated-volumes"), "", html! {
-            (table(page.view(), &labels(head), &rows))
+            (page.table(&head, rows))
             @if all.len() > MAX_ROWS {
                 p { (page.language.render(&gemel_message::message!("console-and-more", count = all.len() - MAX_ROWS))) }
             }
         }))
-        (card(page.label("console-remotes"), pairing, table(page.view(), &labels(remote_head), &remote_rows)))
+        (card(page.label("console-remotes"), pairing, page.table(&remote_head, remote_rows)))
     };
     let actions = html! {
         @if !remotes.is_empty() {
@@ -59,13 +63,13 @@ pub async fn replication(page: Page) -> Response {
                 .fields([Field::text("volumes", "console-volumes"), remote_choice(&remotes)]).fields(schedule(None)))
         }
     };
-    page.respond(Content {
+    Ok(page.respond(Content {
         title: page.label("console-replication"),
         actions,
         main,
         is_live: true,
         ..Content::default()
-    })
+    }))
 }
 
 /// A replication's state, with its progress or its problem.

@@ -94,9 +94,7 @@ fn refused(error: &SignInError, page: Markup) -> Response {
 
 /// Sets the session cookie and redirects to the requested page.
 fn start_session(console: &Console, key: &str, language: Language, next: &str) -> Response {
-    let is_own =
-        next.starts_with('/') && !next.starts_with("//") && next.bytes().all(|byte| byte.is_ascii_graphic());
-    let next = if is_own && !next.contains('\\') { next } else { "/" };
+    let next = super::actions::own_page(next);
     let session = session_cookie_text(console.is_tls(), key, MAX_SESSION_AGE.as_secs());
     let language = language_cookie(language.words().code);
     let cookies =

@@ -7,7 +7,7 @@ use tonic::Request;
 
 use super::Console;
 use super::dialog::{Dialog, Field};
-use super::html::{cell, table, time};
+use super::html::{cell, time};
 use super::layout::Page;
 use super::list::{Column, Key, Row, list};
 use super::widgets::{card, row_actions, volume_link};
@@ -133,12 +133,7 @@ fn schedule_part(page: &Page, volume: &Volume) -> Markup {
             row_actions(remove),
         ]
     });
-    let head = [
-        page.label("console-schedule-interval"),
-        page.label("console-schedule-keep"),
-        page.label("console-schedule-protection"),
-        "",
-    ];
+    let head = ["console-schedule-interval", "console-schedule-keep", "console-schedule-protection", ""];
     let set =
         page.dialog("set_snapshot_schedule", "console-schedule-title", "console-save").for_administrators();
     let set = set.about(name).hidden("volume", name).fields([
@@ -147,7 +142,7 @@ fn schedule_part(page: &Page, volume: &Volume) -> Markup {
         Field::text("schedule.protect_seconds", "console-schedule-protection-field").optional(),
         Field::confirmation("console-schedule-warning", name).optional(),
     ]);
-    card(page.label("console-schedules"), set, table(page.view(), &head, &rows.collect::<Vec<_>>()))
+    card(page.label("console-schedules"), set, page.table(&head, rows))
 }
 
 /// The retention window: its oldest recovery point, cloning and rolling back to a point in time, and its length.

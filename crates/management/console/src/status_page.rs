@@ -7,7 +7,7 @@ use maud::{Markup, PreEscaped, html};
 use super::alert_page::active_alerts;
 use super::chart::Series;
 use super::disk_page::{pool_title, unknown_pool, warning_percent};
-use super::layout::{Content, Page};
+use super::layout::{Content, Page, Unavailable};
 use super::picture;
 use super::widgets::{badge, capacity, card, meter, tabs};
 use super::words::Words;
@@ -37,10 +37,8 @@ pub enum Grade {
 pub type Answer = (Grade, String);
 
 /// `GET /`
-pub async fn status(page: Page) -> Response {
-    if let Some(error) = page.status_error() {
-        return error;
-    }
+pub async fn status(page: Page) -> Result<Response, Unavailable> {
+    page.require_status()?;
     let (status, words) = (&page.status, page.language.words());
     let activities = page.console.calls.look().activities().await;
     let chosen = page.query.get("days").parse().ok();
@@ -51,13 +49,13 @@ pub async fn status(page: Page) -> Response {
         (overview(status, words, warning_percent(&page.console)))
         (card(page.label("console-performance"), tabs(page.label("console-period"), periods), activity(status, words, &activities, days)))
     };
-    page.respond(Content {
+    Ok(page.respond(Content {
         title: page.label("console-status"),
         main,
         is_live: true,
         has_charts: true,
         ..Content::default()
-    })
+    }))
 }
 
 /// Everything above the charts.

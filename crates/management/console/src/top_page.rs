@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use tonic::Request;
 
 use super::chart::Series;
-use super::html::{cell, table};
+use super::html::cell;
 use super::layout::{Content, Page};
 use super::widgets::{card, meter, tabs};
 use gemel_message::message;
@@ -106,10 +106,9 @@ fn tables(page: &Page, load: &Load) -> Markup {
                 cell(latency(load.latency_us())),
             ]
         });
-        let head = [column, "console-iops", "console-read", "console-written", "console-latency"]
-            .map(|id| page.label(id));
+        let head = [column, "console-iops", "console-read", "console-written", "console-latency"];
         let rows: Vec<_> = rows.collect();
-        let body = html! { @if rows.is_empty() { p.empty { (page.label("console-idle")) } } @else { (table(page.view(), &head, &rows)) } };
+        let body = html! { @if rows.is_empty() { p.empty { (page.label("console-idle")) } } @else { (page.table(&head, rows)) } };
         card(page.label(title), "", body)
     };
     html! {

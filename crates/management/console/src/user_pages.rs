@@ -1,17 +1,13 @@
 //! The Users page, and the signed-in user's account.
 
-use axum::body::Bytes;
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
-use super::Console;
 use super::actions::{Refusal, Submission};
 use super::dialog::Field;
-use super::html::{cell, table, time};
+use super::html::{cell, time};
 use super::layout::{Content, Page};
-use super::visitor::SignedInUser;
 use super::widgets::{card, facts, row_actions};
 use gemel_cluster::state::user::Role;
 use gemel_control::accounts::SignInError;
@@ -32,17 +28,11 @@ pub async fn users(page: Page) -> Response {
         return StatusCode::FORBIDDEN.into_response();
     }
     let rows: Vec<_> = page.console.control.users.users().iter().map(|user| user_row(&page, user)).collect();
-    let head = [
-        page.label("console-name"),
-        page.label("console-role"),
-        page.label("console-password"),
-        page.label("console-api-tokens"),
-        "",
-    ];
+    let head = ["console-name", "console-role", "console-password", "console-api-tokens", ""];
     let scopes = page.console.calls.look().list_scopes(tonic::Request::new(ListScopesRequest {})).await;
     let scopes = scopes.map(|listed| listed.into_inner().scopes).unwrap_or_default();
     let main = html! {
-        section.card { p.muted { (page.label("console-roles-help")) } (table(page.view(), &head, &rows)) }
+        section.card { p.muted { (page.label("console-roles-help")) } (page.table(&head, rows)) }
         @if !scopes.is_empty() { (scope_part(&page, &scopes)) }
     };
     let add = page.dialog("add_user", "console-add-user-title", "console-add").primary().fields([
@@ -72,8 +62,8 @@ fn scope_part(page: &Page, scopes: &[TokenScope]) -> Markup {
             row_actions(change),
         ]
     };
-    let head = [page.label("console-name"), page.label("console-volumes"), ""];
-    card(page.label("console-scopes"), "", table(page.view(), &head, &Vec::from_iter(scopes.iter().map(row))))
+    let head = ["console-name", "console-volumes", ""];
+    card(page.label("console-scopes"), "", page.table(&head, scopes.iter().map(row)))
 }
 
 fn user_row(page: &Page, user: &User) -> Vec<Markup> {
@@ -159,20 +149,9 @@ fn qr_code(text: &str) -> Markup {
 }
 
 /// `POST /account/second-factor`
-pub async fn change_second_factor(
-    State(console): State<Console>,
-    user: SignedInUser,
-    body: Bytes,
-) -> Response {
-    let form = match Submission::new(&console, user, &body) {
-        Ok(form) => form,
-        Err(expired) => return *expired,
-    };
-    match console
-        .accounts
-        .change_second_factor(&form.session, form.fields.get("present"), form.fields.get("code"))
-        .await
-    {
+pub async fn change_second_factor(form: Submission) -> Response {
+    let (password, code) = (form.fields.get("present"), form.fields.get("code"));
+    match form.console.accounts.change_second_factor(&form.session, password, code).await {
         Ok(()) => form.finish(true, cell(form.language.label("console-second-factor-changed")), "/account"),
         Err(error) => form.refuse(&Refusal::at(
             if error == SignInError::Wrong { "present" } else { "code" },
@@ -197,13 +176,7 @@ fn token_part(page: &Page) -> Markup {
             remove,
         ]
     });
-    let head = [
-        page.label("console-name"),
-        page.label("console-role"),
-        page.label("console-created"),
-        page.label("console-expires"),
-        "",
-    ];
+    let head = ["console-name", "console-role", "console-created", "console-expires", ""];
     let create =
         page.dialog("create_api_token", "console-create-token-title", "console-create").role(Role::Viewer);
     let create = create.hidden("user", &actor.name).fields([
@@ -215,20 +188,16 @@ fn token_part(page: &Page) -> Markup {
     ]);
     let body = html! {
         p.muted { (page.label("console-api-tokens-help")) " " a href="/api/v1/openapi.json" { "/api/v1/openapi.json" } }
-        (table(page.view(), &head, &rows.collect::<Vec<_>>()))
+        (page.table(&head, rows))
     };
     card(page.label("console-api-tokens"), create, body)
 }
 
 /// `POST /account/password`
-pub async fn change_password(State(console): State<Console>, user: SignedInUser, body: Bytes) -> Response {
-    let form = match Submission::new(&console, user, &body) {
-        Ok(form) => form,
-        Err(expired) => return *expired,
-    };
+pub async fn change_password(form: Submission) -> Response {
     let (present, new) = (form.fields.get("present"), form.fields.get("password"));
     let changed = if new == form.fields.get("again") {
-        console.accounts.change_password(&form.session, present, new).await
+        form.console.accounts.change_password(&form.session, present, new).await
     } else {
         Err(SignInError::Different)
     };

@@ -6,8 +6,8 @@ use tonic::Request;
 
 use super::dialog::{Dialog, Field};
 use super::host_pages::initiator_field;
-use super::html::{cell, failed, hidden, time};
-use super::layout::{Content, Page};
+use super::html::{cell, hidden, time};
+use super::layout::{Content, Page, Unavailable};
 use super::list::{Column, Key, Row, list, search};
 use super::visitor::{EACH, EACH_FIELD};
 use super::volume_page::{labels, node_choices, state, tier_field};
@@ -20,10 +20,8 @@ use gemel_rpc::management::{ListVolumesRequest, Volume};
 use gemel_rpc::size::show as size;
 
 /// `GET /volumes`
-pub async fn volumes(page: Page) -> Response {
-    if let Some(error) = page.status_error() {
-        return error;
-    }
+pub async fn volumes(page: Page) -> Result<Response, Unavailable> {
+    page.require_status()?;
     let is_deleted = page.query.get("view") == "deleted";
     let is_unprotected = page.query.get("view") == "unprotected";
     let wanted = ListVolumesRequest {
@@ -33,10 +31,8 @@ pub async fn volumes(page: Page) -> Response {
         ..Default::default()
     };
     let table = if is_deleted {
-        match page.console.calls.look().list_volumes(Request::new(wanted)).await {
-            Ok(listed) => deleted_table(&page, &listed.get_ref().volumes),
-            Err(refusal) => return failed(page.language, &refusal),
-        }
+        let listed = page.require(page.console.calls.look().list_volumes(Request::new(wanted)).await)?;
+        deleted_table(&page, &listed.volumes)
     } else {
         live_table(&page, page.status.volumes.iter().filter(|volume| wanted.matches(volume)).collect())
     };
@@ -57,7 +53,7 @@ pub async fn volumes(page: Page) -> Response {
         }
     };
     let actions = html! { (present::dialog(&page).primary()) (create_dialog(&page)) (bulk_dialog(&page)) };
-    page.respond(Content { title, actions, main, is_live: true, ..Content::default() })
+    Ok(page.respond(Content { title, actions, main, is_live: true, ..Content::default() }))
 }
 
 fn create_dialog(page: &Page) -> Dialog<'_> {

@@ -8,7 +8,7 @@ use tonic::Request;
 
 use super::dialog::{Dialog, Field};
 use super::host_pages::{access_mode, connected_part, rejected_logins_part, revoke_dialog};
-use super::html::{cell, table};
+use super::html::cell;
 use super::layout::{Content, Page};
 use super::replication_page;
 use super::snapshot_part::{clone_dialog, create_dialog, snapshot_parts, snapshots_of};
@@ -202,7 +202,7 @@ fn access_table(page: &Page, access: &[AccessEntry]) -> Markup {
     };
     html! {
         h3 { (page.label("console-allowed-hosts")) }
-        (table(page.view(), &[page.label("console-initiator"), page.label("console-access"), ""], &access.iter().map(row).collect::<Vec<_>>()))
+        (page.table(&["console-initiator", "console-access", ""], access.iter().map(row)))
     }
 }
 

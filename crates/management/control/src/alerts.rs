@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -19,6 +19,7 @@ use super::control::{Control, Refusal, now_ms};
 use gemel_alerts::message::{Message, Sender};
 use gemel_alerts::watch::{AlertTracker, RecentEvents};
 use gemel_alerts::{deliver, escalation};
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
 use gemel_message::{ToMessage, message};
@@ -131,7 +132,7 @@ impl Alerts {
     /// The delivery status of a recipient.
     #[must_use]
     pub fn delivery(&self, name: &AlertName) -> Delivery {
-        self.deliveries.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned().unwrap_or_default()
+        self.deliveries.lock().get(name).cloned().unwrap_or_default()
     }
 
     /// Updates the recipients to match the control state.
@@ -144,7 +145,7 @@ impl Alerts {
             }
             is_unchanged
         });
-        let mut deliveries = self.deliveries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut deliveries = self.deliveries.lock();
         deliveries.retain(|name, _| targets.contains_key(name));
         for (name, target) in targets {
             recipients.entry(name).or_insert_with(|| Recipient {
@@ -232,7 +233,7 @@ impl Alerts {
         message: &Message,
         error: Option<gemel_message::Message>,
     ) {
-        let mut deliveries = self.deliveries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut deliveries = self.deliveries.lock();
         let delivery = deliveries.entry(name.clone()).or_default();
         let was_well = delivery.trouble.is_empty();
         match &error {

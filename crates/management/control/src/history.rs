@@ -7,12 +7,13 @@
 use std::collections::VecDeque;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::control::{Control, now_ms};
+use gemel_base::sync::Mutex;
 use gemel_node::engine::EngineReport;
 use gemel_peer::authority::write_public;
 use gemel_volume::statistics::OperationKind;
@@ -127,12 +128,12 @@ impl History {
     /// This node's recent activity, labelled `node` and downsampled for a chart.
     #[must_use]
     pub fn activity(&self, node: &str) -> Activity {
-        let rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
+        let rings = self.rings.lock();
         Activity { node: node.to_owned(), hour: downsampled(&rings.fine), month: downsampled(&rings.coarse) }
     }
 
     fn add(&self, now_ms: u64, report: &EngineReport) -> Option<FileUpdate> {
-        let mut rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rings = self.rings.lock();
         let totals = Totals::of(report);
         let (before_ms, before) = rings.before.replace((now_ms, totals.clone()))?;
         let seconds = now_ms.saturating_sub(before_ms) as f64 / 1000.0;
@@ -318,7 +319,7 @@ mod tests {
         for look in 0..20_000 {
             let _ = history.add(look * 10_000, &report(if look % 2 == 0 { &[100] } else { &[] }));
         }
-        let rings = history.rings.lock().unwrap();
+        let rings = history.rings.lock();
         assert_eq!((rings.fine.len(), rings.coarse.len()), (FINE, 19_999 / FINE_PER_COARSE));
         assert!(rings.fine.iter().all(|sample| sample.operations[1] <= 0.1));
     }

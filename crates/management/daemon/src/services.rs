@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
@@ -54,9 +55,9 @@ const MAX_JOIN_BYTES: usize = 4 << 10;
 pub(crate) fn spawn_on<S: 'static>(
     service: &Arc<S>,
     work: impl AsyncFnOnce(Arc<S>) + 'static,
-) -> tokio::task::JoinHandle<()> {
+) -> JoinHandle<()> {
     let service = service.clone();
-    tokio::task::spawn_local(async move { work(service).await })
+    spawn_local(async move { work(service).await })
 }
 
 /// The services that share the cluster port with the quorum protocol.
@@ -71,7 +72,7 @@ pub fn cluster_port_routes(late: &DeferredRoutes) -> Routes {
 /// The running services.
 pub struct Services {
     stopping: watch::Sender<bool>,
-    background: Vec<tokio::task::JoinHandle<()>>,
+    background: Vec<JoinHandle<()>>,
     /// Clients for the other node, if there is one.
     pub others: Option<PeerClients>,
 }
@@ -96,19 +97,17 @@ impl Services {
             }
             None => None,
         };
-        let (join_service, others) = match config.pair.as_ref().zip(keys.clone()) {
-            Some((settings, keys)) => {
-                let join_service = JoinService::new(JoinServiceSetup {
-                    cluster: config.cluster.clone(),
-                    own: config.node.clone(),
-                    settings: settings.clone(),
-                    state_dir: config.state_dir.clone(),
-                    report: join_event_reporter(events.clone()),
-                });
-                (Some(Arc::new(join_service)), Some(PeerClients::new(settings, keys)))
-            }
-            None => (None, None),
-        };
+        let join_service = config.pair.as_ref().map(|settings| {
+            Arc::new(JoinService::new(JoinServiceSetup {
+                cluster: config.cluster.clone(),
+                own: config.node.clone(),
+                settings: settings.clone(),
+                state_dir: config.state_dir.clone(),
+                report: join_event_reporter(events.clone()),
+            }))
+        });
+        let others =
+            config.pair.as_ref().zip(keys.clone()).map(|(settings, keys)| PeerClients::new(settings, keys));
         let consoles = certificate::addresses(config);
         let mut listening = consoles.iter().zip(&config.console.listen);
         let for_others = listening.find(|(_, address)| !address.ip().is_loopback());
@@ -141,15 +140,7 @@ impl Services {
             certificate: is_served.then(|| certificate::open_or_substitute(config)).transpose()?,
             open_metrics: config.console.open_metrics,
         };
-        let looking = tokio::task::spawn_local(history.run(control.clone()));
-        let watching = pool_watch::run(control.clone(), config.state_dir.clone(), events.clone());
-        let watching = tokio::task::spawn_local(watching);
-        let keeping = spawn_on(&control.snapshots, async |own| own.keep_clock().await);
-        let asking = tokio::task::spawn_local(disk_health::run(
-            control.clone(),
-            events.clone(),
-            config.pool.retire_failing_disks,
-        ));
+
         if let (Some(keys), Some(join_service)) = (keys, join_service) {
             let check = move |request| check_caller(&keys, request);
             let guarded = tonic::service::interceptor::InterceptedService::new(management.clone(), check);
@@ -163,21 +154,26 @@ impl Services {
             // This is the only place that sets it.
             let _ = late.set(routes);
         }
-        let mut background = vec![looking, watching, keeping, asking, tokio::task::spawn_local(alerts.run())];
-        background.push(serve_locally(config, management, events.faults().clone(), stop));
-        background.push(tokio::task::spawn_local(service.clone().watch_differences()));
-        let replicating = gemel_api::replication::run(service.clone(), config.replication.listen.clone());
-        background.push(tokio::task::spawn_local(replicating));
-        background.push(tokio::task::spawn_local(service.clone().follow_policies()));
-        background.push(tokio::task::spawn_local(service.clone().rebalance_after_outages()));
-        background.push(tokio::task::spawn_local(service.clone().copy_peer_events()));
-        background.push(tokio::task::spawn_local(service.watch_hosts()));
-        background.push(spawn_on(&control.hosts, async |own| own.sample_load().await));
-        background.extend(power.map(|power| tokio::task::spawn_local(power.run())));
+        let mut background = vec![
+            spawn_local(history.run(control.clone())),
+            spawn_local(pool_watch::run(control.clone(), config.state_dir.clone(), events.clone())),
+            spawn_on(&control.snapshots, async |own| own.keep_clock().await),
+            spawn_local(disk_health::run(control.clone(), events.clone(), config.pool.retire_failing_disks)),
+            spawn_local(alerts.run()),
+            serve_locally(config, management, events.faults().clone(), stop),
+            spawn_local(service.clone().watch_differences()),
+            spawn_local(gemel_api::replication::run(service.clone(), config.replication.listen.clone())),
+            spawn_local(service.clone().follow_policies()),
+            spawn_local(service.clone().rebalance_after_outages()),
+            spawn_local(service.clone().copy_peer_events()),
+            spawn_local(service.watch_hosts()),
+            spawn_on(&control.hosts, async |own| own.sample_load().await),
+        ];
+        background.extend(power.map(|power| spawn_local(power.run())));
         if !config.events.syslog.is_empty() {
             let sending =
                 gemel_node::syslog::run(known, config.node.to_string(), config.events.syslog.clone());
-            background.push(tokio::task::spawn_local(sending));
+            background.push(spawn_local(sending));
         }
         background.extend(serve_console(config, console, events)?);
         Ok(Self { stopping, background, others })
@@ -186,7 +182,7 @@ impl Services {
     /// Stops accepting calls.
     pub fn stop(self) {
         self.stopping.send_replace(true);
-        self.background.iter().for_each(tokio::task::JoinHandle::abort);
+        self.background.iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -195,7 +191,7 @@ fn serve_console(
     config: &Config,
     console: Console,
     events: &EventReporter,
-) -> Result<Vec<tokio::task::JoinHandle<()>>, Failure> {
+) -> Result<Vec<JoinHandle<()>>, Failure> {
     let certificate = console.certificate.clone();
     let tls = certificate.as_ref().map(Certificate::server).transpose()?.map(TlsAcceptor::from);
     let mut tasks = Vec::new();
@@ -211,7 +207,7 @@ fn serve_console(
             }
         }));
     }
-    tasks.extend(certificate.map(|certificate| tokio::task::spawn_local(certificate.watch(events.clone()))));
+    tasks.extend(certificate.map(|certificate| spawn_local(certificate.watch(events.clone()))));
     Ok(tasks)
 }
 
@@ -221,10 +217,10 @@ fn serve_locally(
     management: ManagementServer<Calls>,
     faults: Faults,
     mut stop: watch::Receiver<bool>,
-) -> tokio::task::JoinHandle<()> {
+) -> JoinHandle<()> {
     let path = config.management.socket.clone();
     let first = listen_locally(&path);
-    tokio::task::spawn_local(async move {
+    spawn_local(async move {
         let (file, socket) = faults.retry("management.socket", first, move || listen_locally(&path)).await;
         let stopped = async move {
             // An error means that the sender was dropped, which also means stop.
@@ -237,7 +233,7 @@ fn serve_locally(
             router.serve_with_incoming_shutdown(incoming, stopped).await.map_err(Failure::from)
         };
         // A task of its own, which answers the open calls after this one is aborted.
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the management service has stopped");
             }
@@ -246,7 +242,6 @@ fn serve_locally(
 }
 
 /// Admits administrators and nodes.
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn check_caller(keys: &Keys, mut request: Request<()>) -> Result<Request<()>, Status> {
     let certificates = request.peer_certs();
     let caller = keys.caller(certificates.as_ref().map(|certificates| certificates.as_slice()));

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use futures::FutureExt;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 
@@ -45,14 +44,13 @@ use gemel_peer::quorum::{self, QuorumHandle, QuorumSetup};
 use gemel_service::listen::listen_on_links;
 use gemel_service::logging;
 use gemel_service::notify;
+use gemel_service::program::{self, StopSignals};
 use gemel_service::terminal;
 
 /// Environment variable that passes the ID of the pool to recreate to the re-executed process.
 const RECREATE_POOL_VARIABLE: &str = "GEMEL_RENEWAL";
 /// Exit code when the daemon fails to start.
 const FAILED: u8 = 1;
-/// Exit code for a usage error (EX_USAGE).
-const USAGE: u8 = 64;
 /// Exit code after a shutdown for a power failure (EX_TEMPFAIL). The daemon should be restarted, and then waits for
 /// power.
 const POWER_FAILURE: u8 = 75;
@@ -137,13 +135,9 @@ type Failure = Box<dyn std::error::Error>;
 /// Runs `gemeld` and returns its exit code.
 #[must_use]
 pub fn run() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match program::arguments::<Arguments>() {
         Ok(arguments) => arguments,
-        Err(message) => {
-            let code = if message.use_stderr() { USAGE } else { 0 };
-            terminal::print_usage(message);
-            return ExitCode::from(code);
-        }
+        Err(code) => return code,
     };
     logging::start();
     raise_descriptor_limit();
@@ -197,11 +191,7 @@ fn after_stop(status: &str, config: &Path) -> Result<ExitCode, Failure> {
 }
 
 fn failed(text: &str) -> ExitCode {
-    let message = Message::plain(text);
-    eprintln!("gemeld: {}", terminal::error(&message));
-    if let Some(number) = message.os_error() {
-        eprintln!("  os error: {number}");
-    }
+    program::print_error("gemeld", text);
     ExitCode::from(FAILED)
 }
 
@@ -217,8 +207,7 @@ fn raise_descriptor_limit() {
 
 async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     // Install the handlers first, so that a signal during startup also causes a clean shutdown.
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut stop = StopSignals::catch()?;
     let mut config = Config::load(&arguments.config)?;
     if let Some(pair) = &mut config.pair {
         pair.speaks = pair.speaks.with(&arguments.claim_protocol);
@@ -226,8 +215,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let state = Arc::new(StateDirectory::open(&config.state_dir)?);
     tokio::select! {
         () = power::wait_for_power(config.ups.as_ref(), &config.state_dir) => {}
-        _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
-        _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
+        () = stop.recv() => return Ok(ExitCode::SUCCESS),
     }
     let keep = usize::try_from(config.events.keep.get())?;
     let (events, log, writer) = event_log::open(state.clone(), keep)?;
@@ -248,8 +236,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     tokio::task::spawn_local(decide(control.clone(), decisions));
     tokio::select! {
         accepted = control.accepted(&config.cluster) => accepted?,
-        _ = terminate.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
-        _ = interrupt.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
+        () = stop.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
     }
     // A node of a pair opens its volumes once there is quorum, which may take a while.
     let is_single = quorum.is_none();
@@ -278,13 +265,11 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let (started, starting) = oneshot::channel();
     let data_thread = data::spawn(setup, started)?;
     // The data plane may wait for disks. Exiting before it has started is at worst a crash, which loses nothing.
-    let stop_signal = async {
-        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
-    };
+
     let started = tokio::select! {
         biased;
         started = starting => started.map_err(|_| "the data service exited during startup")?,
-        () = stop_signal => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
+        () = stop.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
     };
     if let Err(error) = started {
         // A stale pool is refused if it holds a volume's only copy, but the saved control state may be outdated on
@@ -325,8 +310,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     // `Some` if the process should restart, with the ID of the pool to recreate, if any.
     let renewal = tokio::select! {
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
+        () = stop.recv() => None,
         () = control.operation.stop_wanted() => None,
         () = ended => return Err("the data service has exited; see the log for the reason".into()),
         pool = renewal => Some(Some(pool)),
@@ -361,8 +345,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let Some(pool) = renewal else { return Ok(ExitCode::SUCCESS) };
     tokio::select! {
         biased;
-        _ = terminate.recv() => Ok(ExitCode::SUCCESS),
-        _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
+        () = stop.recv() => Ok(ExitCode::SUCCESS),
         // Wait just long enough for pending signals to be delivered.
         () = tokio::time::sleep(Duration::from_millis(1)) => Err(reexec(pool.as_deref()).into()),
     }

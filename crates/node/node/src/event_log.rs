@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use super::faults::Faults;
 use super::peer_events::PeerEvents;
 use super::state_directory::{FORMER_EVENTS, PEER_EVENTS, StateDirectory, StateError};
+use gemel_base::sync::Mutex;
 use gemel_cluster::state::volume::MAX_VOLUMES;
 use gemel_message::{Message, ToMessage};
 use gemel_rpc::management;
@@ -193,14 +194,14 @@ impl EventLog {
     /// The newest `limit` events after the sequence number `after`, oldest first.
     #[must_use]
     pub fn after(&self, after: u64, limit: usize) -> Vec<Event> {
-        let recent = lock(&self.recent);
+        let recent = self.recent.lock();
         let from = recent.partition_point(|event| event.sequence <= after);
         recent.range(from.max(recent.len().saturating_sub(limit))..).cloned().collect()
     }
 
     /// Visits events from newest to oldest until `look` breaks.
     pub fn look_back(&self, mut look: impl FnMut(&Event) -> ControlFlow<()>) {
-        let _ = lock(&self.recent).iter().rev().try_for_each(&mut look);
+        let _ = self.recent.lock().iter().rev().try_for_each(&mut look);
     }
 
     /// The newest sequence number written before this process started.
@@ -250,7 +251,7 @@ impl EventWriter {
     fn write(&mut self, reports: impl Iterator<Item = Report>) -> Result<(), StateError> {
         let mut newest = *self.newest.borrow();
         let mut saved = Vec::new();
-        let mut recent = lock(&self.recent);
+        let mut recent = self.recent.lock();
         for report in reports {
             newest += 1;
             let event = report.numbered(newest).escaped();
@@ -269,10 +270,9 @@ impl EventWriter {
 
 impl Report {
     fn numbered(self, sequence: u64) -> Event {
-        let since_epoch = self.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Event {
             sequence,
-            time_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
+            time_ms: gemel_service::unix_ms(self.time),
             severity: self.severity,
             kind: self.kind.to_owned(),
             message: self.message.to_string(),
@@ -324,11 +324,6 @@ fn escaped(arguments: &[(String, Message)]) -> Vec<(String, Message)> {
         Message::from_parts(terminal::line(value), value.id().to_owned(), escaped(value.arguments()))
     };
     arguments.iter().map(|(name, value)| (name.clone(), escape(value))).collect()
-}
-
-fn lock(recent: &Mutex<VecDeque<Event>>) -> std::sync::MutexGuard<'_, VecDeque<Event>> {
-    // The data is consistent between any two statements, so a poisoned lock is safe to use.
-    recent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use gemel_base::sync::Mutex;
 use gemel_message::Message;
 
 /// The node's current faults. Clones share them.
@@ -35,15 +36,15 @@ impl Faults {
     pub fn set(&self, kind: FaultKind, subject: &str, reason: Option<Message>) {
         let key = (kind, subject.to_owned());
         match reason {
-            Some(reason) => self.lock().insert(key, reason),
-            None => self.lock().remove(&key),
+            Some(reason) => self.0.lock().insert(key, reason),
+            None => self.0.lock().remove(&key),
         };
     }
 
     /// All faults.
     #[must_use]
     pub fn all(&self) -> FaultsBySubject {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     /// The result of the `first` attempt if it has succeeded, or else of a later one. `subject` is unavailable until then.
@@ -63,10 +64,6 @@ impl Faults {
             tokio::time::sleep(RETRY_DELAY).await;
             outcome = tokio::task::spawn_blocking(attempt.clone()).await.unwrap_or(Err(error));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FaultsBySubject> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,12 +3,13 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use prost::Message;
 use tokio::sync::watch;
 
 use super::state_directory::{EventTable, StateDirectory, StateError};
+use gemel_base::sync::Mutex;
 use gemel_rpc::management::Event;
 
 /// The copy.
@@ -36,7 +37,8 @@ impl PeerEvents {
     /// The sequence number and the time of the last event of `node`.
     #[must_use]
     pub fn last_of(&self, node: &str) -> (u64, u64) {
-        self.recent()
+        self.recent
+            .lock()
             .iter()
             .rfind(|(_, event)| event.node == node)
             .map_or((0, 0), |(_, event)| (event.sequence, event.time_ms))
@@ -44,7 +46,7 @@ impl PeerEvents {
 
     /// Adds events and saves them.
     pub fn append(&self, events: Vec<Event>) -> Result<(), StateError> {
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         let numbered: Vec<_> = (*self.newest.borrow() + 1..).zip(events).collect();
         let saved: Vec<_> =
             numbered.iter().map(|(position, event)| (*position, event.encode_to_vec())).collect();
@@ -60,16 +62,12 @@ impl PeerEvents {
 
     /// Visits the events with their positions, from newest to oldest, until `look` breaks.
     pub fn look_back(&self, mut look: impl FnMut(u64, &Event) -> ControlFlow<()>) {
-        let _ = self.recent().iter().rev().try_for_each(|(position, event)| look(*position, event));
+        let _ = self.recent.lock().iter().rev().try_for_each(|(position, event)| look(*position, event));
     }
 
     /// Subscribes to the newest position.
     #[must_use]
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.subscribe()
-    }
-
-    fn recent(&self) -> MutexGuard<'_, VecDeque<(u64, Event)>> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,7 +11,7 @@
 mod queue;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use self::queue::{Permit, Queue, Ticket};
 use crate::config::snapshots::SnapshotsConfig;
 use crate::event_log::EventReporter;
+use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
 
 /// The snapshot that is about to be taken.
@@ -71,7 +72,7 @@ impl SnapshotCommands {
     /// The error of the last post-snapshot command, if it failed.
     #[must_use]
     pub fn trouble(&self) -> Option<Message> {
-        self.site.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.site.trouble.lock().clone()
     }
 
     /// Whether there are any commands.
@@ -82,7 +83,7 @@ impl SnapshotCommands {
 
     /// The volumes whose last scheduled snapshot is only crash-consistent, and why. Forgets those that are not `is_relevant`.
     pub fn unquiesced_volumes(&self, is_relevant: impl Fn(&str) -> bool) -> BTreeMap<String, Message> {
-        let mut unquiesced = self.unquiesced();
+        let mut unquiesced = self.unquiesced.lock();
         unquiesced.retain(|volume, _| is_relevant(volume));
         unquiesced.clone()
     }
@@ -137,7 +138,7 @@ impl SnapshotCommands {
     }
 
     fn note_quiescing(&self, context: &SnapshotContext, outcome: Result<(), Message>) {
-        let (mut unquiesced, volumes) = (self.unquiesced(), context.volumes.split(' '));
+        let (mut unquiesced, volumes) = (self.unquiesced.lock(), context.volumes.split(' '));
         match outcome {
             Ok(()) => volumes.for_each(|volume| _ = unquiesced.remove(volume)),
             Err(why) => {
@@ -145,10 +146,6 @@ impl SnapshotCommands {
                 self.site.report_pre_failure(context, &why);
             }
         }
-    }
-
-    fn unquiesced(&self) -> MutexGuard<'_, BTreeMap<String, Message>> {
-        self.unquiesced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -169,7 +166,7 @@ impl PostCommandGuard {
                 Err(why) => Some(site.report_post_failure(&context, &why)),
             };
             permit.has_failed |= trouble.is_some();
-            *site.trouble.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+            *site.trouble.lock() = trouble;
             drop(permit);
         }))
     }
@@ -331,7 +328,10 @@ mod tests {
         let order = Mutex::new(Vec::new());
         let take = async |volume: &'static str, class: &str, max_stall| {
             let context = SnapshotContext { volumes: volume.to_owned(), ..context(true) };
-            let work = async { order.lock().map(|mut order| order.push(volume)).map_err(drop) };
+            let work = async {
+                order.lock().push(volume);
+                Ok::<_, ()>(())
+            };
             assert_eq!(
                 commands.hold_in_class(context, (class.to_owned(), max_stall), work).await,
                 Ok(Ok(()))
@@ -344,11 +344,11 @@ mod tests {
             take("db", "records", long),
             take("web", "guests", short)
         );
-        assert_eq!(*order.lock().unwrap(), ["web", "vm1", "db", "vm2"]);
+        assert_eq!(*order.lock(), ["web", "vm1", "db", "vm2"]);
         let unquiesced = || Vec::from_iter(commands.unquiesced_volumes(|_| true).into_keys());
         assert_eq!(unquiesced(), ["vm1", "vm2", "web"]);
         tokio::join!(take("db", "records", long), take("vm1", "guests", long), take("web", "guests", long));
-        assert_eq!(order.lock().unwrap()[4..], ["db", "web", "vm1"]);
+        assert_eq!(order.lock()[4..], ["db", "web", "vm1"]);
         assert_eq!(unquiesced(), ["vm1", "vm2"]);
     }
 

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
+use gemel_base::sync::Mutex;
 use gemel_message::{Message, ToMessage, message};
 
 pub(crate) type EventTable = TableDefinition<'static, u64, &'static [u8]>;
@@ -38,9 +38,6 @@ const CONTROL_KEY: &str = "state";
 const WRITE_TEST: &str = "write-test";
 /// With less free space than this the next write may fail.
 const MIN_FREE_BYTES: u64 = 1 << 20;
-/// How long to wait for a killed predecessor to release the lock.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// The open, locked state directory.
 pub struct StateDirectory {
@@ -112,14 +109,13 @@ impl StateDirectory {
         let lock_path = path.join(LOCK_NAME);
         let lock = File::options().read(true).write(true).create(true).truncate(false).open(&lock_path);
         let mut lock = lock.map_err(directory_error(&lock_path))?;
-        if !locked_in_time(&lock) {
+        if !gemel_service::files::lock_in_time(&lock) {
             return Err(StateError::Locked { path: path.to_owned(), pid: read_pid(&mut lock) });
         }
         write_pid(&mut lock).map_err(directory_error(&lock_path))?;
         let (database, promises, failure) = Default::default();
         let directory = Self { path: path.to_owned(), database, promises, failure, _lock: lock };
-        let saved = directory.access(|database| {
-            let transaction = database.begin_write()?;
+        let saved = directory.write(|transaction| {
             transaction.open_table(CONTROL)?;
             transaction.open_table(EVENTS)?;
             transaction.open_table(PEER_EVENTS)?;
@@ -129,10 +125,9 @@ impl StateDirectory {
                 let (volume, epoch) = entry?;
                 saved.insert(volume.value(), epoch.value());
             }
-            transaction.commit()?;
             Ok(saved)
         })?;
-        *locked(&directory.promises) = saved;
+        *directory.promises.lock() = saved;
         Ok(directory)
     }
 
@@ -142,11 +137,11 @@ impl StateDirectory {
         if let Some(trouble) = file_system_problem(&self.path) {
             return Some(trouble);
         }
-        if locked(&self.failure).is_some() {
+        if self.failure.lock().is_some() {
             // The outcome is kept in `failure`.
             let _ = self.save_numbers(&[(WRITE_TEST, 0)]);
         }
-        locked(&self.failure).clone()
+        self.failure.lock().clone()
     }
 
     /// The directory's path.
@@ -157,96 +152,66 @@ impl StateDirectory {
 
     /// The saved control state. `None` in a new directory.
     pub fn control(&self) -> Result<Option<Vec<u8>>, StateError> {
-        let read = |database: &Database| -> Result<Option<Vec<u8>>, redb::Error> {
-            let table = database.begin_read()?.open_table(CONTROL)?;
-            Ok(table.get(CONTROL_KEY)?.map(|value| value.value().to_vec()))
-        };
-        self.access(read)
+        self.access(saved_control)
     }
 
     /// Replaces the saved control state.
     pub fn save_control(&self, state: &[u8]) -> Result<(), StateError> {
-        let write = |database: &Database| -> Result<(), redb::Error> {
-            let transaction = database.begin_write()?;
-            transaction.open_table(CONTROL)?.insert(CONTROL_KEY, state)?;
-            transaction.commit()?;
-            Ok(())
-        };
-        self.access(write)
+        self.write(|transaction| Ok(transaction.open_table(CONTROL)?.insert(CONTROL_KEY, state).map(drop)?))
     }
 
     /// The highest volume ID that existed before this directory was created. The first call saves `present`, and later
     /// calls return that value.
     pub fn older_volumes(&self, present: u32) -> Result<u32, StateError> {
-        let write = |database: &Database| -> Result<u64, redb::Error> {
-            let transaction = database.begin_write()?;
-            let saved = {
-                let mut table = transaction.open_table(NUMBERS)?;
-                let known = table.get(OLDER_VOLUMES)?.map(|known| known.value());
-                match known {
-                    Some(known) => known,
-                    None => {
-                        table.insert(OLDER_VOLUMES, u64::from(present))?;
-                        u64::from(present)
-                    }
-                }
-            };
-            transaction.commit()?;
-            Ok(saved)
-        };
-        let saved = self.access(write)?;
+        let saved = self.write(|transaction| {
+            let mut table = transaction.open_table(NUMBERS)?;
+            if let Some(known) = table.get(OLDER_VOLUMES)? {
+                return Ok(known.value());
+            }
+            table.insert(OLDER_VOLUMES, u64::from(present))?;
+            Ok(u64::from(present))
+        })?;
         Ok(u32::try_from(saved).unwrap_or(u32::MAX))
     }
 
     /// Reads a saved number.
     pub fn number(&self, name: &str) -> Result<Option<u64>, StateError> {
-        let read = |database: &Database| -> Result<Option<u64>, redb::Error> {
+        self.access(|database| {
             let table = match database.begin_read()?.open_table(NUMBERS) {
                 Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
                 table => table?,
             };
             Ok(table.get(name)?.map(|number| number.value()))
-        };
-        self.access(read)
+        })
     }
 
     /// Saves named numbers atomically.
     pub fn save_numbers(&self, numbers: &[(&str, u64)]) -> Result<(), StateError> {
-        let write = |database: &Database| -> Result<(), redb::Error> {
-            let transaction = database.begin_write()?;
-            {
-                let mut table = transaction.open_table(NUMBERS)?;
-                for (name, number) in numbers {
-                    table.insert(name, number)?;
-                }
+        self.write(|transaction| {
+            let mut table = transaction.open_table(NUMBERS)?;
+            for (name, number) in numbers {
+                table.insert(name, number)?;
             }
-            transaction.commit()?;
             Ok(())
-        };
-        self.access(write)
+        })
     }
 
     /// The newest epoch promised for a volume, or zero if there is none.
     pub fn promise(&self, volume: u32) -> Result<u32, StateError> {
-        Ok(locked(&self.promises).get(&volume).copied().unwrap_or(0))
+        Ok(self.promises.lock().get(&volume).copied().unwrap_or(0))
     }
 
     /// Saves promises, given as volume and epoch. A promise never replaces a newer one.
     pub fn save_promises(&self, promises: &[(u32, u32)]) -> Result<(), StateError> {
-        let write = |database: &Database| -> Result<(), redb::Error> {
-            let transaction = database.begin_write()?;
-            {
-                let mut table = transaction.open_table(PROMISES)?;
-                for (volume, epoch) in promises {
-                    let known = table.get(volume)?.map_or(0, |known| known.value());
-                    table.insert(volume, known.max(*epoch))?;
-                }
+        self.write(|transaction| {
+            let mut table = transaction.open_table(PROMISES)?;
+            for (volume, epoch) in promises {
+                let known = table.get(volume)?.map_or(0, |known| known.value());
+                table.insert(volume, known.max(*epoch))?;
             }
-            transaction.commit()?;
             Ok(())
-        };
-        self.access(write)?;
-        let mut saved = locked(&self.promises);
+        })?;
+        let mut saved = self.promises.lock();
         for (volume, epoch) in promises {
             let known = saved.entry(*volume).or_default();
             *known = (*known).max(*epoch);
@@ -260,7 +225,7 @@ impl StateDirectory {
     }
 
     pub(crate) fn rows(&self, table: EventTable) -> Result<Vec<(u64, Vec<u8>)>, StateError> {
-        let read = |database: &Database| -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
+        self.access(|database| {
             let table = database.begin_read()?.open_table(table)?;
             let mut events = Vec::new();
             for entry in table.iter()? {
@@ -268,8 +233,7 @@ impl StateDirectory {
                 events.push((sequence.value(), event.value().to_vec()));
             }
             Ok(events)
-        };
-        self.access(read)
+        })
     }
 
     /// Adds events and removes those below the sequence number `oldest_kept`.
@@ -283,32 +247,40 @@ impl StateDirectory {
         events: &[(u64, Vec<u8>)],
         oldest_kept: u64,
     ) -> Result<(), StateError> {
-        let write = |database: &Database| -> Result<(), redb::Error> {
-            let transaction = database.begin_write()?;
-            {
-                let mut table = transaction.open_table(table)?;
-                for (sequence, event) in events {
-                    table.insert(sequence, event.as_slice())?;
-                }
-                table.retain_in(..oldest_kept, |_, _| false)?;
+        self.write(|transaction| {
+            let mut table = transaction.open_table(table)?;
+            for (sequence, event) in events {
+                table.insert(sequence, event.as_slice())?;
             }
-            transaction.commit()?;
+            table.retain_in(..oldest_kept, |_, _| false)?;
             Ok(())
-        };
-        self.access(write)
+        })
+    }
+
+    /// Runs `work` in a transaction, and commits it unless it fails.
+    fn write<T>(
+        &self,
+        work: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>,
+    ) -> Result<T, StateError> {
+        self.access(|database| {
+            let transaction = database.begin_write()?;
+            let done = work(&transaction)?;
+            transaction.commit()?;
+            Ok(done)
+        })
     }
 
     fn access<T>(&self, work: impl FnOnce(&Database) -> Result<T, redb::Error>) -> Result<T, StateError> {
         let outcome = self.opened().and_then(|database| work(&database));
-        *locked(&self.failure) = outcome.as_ref().err().map(|error| cause(&self.path, error));
+        *self.failure.lock() = outcome.as_ref().err().map(|error| cause(&self.path, error));
         outcome.map_err(|source| {
-            locked(&self.database).take();
+            self.database.lock().take();
             StateError::Records { path: self.path.clone(), source: Box::new(source) }
         })
     }
 
     fn opened(&self) -> Result<Arc<Database>, redb::Error> {
-        let mut database = locked(&self.database);
+        let mut database = self.database.lock();
         if let Some(open) = &*database {
             return Ok(open.clone());
         }
@@ -340,20 +312,19 @@ pub fn inspect(path: &Path) -> Result<Inspection, StateError> {
     if !file.metadata().is_ok_and(|file| file.len() > 0) {
         return Ok(Inspection::default());
     }
-    let read = || -> Result<Option<Vec<u8>>, redb::Error> {
-        let database = redb::ReadOnlyDatabase::open(&file)?;
-        let table = database.begin_read()?.open_table(CONTROL)?;
-        Ok(table.get(CONTROL_KEY)?.map(|value| value.value().to_vec()))
-    };
-    match read() {
+    match redb::ReadOnlyDatabase::open(&file)
+        .map_err(redb::Error::from)
+        .and_then(|database| saved_control(&database))
+    {
         Ok(control) => Ok(Inspection { pid: None, control }),
         Err(redb::Error::RepairAborted | redb::Error::TableDoesNotExist(_)) => Ok(Inspection::default()),
         Err(source) => Err(StateError::Records { path: path.to_owned(), source: Box::new(source) }),
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn saved_control(database: &impl ReadableDatabase) -> Result<Option<Vec<u8>>, redb::Error> {
+    let table = database.begin_read()?.open_table(CONTROL)?;
+    Ok(table.get(CONTROL_KEY)?.map(|value| value.value().to_vec()))
 }
 
 /// The cause of a failure, for administrators. The database's own error often refers only to an earlier failure.
@@ -373,20 +344,6 @@ fn file_system_problem(path: &Path) -> Option<Message> {
     match found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) {
         true => Some(message!("state-file-system-read-only")),
         false => (lacks_space || lacks_inodes).then(|| message!("state-file-system-full")),
-    }
-}
-
-/// Locks the file, waiting briefly for a killed holder: its files stay open until its in-flight I/O completes.
-fn locked_in_time(lock: &File) -> bool {
-    let started = Instant::now();
-    loop {
-        if rustix::fs::flock(lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok() {
-            return true;
-        }
-        if started.elapsed() >= LOCK_TIMEOUT {
-            return false;
-        }
-        std::thread::sleep(LOCK_RETRY);
     }
 }
 

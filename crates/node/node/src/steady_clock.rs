@@ -18,10 +18,11 @@
 //!
 //! `gemel_control::control` reports changes of the system clock.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use super::state_directory::{StateDirectory, StateError};
 use gemel_base::clocks::SteadyTime;
+use gemel_base::sync::Mutex;
 
 /// The clock of a node.
 pub struct SteadyClock {
@@ -128,13 +129,13 @@ impl SteadyClock {
     /// Records that the other node's system clock has just shown `peer_ms`.
     pub fn note_peer_clock(&self, peer_ms: u64, wall_ms: u64, uptime_ms: u64) {
         self.advance(wall_ms, uptime_ms);
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         last.peer_ahead_ms = Some(peer_ms.saturating_sub(last.time.unix_ms));
         last.note_lead(wall_ms);
     }
 
     fn advance(&self, wall_ms: u64, uptime_ms: u64) -> Reading {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let run_on = last.time.advanced(u64::MAX, uptime_ms);
         if run_on.unix_ms.saturating_sub(wall_ms) <= TOLERANCE_MS {
             last.time = last.time.advanced(wall_ms, uptime_ms);
@@ -151,8 +152,7 @@ impl SteadyClock {
     /// # Errors
     /// [`StateError`] if the state directory fails.
     pub fn save(&self) -> Result<(), StateError> {
-        let Reading { time, setbacks, leads, .. } =
-            self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Reading { time, setbacks, leads, .. } = self.last.lock().clone();
         let names: Vec<_> = (0..setbacks.len() as u64)
             .flat_map(setback_names)
             .chain((0..leads.len() as u64).flat_map(lead_names))
@@ -361,7 +361,7 @@ mod tests {
             let made_ms = BEGIN + day * 24 * HOUR;
             assert!(clock.read_for(made_ms, forged, 0) <= made_ms + (days - day) * HOUR);
         }
-        assert!(clock.last.lock().unwrap().leads.len() <= MAX_LEADS);
+        assert!(clock.last.lock().leads.len() <= MAX_LEADS);
     }
 
     #[test]

@@ -3,8 +3,6 @@
 //! It keeps no state of its own, so every call can be repeated after a crash at any step. A volume's ID is its WWID, which no
 //! other volume ever has. A snapshot's ID is `WWID@NAME`, and a node's ID is the name of its host in the array.
 
-#![allow(clippy::result_large_err)] // the type that tonic requires
-
 mod access;
 mod controller;
 mod errors;
@@ -26,7 +24,6 @@ use std::sync::Arc;
 
 use clap::Parser;
 use tokio::net::UnixListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Response, Status};
 
 use self::controller::Controller;
@@ -36,6 +33,7 @@ use self::proto::group_controller_server::GroupControllerServer;
 use self::proto::identity_server::IdentityServer;
 use self::proto::node_server::NodeServer;
 use gemel_client::{ApiOptions, Client};
+use gemel_service::program::{self, StopSignals};
 use gemel_service::terminal;
 
 /// The driver's name in Kubernetes.
@@ -68,13 +66,9 @@ struct Arguments {
 /// Runs the program, and returns its exit code.
 #[must_use]
 pub fn run() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match program::arguments::<Arguments>() {
         Ok(arguments) => arguments,
-        Err(message) => {
-            let code = if message.use_stderr() { 64 } else { 0 };
-            terminal::print_usage(message);
-            return ExitCode::from(code);
-        }
+        Err(code) => return code,
     };
     gemel_service::logging::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -119,13 +113,12 @@ async fn serve(arguments: Arguments) -> Result<(), Failure> {
             None => std::future::pending().await,
         }
     };
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut stop = StopSignals::catch()?;
     tracing::info!(socket, "serving");
     let ended = tokio::select! {
         served = server => served.map_err(Failure::from),
         failed = registered => failed,
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        () = stop.recv() => Ok(()),
     };
     registration.iter().for_each(|path| drop(std::fs::remove_file(path)));
     ended

@@ -43,6 +43,16 @@ impl Drop for Pending {
     }
 }
 
+/// Runs a method as the only operation for a field of its request.
+macro_rules! alone {
+    ($self:ident.$method:ident($request:ident), $key:ident) => {{
+        let (own, request) = (Arc::clone($self), $request.into_inner());
+        let key = (stringify!($method), request.$key.clone());
+        $self.operations.run(key, async move { own.$method(request).await }).await
+    }};
+}
+pub(crate) use alone;
+
 #[cfg(test)]
 mod tests {
     use super::*;

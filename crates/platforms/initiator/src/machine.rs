@@ -83,10 +83,7 @@ impl Machine {
     /// Removes one of its files, if that exists.
     pub(crate) fn remove(&self, path: impl AsRef<Path>) -> Result<(), HostError> {
         let file = self.path(path);
-        match std::fs::remove_file(&file) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(&file, &error)),
-            _ => Ok(()),
-        }
+        gemel_service::files::remove(&file).map_err(|error| file_error(&file, &error))
     }
 }
 

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -21,6 +21,7 @@ use crate::messages::{JoinRequest, JoinResponse, Seat as WireSeat, SeatKind as W
 use crate::settings::{PEER_PORT, PeerAddress, PeerSettings, with_port};
 use crate::status;
 use crate::tls::fingerprint;
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::KeyFingerprint;
@@ -128,8 +129,8 @@ impl JoinService {
         let mut secret = Secret([0; 16]);
         getrandom::fill(&mut secret.0).map_err(JoinServiceError::Random)?;
         let seat = Seat { name: name.clone(), kind: peer.kind() };
-        let _lock = self.lock_limiter();
-        self.tokens.enter(&seat, &secret, unix_ms(), validity)?;
+        let _lock = self.guard.lock();
+        self.tokens.enter(&seat, &secret, gemel_service::now_ms(), validity)?;
         let (cluster, kind) = (settings.cluster_uuid, peer.kind());
         Ok(JoinToken { cluster, authority, secret, kind, name: name.clone(), addresses })
     }
@@ -148,7 +149,7 @@ impl JoinService {
             ));
         }
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut guard = self.lock_limiter();
+        let mut guard = self.guard.lock();
         if !guard.may_try(from, now_ms) {
             return Err(status::new(Code::ResourceExhausted, message!("join-rate-limited")));
         }
@@ -162,7 +163,7 @@ impl JoinService {
         };
         let key = MemberKey::from_bytes(&request.public_key).map_err(|error| invalid(&error))?;
         let seat = Seat { name: name.clone(), kind };
-        if let Err(error) = self.tokens.redeem(&request.secret, &seat, &key, unix_ms()) {
+        if let Err(error) = self.tokens.redeem(&request.secret, &seat, &key, gemel_service::now_ms()) {
             let is_guess = error == TokenStoreError::Unknown;
             if !is_guess || guard.handle_wrong(from, now_ms) {
                 report(JoinEvent::Refused { from, reason: error.to_message() });
@@ -226,11 +227,6 @@ impl JoinService {
         };
         self.members().into_iter().map(seat).collect()
     }
-
-    fn lock_limiter(&self) -> MutexGuard<'_, RateLimiter> {
-        // A panic cannot leave the counts inconsistent.
-        self.guard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The gRPC service for machines that have no certificate yet.
@@ -269,9 +265,4 @@ impl Joining for JoinRpcService {
 
 fn invalid(error: &dyn std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
-}
-
-fn unix_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }

@@ -26,3 +26,11 @@ pub(crate) fn source_argument(snapshot: &str, at_ms: Option<u64>) -> String {
         None => format!("@{snapshot}"),
     }
 }
+
+pub(crate) fn seconds(name: &str, seconds: Option<u64>) -> String {
+    seconds.map_or_else(String::new, |seconds| format!(" --{name} {seconds}s"))
+}
+
+pub(crate) fn switch(name: &str, is_on: Option<bool>) -> String {
+    option(name, is_on.map_or("", |is_on| if is_on { "on" } else { "off" }))
+}

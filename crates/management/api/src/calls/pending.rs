@@ -1,7 +1,8 @@
 //! Counts the volumes that this node's running calls are about to add to each scope, so that together they keep its default limit.
 
+use gemel_base::sync::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The counts, by the scope's label.
 #[derive(Clone, Default)]
@@ -22,7 +23,7 @@ impl PendingVolumes {
         count: usize,
         check: impl FnOnce(usize) -> Result<(), E>,
     ) -> Result<Reservation, E> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let total = counts.get(&label).copied().unwrap_or(0) + count;
         check(total)?;
         counts.insert(label.clone(), total);
@@ -32,7 +33,7 @@ impl PendingVolumes {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut counts = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.pending.0.lock();
         if let Some(total) = counts.remove(&self.label).filter(|total| *total > self.count) {
             counts.insert(self.label.clone(), total - self.count);
         }
@@ -55,6 +56,6 @@ mod tests {
         drop(first);
         assert_eq!(reserve("a=1", 5).err(), Some(7));
         drop(second);
-        assert!(pending.0.lock().unwrap().is_empty());
+        assert!(pending.0.lock().is_empty());
     }
 }

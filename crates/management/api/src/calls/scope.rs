@@ -4,8 +4,6 @@
 //! its own out of it. It cannot change the initiators of a host through which other volumes are reached, replace secrets
 //! that an administrator has set for it, or learn those volumes' names from an answer. It can go on using such a host.
 
-#![allow(clippy::result_large_err)] // the type that tonic requires
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -423,4 +421,23 @@ impl Tenant {
 
 fn parsed<T: std::str::FromStr<Err = gemel_cluster::name::NameError>>(text: &str) -> Result<T, Status> {
     text.parse().map_err(|cause: T::Err| status(cause.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::calls::Call;
+    use gemel_rpc::management::{CloneVolumeRequest, Replication};
+
+    /// With `if_not_exists`, the answer is a volume that an administrator may have replicated together with others.
+    #[test]
+    fn the_answer_to_a_clone_names_no_volume_outside_the_scope() {
+        let scope = Scope { key: "tenant".to_owned(), value: "blue".to_owned(), quota_bytes: None };
+        let tenant =
+            Tenant { state: Arc::default(), scope, role: Role::Operator, added: AtomicUsize::new(0) };
+        let replication = Replication { group: vec!["other".to_owned()], ..Replication::default() };
+        let mut clone = Volume { replication: Some(replication), ..Volume::default() };
+        CloneVolumeRequest::filter(&mut clone, &tenant);
+        assert_eq!(clone.replication, Some(Replication::default()));
+    }
 }

@@ -6,10 +6,7 @@ use gemel_cluster::state::scope::Scope;
 
 impl Call for messages::SetChapRequest {
     const ROUTES: &[Route] = &[put("/chap/{initiator}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("access chap set {}", self.initiator))
@@ -19,7 +16,7 @@ impl Call for messages::SetChapRequest {
         tenant.set_chap(&self.initiator)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::SetChapResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.refresh_hosts().await;
         let (entry, is_foreign) =
             (request.get_ref().initiator.clone(), request.extensions().get::<Scope>().is_none());
@@ -36,22 +33,16 @@ impl Call for messages::ListChapRequest {
         get("/chap").list("credentials", &["initiator"]),
         get("/chap/{initiator}").item("get_chap", &[("credentials", BY_INITIATOR)]),
     ];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListChapResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(messages::ListChapResponse { credentials: service.control.hosts.chap_users() }))
     }
 }
 
 impl Call for messages::ClearChapRequest {
     const ROUTES: &[Route] = &[delete("/chap/{initiator}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("access chap clear {}", self.initiator))
@@ -61,7 +52,7 @@ impl Call for messages::ClearChapRequest {
         tenant.own_host(self.initiator.strip_prefix(FORMER_PREFIX).unwrap_or(&self.initiator))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::ClearChapResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.refresh_hosts().await;
         let cleared = service.control.hosts.clear_chap(request.into_inner()).await;
         service.confirmed(cleared.map(|()| messages::ClearChapResponse {})).await

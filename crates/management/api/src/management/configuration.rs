@@ -5,12 +5,9 @@ use gemel_control::control::now_ms;
 
 impl Call for messages::GetConfigurationRequest {
     const ROUTES: &[Route] = &[];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::Configuration> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         let mut answer =
             Response::new(messages::Configuration { settings: service.control.config.shared_settings() });
         answer.metadata_mut().insert(CLOCK_KEY, now_ms().into());
@@ -28,22 +25,16 @@ impl ManagementService {
     }
 
     pub(super) async fn refresh_differences(&self) {
-        let asked = self.ask_other(|mut other| async move {
-            let answer = other.get_configuration(forwarded(messages::GetConfigurationRequest {})).await?;
-            let clock =
-                answer.metadata().get(CLOCK_KEY).and_then(|clock| clock.to_str().ok()?.parse::<u64>().ok());
-            Ok(answer.map(|theirs| (theirs.settings, clock)))
-        });
-        let Some(((theirs, clock), other)) = asked.await.zip(self.names_of_others().next()) else { return };
+        let Some(other) = self.reachable_others().next() else { return };
+        let Some(theirs) = self.ask(&other, messages::GetConfigurationRequest {}).await else { return };
+        let clock =
+            theirs.metadata().get(CLOCK_KEY).and_then(|clock| clock.to_str().ok()?.parse::<u64>().ok());
         if let Some(peer_ms) = clock {
             self.control.snapshots.note_peer_clock(peer_ms);
         }
         let skew = Duration::from_millis(clock.map_or(0, |clock| clock.abs_diff(now_ms())));
-        self.control.monitor.compare_nodes(
-            other.as_str(),
-            [&self.control.config.shared_settings(), &theirs],
-            skew,
-        );
+        let own = self.control.config.shared_settings();
+        self.control.monitor.compare_nodes(other.as_str(), [&own, &theirs.get_ref().settings], skew);
     }
 }
 

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status};
 
-use super::{Answer, ManagementService, answer, failed_precondition, invalid_name, status};
+use super::{Answer, ManagementService, Rpc, answer, failed_precondition, invalid_name, status};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -14,7 +14,7 @@ use gemel_control::control::attention::Kind;
 use gemel_control::control::{CATCH_UP_TIMEOUT, NextLoss, Refusal};
 use gemel_control::history::Activity;
 use gemel_message::{ToMessage, message};
-use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
+use gemel_node::peer_clients::{PeerClients, is_forwarded};
 use gemel_peer::link::root_cause;
 use gemel_rpc::error;
 use gemel_rpc::management as messages;
@@ -35,6 +35,36 @@ impl ManagementService {
         }
     }
 
+    /// Runs a call on the node that `node` chooses for it. Chooses again and retries if the volume has moved.
+    pub(super) async fn route<C: Rpc, F: Future<Output = Result<C::Response, Refusal>>>(
+        &self,
+        request: Request<C>,
+        node: impl Fn(&C) -> Option<NodeName>,
+        here: impl Fn(C) -> F,
+    ) -> Answer<C::Response> {
+        let (was_forwarded, message, mut tries) = (is_forwarded(&request), request.into_inner(), 0);
+        loop {
+            let other = self.forwarding_client(node(&message), was_forwarded).await?;
+            tries += 1;
+            match forward_or(other, message.clone(), &here).await {
+                Err(status) if status.code() == Code::Aborted && !was_forwarded && tries < MAX_TRIES => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                answered => return answered,
+            }
+        }
+    }
+
+    /// Routes a call to the primary of the volume that it names.
+    pub(super) async fn on_primary<C: Rpc, F: Future<Output = Result<C::Response, Refusal>>>(
+        &self,
+        request: Request<C>,
+        volume: fn(&C) -> &str,
+        here: impl Fn(C) -> F,
+    ) -> Answer<C::Response> {
+        self.route(request, |message| self.control.core.primary_of(volume(message)), here).await
+    }
+
     /// The cluster, with the addresses at which this node reaches the other node.
     pub(super) fn cluster(&self) -> messages::Cluster {
         let mut cluster = self.control.members.cluster();
@@ -47,47 +77,45 @@ impl ManagementService {
 
     /// The other node's pool, if that node responds.
     pub(crate) async fn other_pool(&self) -> Option<messages::Pool> {
-        let other = self.others.iter().flat_map(PeerClients::names).next()?.clone();
-        let asked = async {
-            let mut client = self.forwarding_client(Some(other.clone()), false).await.ok()??;
-            let request = messages::GetPoolRequest { node: other.to_string() };
-            client.get_pool(forwarded(request)).await.ok()
-        };
-        let answered = tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()??;
-        Some(answered.into_inner())
+        let other = self.names_of_others().next()?;
+        Some(self.ask(&other, messages::GetPoolRequest { node: other.to_string() }).await?.into_inner())
     }
 
     /// Asks the other node, if it is reachable. `None` if there is none, or if it does not respond in time.
-    pub(super) async fn ask_other<T, F: Future<Output = Result<tonic::Response<T>, Status>>>(
+    pub(super) async fn ask_other<C: Rpc>(&self, message: C) -> Option<C::Response> {
+        Some(self.ask(&self.reachable_others().next()?, message).await?.into_inner())
+    }
+
+    /// Asks `node`. `None` if that is this node, or if it refuses or does not respond in time.
+    pub(super) async fn ask<C: Rpc>(&self, node: &NodeName, message: C) -> Option<Response<C::Response>> {
+        tokio::time::timeout(PEER_QUERY_TIMEOUT, self.send(node, message)).await.ok()?.ok()?
+    }
+
+    /// Makes a call on `node`. `None` if that is this node.
+    pub(crate) async fn send<C: Rpc>(
         &self,
-        ask: impl FnOnce(ManagementClient<Channel>) -> F,
-    ) -> Option<T> {
-        let other = self.names_of_others().find(|node| self.control.core.is_reachable(node))?;
-        let asked = async { ask(self.forwarding_client(Some(other), false).await.ok()??).await.ok() };
-        Some(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()??.into_inner())
+        node: &NodeName,
+        message: C,
+    ) -> Result<Option<Response<C::Response>>, Status> {
+        let Some(other) = self.forwarding_client(Some(node.clone()), false).await? else { return Ok(None) };
+        message.forward(other).await.map(Some)
     }
 
     /// Waits until the changes so far have taken effect for the hosts of the other node, and until they can use `volume`.
     /// A node that is down or runs an older release is not waited for.
     pub(super) async fn confirm_on_other(&self, volume: Option<VolumeId>) -> Result<(), Status> {
-        let Some(node) = self.names_of_others().find(|node| self.control.core.is_reachable(node)) else {
+        let Some(node) = self.reachable_others().next() else {
             return Ok(());
         };
         let applied_index = self.control.core.look(ControlState::applied_index);
         let wanted = messages::CatchUpRequest { applied_index, volume_id: volume.map_or(0, |id| id.0) };
-        let asked = async {
-            match self.forwarding_client(Some(node.clone()), false).await? {
-                Some(mut other) => other.catch_up(forwarded(wanted)).await.map(drop),
-                None => Ok(()),
-            }
-        };
         let lost = async {
             while self.control.core.is_reachable(&node) {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let confirmed = async {
-            match asked.await {
+            match self.send(&node, wanted).await {
                 // It may have died a moment ago.
                 Err(status) if status.code() != Code::Unimplemented => std::future::pending().await,
                 _ => {}
@@ -118,16 +146,9 @@ impl ManagementService {
             Err(_) => (Vec::new(), Some(self.control.core.node().clone())),
         };
         for node in self.names_of_others().filter(|node| self.control.core.is_member(node)) {
-            let asked = async {
-                let mut other = self.forwarding_client(Some(node.clone()), false).await.ok()??;
-                let message = messages::ListSnapshotsRequest {
-                    volume: volume.to_owned(),
-                    only_here: true,
-                    ..Default::default()
-                };
-                Some(other.list_snapshots(forwarded(message)).await.ok()?.into_inner().snapshots)
-            };
-            match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten() {
+            let wanted =
+                messages::ListSnapshotsRequest { volume: volume.to_owned(), only_here: true, space: false };
+            match self.ask(&node, wanted).await.map(|theirs| theirs.into_inner().snapshots) {
                 // An older release ignores `only_here` and returns the volume's regular snapshots.
                 Some(theirs) => {
                     snapshots.extend(theirs.into_iter().filter(|theirs| !theirs.only_on.is_empty()))
@@ -163,15 +184,8 @@ impl ManagementService {
     /// The recent activity of this node, followed by that of the other node if it responds.
     pub async fn activities(&self) -> Vec<Activity> {
         let mut activities = vec![self.own_activity()];
-        let others: Vec<NodeName> = self.names_of_others().collect();
-        for node in others.into_iter().filter(|node| self.control.core.is_reachable(node)) {
-            let asked = async {
-                let mut other = self.forwarding_client(Some(node), false).await.ok()??;
-                let theirs = other.get_activity(forwarded(messages::GetActivityRequest {})).await.ok()?;
-                serde_json::from_slice::<Activity>(&theirs.into_inner().activity).ok()
-            };
-            activities.extend(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten());
-        }
+        let theirs = self.ask_other(messages::GetActivityRequest {}).await;
+        activities.extend(theirs.and_then(|theirs| serde_json::from_slice(&theirs.activity).ok()));
         activities
     }
 
@@ -189,15 +203,12 @@ impl ManagementService {
     }
 
     /// Validates a node name. `None` if the name is empty.
-    #[allow(clippy::result_large_err)] // the type that tonic requires
     pub(super) fn known(&self, node: &str) -> Result<Option<NodeName>, Status> {
         if node.is_empty() {
             return Ok(None);
         }
         let node: NodeName = node.parse().map_err(invalid_name)?;
-        let is_known = node == *self.control.core.node()
-            || self.others.iter().flat_map(PeerClients::names).any(|other| *other == node);
-        if !is_known {
+        if node != *self.control.core.node() && self.names_of_others().all(|other| other != node) {
             return Err(error::status(Code::NotFound, message!("node-name-unknown", node)));
         }
         Ok(Some(node))
@@ -233,15 +244,9 @@ impl ManagementService {
     ) -> Result<(messages::ListDisksResponse, Option<NodeName>), Status> {
         let (mut disks, mut silent) = (self.control.disks.look_at_disks().await.map_err(status)?, None);
         for node in others {
-            let asked = async {
-                let mut other = self.forwarding_client(Some(node.clone()), false).await.ok()??;
-                Some(
-                    other.list_disks(forwarded(messages::ListDisksRequest {})).await.ok()?.into_inner().disks,
-                )
-            };
-            match asked.await {
-                Some(theirs) => disks.extend(theirs),
-                None => silent = Some(node),
+            match self.send(&node, messages::ListDisksRequest {}).await {
+                Ok(Some(theirs)) => disks.extend(theirs.into_inner().disks),
+                _ => silent = Some(node),
             }
         }
         disks.sort_by(|one, other| (&one.node, &one.path).cmp(&(&other.node, &other.path)));
@@ -255,32 +260,25 @@ impl ManagementService {
 
     /// The other nodes, or none if the request was forwarded by one of them.
     pub(super) fn other_nodes<T>(&self, request: &Request<T>) -> Vec<NodeName> {
-        let others = self.others.iter().filter(|_| !is_forwarded(request));
-        others.flat_map(PeerClients::names).cloned().collect()
+        self.names_of_others().filter(|_| !is_forwarded(request)).collect()
+    }
+
+    /// The other nodes that are up.
+    pub(crate) fn reachable_others(&self) -> impl Iterator<Item = NodeName> {
+        self.names_of_others().filter(|node| self.control.core.is_reachable(node))
     }
 }
 
-/// Runs a call on the node given by `$node`, an expression of the request. Re-evaluates it and retries if the volume
-/// has moved.
-macro_rules! route_call {
-    ($self:ident, $request:ident, $method:ident, |$message:ident| $node:expr, $here:expr) => {{
-        let was_forwarded = is_forwarded(&$request);
-        let $message = $request.into_inner();
-        let mut tries = 0;
-        loop {
-            let answered = match $self.forwarding_client($node, was_forwarded).await? {
-                Some(mut other) => other.$method(forwarded($message.clone())).await,
-                None => answer($here($message.clone()).await),
-            };
-            tries += 1;
-            match answered {
-                Err(status) if status.code() == Code::Aborted && !was_forwarded && tries < MAX_TRIES => {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                answered => break answered,
-            }
-        }
-    }};
+/// Forwards a request to `other`, or else runs it here.
+pub(super) async fn forward_or<C: Rpc, F: Future<Output = Result<C::Response, Refusal>>>(
+    other: Option<ManagementClient<Channel>>,
+    message: C,
+    here: impl FnOnce(C) -> F,
+) -> Answer<C::Response> {
+    match other {
+        Some(other) => message.forward(other).await,
+        None => answer(here(message).await),
+    }
 }
 
 /// Names the cause if the connection of a forwarded call failed. Only such a status has a source.
@@ -354,10 +352,10 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
 }
 
 /// Maximum number of attempts to route a call. With `RETRY_DELAY`, this is long enough to outlast a failover.
-pub(super) const MAX_TRIES: u32 = 10;
+const MAX_TRIES: u32 = 10;
 /// Timeout of a query to the other node.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 #[cfg(test)]
 mod tests {

@@ -8,10 +8,7 @@ use gemel_control::control::groups::names::planned_clones;
 
 impl Call for messages::RollBackGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/rollback")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         let flags =
@@ -28,20 +25,14 @@ impl Call for messages::RollBackGroupRequest {
         Ok((!self.discard && !self.abandon).then_some(Need::Room))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RollBackGroupResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.groups.roll_back(request.into_inner(), (*service.others).as_ref()).await)
     }
 }
 
 impl Call for messages::CloneGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/clone")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         let guest = Some(self.proxmox_guest).filter(|guest| *guest > 0).map(|guest| guest.to_string());
@@ -80,10 +71,7 @@ impl Call for messages::CloneGroupRequest {
         answer.volumes.iter_mut().for_each(|volume| tenant.hide_others(volume));
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ListVolumesResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let core = &service.control.core;
         core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         core.refresh().await.map_err(status)?;
@@ -95,40 +83,31 @@ impl Call for messages::CloneGroupRequest {
                 checked.map_err(|reason| error::status(Code::PermissionDenied, reason))?;
             }
         }
-        route_call!(
-            service,
-            request,
-            clone_group,
-            |message| service
+        let leader = |message: &Self| {
+            service
                 .control
                 .snapshots
                 .leader_of(&message.volumes)
-                .filter(|_| moment(service, &message) == Moment::Now),
-            |message| clone_here(service, message)
-        )
+                .filter(|_| moment(service, message) == Moment::Now)
+        };
+        service.route(request, leader, |message| clone_here(service, message)).await
     }
 }
 
 impl Call for messages::GetGroupSourcesRequest {
     const ROUTES: &[Route] = &[];
+    const ROLE: Role = Role::Administrator;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::GroupSources> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.groups.own_sources(&from_other_node(request)?).await)
     }
 }
 
 impl Call for messages::JoinCutRequest {
     const ROUTES: &[Route] = &[];
+    const ROLE: Role = Role::Administrator;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::JoinCutResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.retention.cuts.join(from_other_node(request)?).await)
     }
 }
@@ -169,7 +148,6 @@ async fn clone_here(
     Ok(messages::ListVolumesResponse { volumes })
 }
 
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn from_other_node<T>(request: Request<T>) -> Result<T, Status> {
     match is_forwarded(&request) {
         true => Ok(request.into_inner()),

@@ -7,12 +7,9 @@ impl Call for messages::ListHostsRequest {
         get("/hosts").list("hosts", &["initiator"]),
         get("/hosts/{initiator}").item("get_host", &[("hosts", BY_INITIATOR)]),
     ];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::ListHostsResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let volume = request.into_inner().volume;
         service.refresh_hosts().await;
         let mut listed = service.control.hosts.hosts(&volume).map_err(status)?;
@@ -32,10 +29,7 @@ impl Call for messages::ListNamedHostsRequest {
         get("/named-hosts").list("hosts", &["name"]),
         get("/named-hosts/{name}").item("get_named_host", &[("hosts", BY_NAME)]),
     ];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, _: &Tenant) -> Allowed {
         Ok(None)
@@ -46,7 +40,7 @@ impl Call for messages::ListNamedHostsRequest {
         answer.hosts.iter_mut().for_each(|host| messages::ChangeHostRequest::filter(host, tenant));
     }
 
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListNamedHostsResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(messages::ListNamedHostsResponse { hosts: service.control.hosts.named_hosts() }))
     }
 }
@@ -57,10 +51,7 @@ impl Call for messages::ChangeHostRequest {
         post("/named-hosts").shaped(Shape::Preset("create")).named("add_host"),
         patch("/named-hosts/{name}").shaped(Shape::Preset("existing")).named("set_host"),
     ];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         let verb = if self.create { "add" } else { "set" };
@@ -93,17 +84,14 @@ impl Call for messages::ChangeHostRequest {
         }
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::NamedHost> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.confirmed(service.control.hosts.change_host(request.into_inner()).await).await
     }
 }
 
 impl Call for messages::RemoveHostRequest {
     const ROUTES: &[Route] = &[delete("/named-hosts/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("host remove {}", self.name))
@@ -113,10 +101,7 @@ impl Call for messages::RemoveHostRequest {
         tenant.own_host(&format!("host:{}", self.name.trim_start_matches("host:")))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemoveHostResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let removed = service.control.hosts.remove_host(&request.into_inner().name).await;
         service.confirmed(removed.map(|()| messages::RemoveHostResponse {})).await
     }
@@ -124,69 +109,40 @@ impl Call for messages::RemoveHostRequest {
 
 impl Call for messages::CatchUpRequest {
     const ROUTES: &[Route] = &[];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::CatchUpResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { applied_index, volume_id } = request.into_inner();
         let volume = (volume_id > 0).then_some(VolumeId(volume_id));
-        answer(
-            service
-                .control
-                .data_plane
-                .catch_up_with(applied_index, volume)
-                .await
-                .map(|()| messages::CatchUpResponse {}),
-        )
+        done(service.control.data_plane.catch_up_with(applied_index, volume).await)
     }
 }
 
 impl Call for messages::AcknowledgeHostRequest {
     const ROUTES: &[Route] = &[post("/hosts/{initiator}/acknowledge")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("host acknowledge {}{}", self.initiator, flag(self.undo, "undo")))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::AcknowledgeHostResponse> {
-        answer(
-            service
-                .control
-                .hosts
-                .acknowledge_host(request.into_inner())
-                .await
-                .map(|()| messages::AcknowledgeHostResponse {}),
-        )
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        done(service.control.hosts.acknowledge_host(request.into_inner()).await)
     }
 }
 
 impl Call for messages::GetSessionsRequest {
     const ROUTES: &[Route] = &[];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::GetSessionsResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.hosts.own_sessions().await)
     }
 }
 
 impl Call for messages::GetLoadRequest {
     const ROUTES: &[Route] = &[get("/load")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         if self.volume.is_empty() { tenant.denied(message!("scope-call")) } else { tenant.own(&self.volume) }
@@ -196,11 +152,10 @@ impl Call for messages::GetLoadRequest {
         answer.hosts.clear();
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Load> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let mut load = service.control.hosts.load(request.get_ref()).map_err(status)?;
         if let Some(node) = service.other_nodes(&request).pop() {
-            let wanted = forwarded(request.into_inner());
-            match service.ask_other(|mut other| async move { other.get_load(wanted).await }).await {
+            match service.ask_other(request.into_inner()).await {
                 Some(theirs) => load.add(theirs),
                 None => load.missing_nodes.push(node.to_string()),
             }
@@ -211,10 +166,7 @@ impl Call for messages::GetLoadRequest {
 
 impl Call for messages::ListReservationsRequest {
     const ROUTES: &[Route] = &[get("/reservations").list("reservations", &["volume"])];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.own_or_all(&self.volume)
@@ -224,16 +176,11 @@ impl Call for messages::ListReservationsRequest {
         tenant.keep_own(&mut answer.reservations, |reservation| &reservation.volume);
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ListReservationsResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let mut reservations =
             service.control.hosts.reservations(&request.get_ref().volume).await.map_err(status)?;
         if !is_forwarded(&request) {
-            let wanted = forwarded(request.into_inner());
-            let theirs =
-                service.ask_other(|mut other| async move { other.list_reservations(wanted).await }).await;
+            let theirs = service.ask_other(request.into_inner()).await;
             // Only a volume's primary knows a reservation made with RESERVE.
             reservations.extend(theirs.unwrap_or_default().reservations);
             reservations.sort_by(|one, other| one.volume.cmp(&other.volume));
@@ -245,10 +192,7 @@ impl Call for messages::ListReservationsRequest {
 
 impl Call for messages::ClearReservationsRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/reservations")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("reservation clear {}", self.volume))
@@ -258,34 +202,18 @@ impl Call for messages::ClearReservationsRequest {
         tenant.own(&self.volume)
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ClearReservationsResponse> {
-        let clear = async |message: messages::ClearReservationsRequest| {
-            service
-                .control
-                .hosts
-                .clear_reservations(&message.volume)
-                .await
-                .map(|()| messages::ClearReservationsResponse {})
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let clear = async |message: Self| {
+            service.control.hosts.clear_reservations(&message.volume).await?;
+            Ok(messages::ClearReservationsResponse {})
         };
-        route_call!(
-            service,
-            request,
-            clear_reservations,
-            |message| service.control.core.primary_of(&message.volume),
-            clear
-        )
+        service.on_primary(request, |message| &message.volume, clear).await
     }
 }
 
 impl Call for messages::AllowAccessRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/access/{initiator}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         let options = [flag(self.read_only, "read-only"), option("lun", &self.lun), forced(self.force)];
@@ -301,10 +229,7 @@ impl Call for messages::AllowAccessRequest {
         tenant.in_use(&self.volume)
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::AllowAccessResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         if lun_choice(&request.get_ref().lun).map_err(status)?.is_some() {
             service.control.core.check_format(SITE_FORMAT).map_err(status)?;
         } else if request.get_ref().exclusive
@@ -330,26 +255,15 @@ impl Call for messages::AllowAccessRequest {
             Ok(messages::AllowAccessResponse { volume, target, wwid, lun })
         };
         // Only a volume's primary can clone its snapshots.
-        let allowed = route_call!(
-            service,
-            request,
-            allow_access,
-            |message| message
-                .volume
-                .split_once('@')
-                .and_then(|(volume, _)| service.control.core.primary_of(volume)),
-            allow
-        )?;
+        let node = |message: &Self| service.control.core.primary_of(message.volume.split_once('@')?.0);
+        let allowed = service.route(request, node, allow).await?;
         service.confirm_on_other(None).await.map(|()| allowed)
     }
 }
 
 impl Call for messages::DenyAccessRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/access/{initiator}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -365,10 +279,7 @@ impl Call for messages::DenyAccessRequest {
         tenant.visible(&self.volume).map(|_| None)
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::DenyAccessResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let mut message = request.into_inner();
         if let Some((volume, snapshot)) = message.volume.split_once('@') {
             message.volume =
@@ -402,10 +313,7 @@ impl Call for messages::ListAccessRequest {
         get("/access").list("entries", &["volume", "initiator"]),
         get("/volumes/{volume}/access/{initiator}").item("get_access", &[("entries", BY_INITIATOR)]),
     ];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.own_or_all(&self.volume)
@@ -415,10 +323,7 @@ impl Call for messages::ListAccessRequest {
         tenant.keep_own(&mut answer.entries, |entry| &entry.volume);
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ListAccessResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let entries = service.control.hosts.access(&request.into_inner().volume).await;
         answer(entries.map(|entries| messages::ListAccessResponse { entries }))
     }
@@ -429,10 +334,7 @@ impl Call for messages::ListHostGroupsRequest {
         get("/host-groups").list("groups", &["name"]),
         get("/host-groups/{name}").item("get_host_group", &[("groups", BY_NAME)]),
     ];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, _: &Tenant) -> Allowed {
         Ok(None)
@@ -443,7 +345,7 @@ impl Call for messages::ListHostGroupsRequest {
         answer.groups.iter_mut().for_each(|group| messages::ChangeHostGroupRequest::filter(group, tenant));
     }
 
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListHostGroupsResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(messages::ListHostGroupsResponse { groups: service.control.hosts.host_groups() }))
     }
 }
@@ -453,10 +355,7 @@ impl Call for messages::ChangeHostGroupRequest {
         patch("/host-groups/{name}"),
         put("/host-groups/{name}").shaped(Shape::Preset("replace")).named("put_host_group"),
     ];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         let parts = [
@@ -478,17 +377,14 @@ impl Call for messages::ChangeHostGroupRequest {
         }
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::HostGroup> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.confirmed(service.control.hosts.change_host_group(request.into_inner()).await).await
     }
 }
 
 impl Call for messages::RemoveHostGroupRequest {
     const ROUTES: &[Route] = &[delete("/host-groups/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("access group remove {}", self.name))
@@ -498,10 +394,7 @@ impl Call for messages::RemoveHostGroupRequest {
         tenant.own_host(&format!("group:{}", self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemoveHostGroupResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let removed = service.control.hosts.remove_host_group(&request.into_inner().name).await;
         service.confirmed(removed.map(|()| messages::RemoveHostGroupResponse {})).await
     }
@@ -529,8 +422,7 @@ impl ManagementService {
     }
 
     pub(super) async fn refresh_hosts(&self) {
-        let wanted = forwarded(messages::GetSessionsRequest {});
-        let theirs = self.ask_other(|mut other| async move { other.get_sessions(wanted).await });
+        let theirs = self.ask_other(messages::GetSessionsRequest {});
         // If the data plane hangs, the status says so, and the last known sessions stay.
         let (_, theirs) = tokio::join!(self.control.hosts.own_sessions(), theirs);
         self.control.hosts.set_other_sessions(theirs);

@@ -5,37 +5,27 @@ use super::*;
 impl Call for messages::SetAlertRequest {
     const ROUTES: &[Route] =
         &[put("/alerts"), put("/alerts/{name}").shaped(Shape::Within("alert")).named("put_alert")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("alert add {}", self.alert.as_ref().map_or("", |alert| alert.name.as_str())))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Alert> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.recipients.set_alert(request.into_inner()).await)
     }
 }
 
 impl Call for messages::RemoveAlertRequest {
     const ROUTES: &[Route] = &[delete("/alerts/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("alert remove {}", self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemoveAlertResponse> {
-        let removed = service.control.recipients.remove_alert(&request.into_inner().name).await;
-        answer(removed.map(|()| messages::RemoveAlertResponse {}))
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        done(service.control.recipients.remove_alert(&request.into_inner().name).await)
     }
 }
 
@@ -44,12 +34,9 @@ impl Call for messages::ListAlertsRequest {
         get("/alerts").list("alerts", &["name"]),
         get("/alerts/{name}").item("get_alert", &[("alerts", BY_NAME)]),
     ];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListAlertsResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         let with_delivery = |mut alert: messages::Alert| {
             let delivery = alert.name.parse().map(|name| service.alerts.delivery(&name)).unwrap_or_default();
             alert.delivered_ms = delivery.delivered_ms;
@@ -63,19 +50,13 @@ impl Call for messages::ListAlertsRequest {
 
 impl Call for messages::TestAlertsRequest {
     const ROUTES: &[Route] = &[post("/alerts/test")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("alert test {}", self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::TestAlertsResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let tests = service.alerts.test(&request.into_inner().name).await;
         answer(tests.map(|tests| messages::TestAlertsResponse { tests }))
     }
@@ -88,28 +69,22 @@ impl Call for messages::ListUsersRequest {
         get("/users/{user}/tokens/{name}")
             .item("get_api_token", &[("users", &[("user", "name")]), ("tokens", BY_NAME)]),
     ];
+    const ROLE: Role = Role::Administrator;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListUsersResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(messages::ListUsersResponse { users: service.control.users.users() }))
     }
 }
 
 impl Call for messages::AddUserRequest {
     const ROUTES: &[Route] = &[post("/users")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("user add {} --role {}", self.name, self.role))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::UserAccess> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let added = service.control.users.add_user(request.into_inner()).await;
         answer(added.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
     }
@@ -117,53 +92,40 @@ impl Call for messages::AddUserRequest {
 
 impl Call for messages::RemoveUserRequest {
     const ROUTES: &[Route] = &[delete("/users/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("user remove {}", self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemoveUserResponse> {
-        let removed = service.control.users.remove_user(&request.into_inner().name).await;
-        answer(removed.map(|()| messages::RemoveUserResponse {}))
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        done(service.control.users.remove_user(&request.into_inner().name).await)
     }
 }
 
 impl Call for messages::SetUserRoleRequest {
     const ROUTES: &[Route] = &[put("/users/{name}/role")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("user role {} {}", self.name, self.role))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::User> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.users.set_user_role(request.into_inner()).await)
     }
 }
 
 impl Call for messages::SetPasswordRequest {
     const ROUTES: &[Route] = &[put("/users/{name}/password")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         let link = if self.password.is_empty() { " --link" } else { "" };
         audited(format!("user password {}{link}", self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::UserAccess> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let set = service.control.users.set_password(request.into_inner()).await;
         answer(set.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
     }
@@ -171,22 +133,20 @@ impl Call for messages::SetPasswordRequest {
 
 impl Call for messages::RemoveSecondFactorRequest {
     const ROUTES: &[Route] = &[delete("/users/{name}/second-factor")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("user reset-totp {}", self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::User> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.users.set_second_factor(&request.into_inner().name, None).await)
     }
 }
 
 impl Call for messages::CreateApiTokenRequest {
     const ROUTES: &[Route] = &[post("/users/{user}/tokens")];
+    const ROLE: Role = Role::Viewer;
 
     fn role(&self, actor: &Actor) -> Role {
         own(&self.user, actor)
@@ -202,7 +162,7 @@ impl Call for messages::CreateApiTokenRequest {
         ))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::ApiToken> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let asking = role_of(&request);
         answer(service.control.users.create_api_token(request.into_inner(), asking).await)
     }
@@ -210,6 +170,7 @@ impl Call for messages::CreateApiTokenRequest {
 
 impl Call for messages::RemoveApiTokenRequest {
     const ROUTES: &[Route] = &[delete("/users/{user}/tokens/{name}")];
+    const ROLE: Role = Role::Viewer;
 
     fn role(&self, actor: &Actor) -> Role {
         own(&self.user, actor)
@@ -219,13 +180,9 @@ impl Call for messages::RemoveApiTokenRequest {
         audited(format!("user token remove {} {}", self.user, self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemoveApiTokenResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let asking = role_of(&request);
-        let removed = service.control.users.remove_api_token(request.into_inner(), asking).await;
-        answer(removed.map(|()| messages::RemoveApiTokenResponse {}))
+        done(service.control.users.remove_api_token(request.into_inner(), asking).await)
     }
 }
 

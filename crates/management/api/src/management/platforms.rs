@@ -10,16 +10,13 @@ use gemel_control::control::scopes::PeerUsage;
 
 impl Call for messages::GetCallerRequest {
     const ROUTES: &[Route] = &[get("/caller")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, _: &Tenant) -> Allowed {
         Ok(None)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Caller> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(messages::Caller {
             name: request.extensions().get::<Actor>().map(|actor| actor.name.clone()).unwrap_or_default(),
             role: role_of(&request).to_string(),
@@ -31,19 +28,14 @@ impl Call for messages::GetCallerRequest {
 
 impl Call for messages::GetCapacityRequest {
     const ROUTES: &[Route] = &[get("/capacity")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, _: &Tenant) -> Allowed {
         Ok(None)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Capacity> {
-        let theirs = service.ask_other(|mut other| async move {
-            other.get_pool(forwarded(messages::GetPoolRequest::default())).await
-        });
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let theirs = service.ask_other(messages::GetPoolRequest::default());
         let (own, theirs) = tokio::join!(service.control.disks.look_at_pool(), theirs);
         let pools = [own.map_err(status)?].into_iter().chain(theirs);
         let pools = pools.filter(|pool| pool.state() != messages::PoolState::Offline);
@@ -67,35 +59,23 @@ impl Call for messages::GetCapacityRequest {
 
 impl Call for messages::GetAllocationRequest {
     const ROUTES: &[Route] = &[get("/volumes/{name}/allocation")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.visible(&self.name).map(|_| None)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Allocation> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         // A node that was cut off may still take itself for the primary.
         service.control.core.refresh().await.map_err(status)?;
         let ask = async |message: Self| service.control.imports.allocation(&message.name).await;
-        route_call!(
-            service,
-            request,
-            get_allocation,
-            |message| service.control.core.primary_of(&message.name),
-            ask
-        )
+        service.on_primary(request, |message| &message.name, ask).await
     }
 }
 
 impl Call for messages::SetFormattingRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/formatting")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume formatting {}{}", self.name, option("host", &self.host)))
@@ -105,7 +85,7 @@ impl Call for messages::SetFormattingRequest {
         tenant.own(&self.name)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Allocation> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let control = &service.control;
         control.core.check_format(SITE_FORMAT).map_err(status)?;
         control.core.refresh().await.map_err(status)?;
@@ -116,16 +96,13 @@ impl Call for messages::SetFormattingRequest {
             control.core.end_formatting(&name.parse()?).await?;
             control.imports.allocation(&name).await
         };
-        route_call!(service, request, set_formatting, |message| control.core.primary_of(&message.name), set)
+        service.on_primary(request, |message| &message.name, set).await
     }
 }
 
 impl Call for messages::GetHostLunsRequest {
     const ROUTES: &[Route] = &[get("/named-hosts/{name}/luns")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.use_host(&self.name)
@@ -138,17 +115,14 @@ impl Call for messages::GetHostLunsRequest {
         }
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::HostLuns> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.hosts.luns(&request.get_ref().name).await)
     }
 }
 
 impl Call for messages::ReleaseLunsRequest {
     const ROUTES: &[Route] = &[post("/named-hosts/{name}/luns/release")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         let luns: String = self.luns.iter().map(|lun| format!(" {lun}")).collect();
@@ -159,30 +133,20 @@ impl Call for messages::ReleaseLunsRequest {
         tenant.use_host(&self.name)
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ReleaseLunsResponse> {
-        let released = service.control.hosts.release_luns(request.into_inner()).await;
-        answer(released.map(|()| messages::ReleaseLunsResponse {}))
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        done(service.control.hosts.release_luns(request.into_inner()).await)
     }
 }
 
 impl Call for messages::ListScopesRequest {
     const ROUTES: &[Route] = &[get("/scopes").list("scopes", &["label"])];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, _: &Tenant) -> Allowed {
         Ok(None)
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ListScopesResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (mut scopes, own) = (service.control.scopes.list(), request.extensions().get::<Scope>());
         scopes.retain(|scope| own.is_none_or(|own| own.label() == scope.label));
         answer(Ok(messages::ListScopesResponse { scopes }))
@@ -191,17 +155,14 @@ impl Call for messages::ListScopesRequest {
 
 impl Call for messages::SetScopeRequest {
     const ROUTES: &[Route] = &[patch("/scopes/{label}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         let limit = self.max_volumes.map(|limit| limit.to_string()).unwrap_or_default();
         audited(format!("user scope set {}{}", self.label, option("max-volumes", &limit)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::TokenScope> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.scopes.set(request.into_inner()).await)
     }
 }
@@ -220,9 +181,10 @@ impl ManagementService {
                 continue;
             }
             let labels = [(scope.key.clone(), scope.value.clone())].into();
-            let wanted = forwarded(messages::ListVolumesRequest { labels, deleted, ..Default::default() });
-            let theirs = self.ask_other(|mut other| async move { other.list_volumes(wanted).await }).await;
-            for messages::Volume { id, used_bytes, snapshot_bytes, .. } in theirs.unwrap_or_default().volumes
+            let theirs =
+                self.ask_other(messages::ListVolumesRequest { labels, deleted, ..Default::default() });
+            for messages::Volume { id, used_bytes, snapshot_bytes, .. } in
+                theirs.await.unwrap_or_default().volumes
             {
                 usage.insert(VolumeId(id), Usage { used_bytes, snapshot_bytes });
             }

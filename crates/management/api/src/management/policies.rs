@@ -9,12 +9,9 @@ impl Call for messages::ListPoliciesRequest {
         get("/policies").list("policies", &["name"]),
         get("/policies/{name}").item("get_policy", &[("policies", BY_NAME)]),
     ];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListPoliciesResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(messages::ListPoliciesResponse { policies: service.control.policies.policies() }))
     }
 }
@@ -25,11 +22,8 @@ impl Call for messages::SetPolicyRequest {
         post("/policies").shaped(Shape::Preset("create")).named("add_policy"),
         patch("/policies/{name}").shaped(Shape::Preset("existing")),
     ];
-
     // Keeping fewer snapshots deletes data, and replication copies it to another site.
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::changed_policy(state, self)
@@ -52,9 +46,6 @@ impl Call for messages::SetPolicyRequest {
     }
 
     fn audit(&self) -> Option<String> {
-        let seconds = |name, seconds: Option<u64>| {
-            option(name, &seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default())
-        };
         let timing = |own: &messages::PolicySchedule| {
             [
                 seconds("every", Some(own.every_seconds).filter(|every| *every > 0)),
@@ -70,7 +61,7 @@ impl Call for messages::SetPolicyRequest {
         let others = [
             self.remove_schedule.as_ref().map(|own| timing(own) + " --off").unwrap_or_default(),
             option("time-zone", self.time_zone.as_deref().unwrap_or_default()),
-            option("consistent", self.consistent.map_or("", |is_on| if is_on { "on" } else { "off" })),
+            switch("consistent", self.consistent),
             option(
                 "group-by",
                 self.group_by.as_deref().map_or("", |key| if key.is_empty() { "none" } else { key }),
@@ -91,34 +82,21 @@ impl Call for messages::SetPolicyRequest {
         ))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Policy> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.policies.set_policy(request.into_inner()).await)
     }
 }
 
 impl Call for messages::RemovePolicyRequest {
     const ROUTES: &[Route] = &[delete("/policies/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("policy remove {}", self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemovePolicyResponse> {
-        answer(
-            service
-                .control
-                .policies
-                .remove_policy(&request.into_inner().name)
-                .await
-                .map(|()| messages::RemovePolicyResponse {}),
-        )
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        done(service.control.policies.remove_policy(&request.into_inner().name).await)
     }
 }
 
@@ -127,6 +105,7 @@ impl Call for messages::AttachPolicyRequest {
         post("/policies/{name}/attach"),
         post("/policies/{name}/detach").shaped(Shape::Preset("detach")).named("detach_policy"),
     ];
+    const ROLE: Role = Role::Operator;
 
     // Detaching ends protection.
     fn role(&self, _: &Actor) -> Role {
@@ -140,7 +119,7 @@ impl Call for messages::AttachPolicyRequest {
         audited(format!("policy {} {}{subjects}", if self.detach { "detach" } else { "attach" }, self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Policy> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let name = request.get_ref().name.parse::<PolicyName>().map_err(invalid_name)?;
         let is_replicated = |state: &ControlState| {
             state.policies().get(&name).is_some_and(|own| own.rules.replication.is_some())

@@ -9,19 +9,13 @@ use super::*;
 
 impl Call for messages::RebalanceVolumesRequest {
     const ROUTES: &[Route] = &[post("/cluster/rebalance")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume rebalance{}", flag(self.dry_run, "dry-run")))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RebalanceVolumesResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let planned = service.planned_moves().await?;
         let moves = if request.get_ref().dry_run { planned } else { service.carry_out(planned, false).await };
         answer(Ok(messages::RebalanceVolumesResponse { moves }))

@@ -14,12 +14,9 @@ use gemel_replication::recovery::{Disk, DiskState, Machine, Plan, Selection, pla
 
 impl Call for messages::GetRecoveryPlanRequest {
     const ROUTES: &[Route] = &[get("/recovery/plan")];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RecoveryPlan> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote, deleted_within_seconds, labels_age_seconds } = request.into_inner();
         let mut selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
         selection.catalog_at_ms = labels_age_seconds.map(ago_ms);
@@ -30,15 +27,12 @@ impl Call for messages::GetRecoveryPlanRequest {
 
 impl Call for messages::PromoteByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/promote")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         let options = option("from", &self.remote)
-            + &time_option("deleted-within", self.deleted_within_seconds)
-            + &time_option("labels-age", self.labels_age_seconds);
+            + &seconds("deleted-within", self.deleted_within_seconds)
+            + &seconds("labels-age", self.labels_age_seconds);
         audited(format!(
             "replication promote --label {}{options}{}",
             self.label,
@@ -46,7 +40,7 @@ impl Call for messages::PromoteByLabelRequest {
         ))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RecoveryPlan> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote, deleted_within_seconds, partial, labels_age_seconds } =
             request.into_inner();
         let mut selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
@@ -80,16 +74,13 @@ impl Call for messages::PromoteByLabelRequest {
 
 impl Call for messages::ReverseByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/reverse")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication reverse --label {}{}", self.label, option("to", &self.remote)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote } = request.into_inner();
         let mut selection = selection(&label, &remote, None).map_err(status)?;
         service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
@@ -104,16 +95,13 @@ impl Call for messages::ReverseByLabelRequest {
 
 impl Call for messages::AcceptByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/accept")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication accept --label {} --from {}", self.label, self.remote))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote } = request.into_inner();
         let selection = selection(&label, "", None).map_err(status)?;
         let from: RemoteName = remote.parse().map_err(invalid_name)?;
@@ -132,20 +120,14 @@ impl Call for messages::AcceptByLabelRequest {
 
 impl Call for messages::PruneReplicasRequest {
     const ROUTES: &[Route] = &[post("/remotes/{name}/prune")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
-        let age = time_option("older-than", self.older_than_seconds);
+        let age = seconds("older-than", self.older_than_seconds);
         audited(format!("replication prune {}{age}{}", self.name, flag(self.dry_run, "dry-run")))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::PruneReplicasResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { name, older_than_seconds, dry_run } = request.into_inner();
         let remote: RemoteName = name.parse().map_err(invalid_name)?;
         service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
@@ -202,11 +184,6 @@ pub(super) fn selection(
 
 fn ago_ms(seconds: u64) -> u64 {
     now_ms().saturating_sub(seconds.saturating_mul(1000))
-}
-
-fn time_option(name: &'static str, seconds: Option<u64>) -> String {
-    let time = seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default();
-    option(name, &time)
 }
 
 /// Deletes a replica, if it has been an orphan since `since_ms`. Its source may have undeleted or renamed it during the call.

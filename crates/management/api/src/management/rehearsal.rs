@@ -15,12 +15,9 @@ use gemel_rpc::time::show_duration;
 
 impl Call for messages::GetRehearsalRequest {
     const ROUTES: &[Route] = &[get("/recovery/rehearsal")];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Rehearsal> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote, max_age_seconds } = request.into_inner();
         let selection = selection(&label, &remote, None).map_err(status)?;
         answer(Ok(report(&service.control.core.state(), &selection, max_age_seconds)))
@@ -29,22 +26,14 @@ impl Call for messages::GetRehearsalRequest {
 
 impl Call for messages::StartRehearsalRequest {
     const ROUTES: &[Route] = &[post("/recovery/rehearsal")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
-        let age = self.max_age_seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default();
-        audited(format!(
-            "replication rehearse --label {}{}{}",
-            self.label,
-            option("from", &self.remote),
-            option("max-age", &age)
-        ))
+        let options = option("from", &self.remote) + &seconds("max-age", self.max_age_seconds);
+        audited(format!("replication rehearse --label {}{options}", self.label))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Rehearsal> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote, max_age_seconds } = request.into_inner();
         let selection = selection(&label, &remote, None).map_err(status)?;
         create_clones(service, selection.clone()).await.map_err(status)?;
@@ -56,19 +45,13 @@ impl Call for messages::StartRehearsalRequest {
 
 impl Call for messages::EndRehearsalRequest {
     const ROUTES: &[Route] = &[post("/recovery/rehearsal/end")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication rehearse --label {} --end{}", self.label, forced(self.force)))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::EndRehearsalResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, force } = request.into_inner();
         let (label, core) = (selection(&label, "", None).map_err(status)?.label(), &service.control.core);
         core.check_format(INTEGRITY_FORMAT).map_err(status)?;

@@ -15,10 +15,7 @@ pub(super) type Replications = Answer<messages::ListReplicationsResponse>;
 
 impl Call for messages::CreateRemoteTokenRequest {
     const ROUTES: &[Route] = &[post("/remote-tokens")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -28,7 +25,7 @@ impl Call for messages::CreateRemoteTokenRequest {
         ))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RemoteToken> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let create = async {
             let (needed, present) = (REPLICATION_FORMAT, service.control.core.look(ControlState::format));
             if present < needed {
@@ -65,16 +62,13 @@ impl Call for messages::CreateRemoteTokenRequest {
 
 impl Call for messages::AddRemoteRequest {
     const ROUTES: &[Route] = &[post("/remotes")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("remote add {}{}", self.name, flag(self.replace, "replace")))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Remote> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let cluster =
             service.control.core.look(|state| state.cluster().map(|cluster| cluster.name.to_string()));
         let pair = |identity, token| links::pair(identity, token, cluster.unwrap_or_default());
@@ -93,29 +87,23 @@ impl Call for messages::ListRemotesRequest {
         get("/remotes").list("remotes", &["name"]),
         get("/remotes/{name}").item("get_remote", &[("remotes", BY_NAME)]),
     ];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListRemotesResponse> {
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(remotes(service).await.map(|remotes| messages::ListRemotesResponse { remotes }))
     }
 }
 
 impl Call for messages::SetRemoteRequest {
     const ROUTES: &[Route] = &[patch("/remotes/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         let others = option("bandwidth", self.bandwidth()) + &option("address", &self.addresses.join(","));
         audited(format!("remote set {}{}{others}", self.name, limits(self.quota_bytes, self.keep_seconds)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Remote> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.control.remotes.set_remote(request.get_ref()).await.map_err(status)?;
         answer(remote(service, &request.get_ref().name).await)
     }
@@ -123,10 +111,7 @@ impl Call for messages::SetRemoteRequest {
 
 impl Call for messages::RemoveRemoteRequest {
     const ROUTES: &[Route] = &[delete("/remotes/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::removed_remote(state, &self.name)
@@ -136,28 +121,15 @@ impl Call for messages::RemoveRemoteRequest {
         audited(format!("remote remove {}", self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemoveRemoteResponse> {
-        answer(
-            service
-                .control
-                .remotes
-                .remove_remote(&request.get_ref().name)
-                .await
-                .map(|()| messages::RemoveRemoteResponse {}),
-        )
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        done(service.control.remotes.remove_remote(&request.get_ref().name).await)
     }
 }
 
 impl Call for messages::AddReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications")];
-
     // This copies data to another site.
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::added_replication(state, self)
@@ -168,7 +140,7 @@ impl Call for messages::AddReplicationRequest {
         audited(format!("replication add {} --to {}{options}", self.volumes.join(" "), self.remote))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let messages::AddReplicationRequest {
             volumes,
             remote,
@@ -198,22 +170,16 @@ impl Call for messages::ListReplicationsRequest {
         get("/replications").list("replications", &["volume"]),
         get("/replications/{volume}").item("get_replication", &[("replications", &[("volume", "volume")])]),
     ];
+    const ROLE: Role = Role::Viewer;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         list(service, &request.get_ref().volume).await
     }
 }
 
 impl Call for messages::SetReplicationRequest {
     const ROUTES: &[Route] = &[patch("/replications/{volume}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::changed_replication(state, self)
@@ -225,7 +191,7 @@ impl Call for messages::SetReplicationRequest {
         audited(format!("replication {verb} {}{options}", self.volume))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let messages::SetReplicationRequest { volume, every_seconds, objective_seconds, paused } =
             request.into_inner();
         let settings = Settings { every_seconds, objective_seconds, is_paused: paused };
@@ -245,16 +211,13 @@ impl Call for messages::SetReplicationRequest {
 
 impl Call for messages::RunReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/run")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication run {}{}", self.volume, flag(self.verify, "verify")))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let messages::RunReplicationRequest { volume, verify } = request.into_inner();
         let name: VolumeName = volume.parse().map_err(invalid_name)?;
         let requested =
@@ -270,10 +233,7 @@ impl Call for messages::RunReplicationRequest {
 
 impl Call for messages::RemoveReplicationRequest {
     const ROUTES: &[Route] = &[delete("/replications/{volume}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::removed_replication(state, &self.volume)
@@ -283,10 +243,7 @@ impl Call for messages::RemoveReplicationRequest {
         audited(format!("replication remove {}", self.volume))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::RemoveReplicationResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let remove = async |message: messages::RemoveReplicationRequest| {
             let volume: VolumeName = message.volume.parse()?;
             service.replication.call(async move |replicator| replicator.remove(&volume).await).await?;
@@ -298,28 +255,19 @@ impl Call for messages::RemoveReplicationRequest {
             );
             Ok(messages::RemoveReplicationResponse {})
         };
-        route_call!(
-            service,
-            request,
-            remove_replication,
-            |message| service.control.core.primary_of(&message.volume),
-            remove
-        )
+        service.on_primary(request, |message| &message.volume, remove).await
     }
 }
 
 impl Call for messages::PromoteReplicaRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/promote")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication promote {}", self.volume))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let volume = &request.get_ref().volume;
         let name: VolumeName = volume.parse().map_err(invalid_name)?;
         let promoted = service.replication.call(async move |replicator| replicator.promote(&name).await);
@@ -340,16 +288,13 @@ impl Call for messages::PromoteReplicaRequest {
 
 impl Call for messages::ReverseReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/reverse")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication reverse {}{}", self.volume, option("to", &self.remote)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let messages::ReverseReplicationRequest { volume, remote } = request.into_inner();
         let to: Option<RemoteName> =
             (!remote.is_empty()).then(|| remote.parse()).transpose().map_err(invalid_name)?;
@@ -366,16 +311,13 @@ impl Call for messages::ReverseReplicationRequest {
 
 impl Call for messages::AcceptReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/accept")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication accept {} --from {}", self.volume, self.remote))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let messages::AcceptReplicationRequest { volume, remote } = request.into_inner();
         let from: RemoteName = remote.parse().map_err(invalid_name)?;
         let listed =
@@ -451,10 +393,6 @@ pub(super) fn log_change(service: &ManagementService, message: Message, remote: 
 /// The command-line form of a remote's limits.
 fn limits(quota_bytes: Option<u64>, keep_seconds: Option<u64>) -> String {
     option("quota", &quota_bytes.map(size).unwrap_or_default()) + &seconds("keep", keep_seconds)
-}
-
-fn seconds(name: &str, seconds: Option<u64>) -> String {
-    option(name, &seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default())
 }
 
 /// After this time, the call returns volumes that are still `promoting`.

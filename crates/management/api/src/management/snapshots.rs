@@ -5,10 +5,7 @@ use gemel_cluster::state::ControlState;
 
 impl Call for messages::CreateSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         let name = if self.name.is_empty() { String::new() } else { format!("@{}", self.name) };
@@ -22,15 +19,15 @@ impl Call for messages::CreateSnapshotRequest {
         tenant.own(&self.volume).map(|_| Some(Need::Room))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Snapshot> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let wanted = request.get_ref().clone();
-        let created = route_call!(
-            service,
-            request,
-            create_snapshot,
-            |message| service.control.core.primary_of(&message.volume),
-            |message| service.control.snapshots.create_snapshot(message)
-        );
+        let created = service
+            .on_primary(
+                request,
+                |message| &message.volume,
+                |message| service.control.snapshots.create_snapshot(message),
+            )
+            .await;
         match created {
             Err(refusal) if wanted.if_not_exists && refusal.code() == Code::AlreadyExists => {
                 existing(service, &wanted.volume, &wanted.name).await?.map(Response::new).ok_or(refusal)
@@ -42,10 +39,7 @@ impl Call for messages::CreateSnapshotRequest {
 
 impl Call for messages::CreateSnapshotGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("snapshot create {}@{}", self.volumes.join(" "), self.name))
@@ -57,10 +51,7 @@ impl Call for messages::CreateSnapshotGroupRequest {
         Ok(Some(Need::Room))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ListSnapshotsResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let wanted = request.get_ref();
         if wanted.if_not_exists && !wanted.volumes.is_empty() {
             let mut snapshots = Vec::new();
@@ -76,13 +67,7 @@ impl Call for messages::CreateSnapshotGroupRequest {
             let snapshots = service.control.snapshots.create_snapshot_group(message, reach).await;
             snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
         };
-        route_call!(
-            service,
-            request,
-            create_snapshot_group,
-            |message| service.control.snapshots.leader_of(&message.volumes),
-            create
-        )
+        service.route(request, |message| service.control.snapshots.leader_of(&message.volumes), create).await
     }
 }
 
@@ -92,10 +77,7 @@ impl Call for messages::ListSnapshotsRequest {
         get("/volumes/{volume}/snapshots/{name}").item("get_snapshot", &[("snapshots", BY_NAME)]),
         get("/snapshots").list("snapshots", &["volume", "name"]),
     ];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         if tenant.retained(&self.volume).is_some() { Ok(None) } else { tenant.own_or_all(&self.volume) }
@@ -109,10 +91,7 @@ impl Call for messages::ListSnapshotsRequest {
             .for_each(|snapshot| snapshot.clones.retain(|clone| tenant.own(clone).is_ok()));
     }
 
-    async fn run(
-        service: &ManagementService,
-        mut request: Request<Self>,
-    ) -> Answer<messages::ListSnapshotsResponse> {
+    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
         let volume = retained_name(&service.control.core.state(), &request.get_ref().volume);
         request.get_mut().volume.clone_from(&volume);
         if request.get_ref().only_here {
@@ -138,13 +117,9 @@ impl Call for messages::ListSnapshotsRequest {
                 };
                 snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
             };
-            let listed = route_call!(
-                service,
-                request,
-                list_snapshots,
-                |message| service.control.core.primary_of_source(&message.volume),
-                list
-            );
+            let listed = service
+                .route(request, |message| service.control.core.primary_of_source(&message.volume), list)
+                .await;
             listed?.into_inner().snapshots
         };
         if !is_forwarded {
@@ -158,10 +133,7 @@ impl Call for messages::ListSnapshotsRequest {
 
 impl Call for messages::DeleteSnapshotRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/snapshots/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("snapshot delete {}@{}{}", self.volume, self.name, flag(self.deferred, "deferred")))
@@ -171,10 +143,7 @@ impl Call for messages::DeleteSnapshotRequest {
         tenant.deletion(tenant.volume(&self.volume)?, self.deferred)
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::DeleteSnapshotResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.require_site_format(request.get_ref().deferred)?;
         let delete = async |message: Self| {
             let volume = message.volume.clone();
@@ -186,22 +155,13 @@ impl Call for messages::DeleteSnapshotRequest {
             }
             deleted.map(|()| messages::DeleteSnapshotResponse {})
         };
-        route_call!(
-            service,
-            request,
-            delete_snapshot,
-            |message| service.control.core.primary_of(&message.volume),
-            delete
-        )
+        service.on_primary(request, |message| &message.volume, delete).await
     }
 }
 
 impl Call for messages::RollBackSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots/{name}/rollback")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -216,25 +176,22 @@ impl Call for messages::RollBackSnapshotRequest {
         tenant.own(&self.volume).map(|_| (!self.discard).then_some(Need::Room))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Snapshot> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.require_site_format(request.get_ref().discard)?;
         let sessions = service.sessions_of(&request.get_ref().volume).await?;
-        route_call!(
-            service,
-            request,
-            roll_back_snapshot,
-            |message| service.control.core.primary_of(&message.volume),
-            |message| service.control.snapshots.roll_back(message, sessions)
-        )
+        service
+            .on_primary(
+                request,
+                |message| &message.volume,
+                |message| service.control.snapshots.roll_back(message, sessions),
+            )
+            .await
     }
 }
 
 impl Call for messages::SetSnapshotScheduleRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/snapshot-schedule")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::schedules(state, &self.volume)
@@ -270,22 +227,15 @@ impl Call for messages::SetSnapshotScheduleRequest {
         tenant.own(&self.volume)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.retention.set_snapshot_schedule(request.into_inner()).await)
     }
 }
 
 impl Call for messages::SetRetentionWindowRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/retention-window")];
-
     // Keeping fewer snapshots, or shortening the window, deletes data.
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::window(state, &self.volume, self.seconds)
@@ -300,11 +250,7 @@ impl Call for messages::SetRetentionWindowRequest {
         tenant.own(&self.volume)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.retention.set_retention_window(request.into_inner()).await)
     }
 }

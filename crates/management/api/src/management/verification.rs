@@ -5,10 +5,7 @@ use gemel_control::recreation_watch::MAP_DAMAGE_ELSEWHERE_KEY;
 
 impl Call for messages::VerifyVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/verify")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume verify {}{}", self.name, flag(self.cancel, "cancel")))
@@ -18,7 +15,7 @@ impl Call for messages::VerifyVolumeRequest {
         tenant.own(&self.name)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Verification> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (verifications, was_forwarded, request) =
             (&service.control.verifications, is_forwarded(&request), request.into_inner());
         let coordinator = verifications.coordinator_of(&request.name).map_err(status)?;
@@ -32,16 +29,13 @@ impl Call for messages::VerifyVolumeRequest {
 
 impl Call for messages::GetVerificationRequest {
     const ROUTES: &[Route] = &[get("/volumes/{name}/verify")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.visible(&self.name).map(|_| None)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Verification> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let was_forwarded = is_forwarded(&request);
         service.verification(request.into_inner().name, was_forwarded).await
     }
@@ -49,15 +43,9 @@ impl Call for messages::GetVerificationRequest {
 
 impl Call for messages::VerifyPartRequest {
     const ROUTES: &[Route] = &[];
+    const ROLE: Role = Role::Administrator;
 
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
-
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::VerifyPartResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { volume_id, first_block } = request.into_inner();
         let part = service
             .control
@@ -85,8 +73,7 @@ impl ManagementService {
             return Ok(answer);
         };
         let is_theirs = verifications.coordinator_of(&name).map_err(status)? == other;
-        let request = forwarded(messages::GetVerificationRequest { name });
-        match self.ask_other(|mut client| async move { client.get_verification(request).await }).await {
+        match self.ask_other(messages::GetVerificationRequest { name }).await {
             Some(mut theirs) => {
                 if is_theirs {
                     std::mem::swap(&mut own, &mut theirs);

@@ -7,10 +7,7 @@ use gemel_rpc::claims;
 
 impl Call for messages::DeleteVolumeRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         let flags = [forced(self.force), flag(self.purge, "purge"), flag(self.deferred, "deferred")];
@@ -30,10 +27,7 @@ impl Call for messages::DeleteVolumeRequest {
         }
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::DeleteVolumeResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.require_site_format(request.get_ref().deferred)?;
         // Count sessions here, because a primary of an older release would count only its own.
         let messages::DeleteVolumeRequest { name, force, .. } = request.get_ref();
@@ -65,13 +59,7 @@ impl ManagementService {
             let until_ms = self.check_set_aside_snapshots(&message).await?;
             self.control.volumes.delete_with_set_aside(message, until_ms).await
         };
-        route_call!(
-            self,
-            request,
-            delete_volume,
-            |message| self.control.core.primary_of(&message.name),
-            delete
-        )
+        self.on_primary(request, |message| &message.name, delete).await
     }
 
     /// Deletes a volume that this node serves, if it is retired and no snapshot keeps it. The driver does not learn that an
@@ -92,10 +80,7 @@ impl ManagementService {
 
 impl Call for messages::UndeleteVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/undelete")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::Undelete(&self.name))
@@ -111,21 +96,14 @@ impl Call for messages::UndeleteVolumeRequest {
         Ok(Some(Need::Inherited(record.name.clone(), record.size_bytes, record.id)))
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.volumes.undelete_volume(&request.into_inner().name).await)
     }
 }
 
 impl Call for messages::PurgeVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/purge")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume purge {}", self.name))
@@ -135,27 +113,14 @@ impl Call for messages::PurgeVolumeRequest {
         tenant.deletion(tenant.deleted_volume(&self.name)?, false)
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::PurgeVolumeResponse> {
-        answer(
-            service
-                .control
-                .volumes
-                .purge_volume(&request.into_inner().name)
-                .await
-                .map(|()| messages::PurgeVolumeResponse {}),
-        )
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        done(service.control.volumes.purge_volume(&request.into_inner().name).await)
     }
 }
 
 impl Call for messages::CloneVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/clone")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::New(&self.name, &self.labels))
@@ -191,28 +156,25 @@ impl Call for messages::CloneVolumeRequest {
         )
     }
 
-    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
         request.get_mut().volume = retained_name(&service.control.core.state(), &request.get_ref().volume);
         service
             .require_site_format(request.get_ref().size_bytes > 0 || !request.get_ref().labels.is_empty())?;
         let was_forwarded = is_forwarded(&request);
-        let created = route_call!(
-            service,
-            request,
-            clone_volume,
-            |message| service.control.core.primary_of_source(&message.volume),
-            |message| service.control.volumes.clone_volume(message)
-        )?;
+        let created = service
+            .route(
+                request,
+                |message| service.control.core.primary_of_source(&message.volume),
+                |message| service.control.volumes.clone_volume(message),
+            )
+            .await?;
         if was_forwarded { Ok(created) } else { service.when_usable(created).await }
     }
 }
 
 impl Call for messages::DetachCloneRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/detach")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume detach {}{}", self.name, flag(self.cancel, "cancel")))
@@ -222,11 +184,7 @@ impl Call for messages::DetachCloneRequest {
         if self.cancel { tenant.own(&self.name) } else { tenant.in_use(&self.name) }
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.volumes.detach_clone(request.into_inner()).await)
     }
 }

@@ -8,6 +8,7 @@ use gemel_rpc::claims;
 
 impl Call for messages::CreateVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes")];
+    const ROLE: Role = Role::Operator;
 
     // Shortening a retention window deletes data.
     fn role(&self, _: &Actor) -> Role {
@@ -37,11 +38,7 @@ impl Call for messages::CreateVolumeRequest {
         tenant.new_volume(&self.name, self.size_bytes, &mut self.labels, &mut self.if_not_exists)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let wanted = request.get_ref();
         check_supported(
             service,
@@ -58,32 +55,26 @@ impl Call for messages::CreateVolumeRequest {
             role_of(&request),
             &messages::SetVolumeRequest { name, ..properties_of(wanted) },
         )?;
-        let create = async |message: messages::CreateVolumeRequest| {
+        let create = async |message: Self| {
             let peer = if message.reserved_bytes > 0 { service.other_pool().await } else { None };
             service.control.volumes.create_volume(message, peer).await
         };
-        let node =
-            |message: &messages::CreateVolumeRequest| match service.control.core.primary_of(&message.name) {
+        let node = |message: &Self| match service.control.core.primary_of(&message.name) {
+            Some(primary) if message.if_not_exists && (message.local || message.mirrored == Some(false)) => {
                 Some(primary)
-                    if message.if_not_exists && (message.local || message.mirrored == Some(false)) =>
-                {
-                    Some(primary)
-                }
-                _ if message.local || message.mirrored == Some(false) => message.primary.parse().ok(),
-                _ => None,
-            };
+            }
+            _ if message.local || message.mirrored == Some(false) => message.primary.parse().ok(),
+            _ => None,
+        };
         let was_forwarded = is_forwarded(&request);
-        let created = route_call!(service, request, create_volume, |message| node(&message), create)?;
+        let created = service.route(request, node, create).await?;
         if was_forwarded { Ok(created) } else { service.when_usable(created).await }
     }
 }
 
 impl Call for messages::ListVolumesRequest {
     const ROUTES: &[Route] = &[get("/volumes").list("volumes", &["name"])];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, _: &Tenant) -> Allowed {
         Ok(None)
@@ -94,15 +85,11 @@ impl Call for messages::ListVolumesRequest {
         answer.volumes.iter_mut().for_each(|volume| tenant.hide_others(volume));
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ListVolumesResponse> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (was_forwarded, wanted) = (is_forwarded(&request), request.into_inner());
-        let (mut theirs, asked) = (None, forwarded(wanted.clone()));
+        let mut theirs = None;
         if !was_forwarded {
-            let asked = service.ask_other(|mut other| async move { other.list_volumes(asked).await });
-            theirs = tokio::join!(asked, service.refresh_hosts()).0;
+            theirs = tokio::join!(service.ask_other(wanted.clone()), service.refresh_hosts()).0;
         }
         let volumes = if wanted.deleted {
             service.control.volumes.deleted_volumes().await
@@ -122,38 +109,28 @@ impl Call for messages::ListVolumesRequest {
 
 impl Call for messages::GetVolumeRequest {
     const ROUTES: &[Route] = &[get("/volumes/{name}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
+    const ROLE: Role = Role::Viewer;
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         self.name = tenant.identified(&self.name);
         tenant.visible(&self.name).map(|_| None)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
         request.get_mut().name = service.control.volumes.volume_name_of(&request.get_ref().name);
         // The primary has more detail. If it is unreachable, return what this node knows.
         let primary = service.control.core.primary_of(&request.get_ref().name);
         let was_forwarded = is_forwarded(&request);
         let primary = primary.filter(|node| !was_forwarded && service.control.core.is_reachable(node));
         let message = request.into_inner();
-        let asked = async {
-            let mut other = service.forwarding_client(primary, false).await.ok()??;
-            other.get_volume(forwarded(message.clone())).await.ok()
-        };
+        let asked = async { service.ask(&primary?, message.clone()).await };
         let refreshed = async {
             if !was_forwarded {
                 service.refresh_hosts().await;
             }
         };
-        match tokio::join!(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked), refreshed).0 {
-            Ok(Some(mut theirs)) => {
+        match tokio::join!(asked, refreshed).0 {
+            Some(mut theirs) => {
                 let volume = theirs.get_mut();
                 volume.sessions += service.control.hosts.own_session_count(VolumeId(volume.id)) as u32;
                 Ok(theirs)
@@ -165,7 +142,6 @@ impl Call for messages::GetVolumeRequest {
     }
 }
 
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn check_limits(
     tenant: &Tenant,
     record: &gemel_cluster::state::volume::VolumeRecord,
@@ -190,12 +166,13 @@ fn retires(labels: &std::collections::BTreeMap<String, String>) -> bool {
 
 impl Call for messages::SetVolumeRequest {
     const ROUTES: &[Route] = &[patch("/volumes/{name}")];
+    const ROLE: Role = Role::Operator;
 
     fn role(&self, _: &Actor) -> Role {
         if self.retention_seconds.is_some() || retires(&self.labels) {
             Role::Administrator
         } else {
-            Role::Operator
+            Self::ROLE
         }
     }
 
@@ -231,11 +208,7 @@ impl Call for messages::SetVolumeRequest {
         }
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
         if retires(&request.get_ref().labels) && service.control.core.check_format(INTEGRITY_FORMAT).is_ok() {
             // The driver removes it so that older releases take no more snapshots. It stays for an undeletion.
             request.get_mut().labels.remove(claims::POLICY);
@@ -246,18 +219,11 @@ impl Call for messages::SetVolumeRequest {
             let peer = if message.reserved_bytes.is_some() { service.other_pool().await } else { None };
             service.control.volumes.set_volume(message, peer).await
         };
-        route_call!(
-            service,
-            request,
-            set_volume,
-            |message| service.control.core.primary_of(&message.name),
-            set
-        )
+        service.on_primary(request, |message| &message.name, set).await
     }
 }
 
 /// Recovery points and deleted volumes give way to a quota or a reservation, and only administrators may destroy them.
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn check_may_limit(
     service: &ManagementService,
     role: Role,
@@ -285,9 +251,10 @@ fn check_may_limit(
 
 impl Call for messages::ResizeVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/resize")];
+    const ROLE: Role = Role::Operator;
 
     fn role(&self, _: &Actor) -> Role {
-        if self.shrink { Role::Administrator } else { Role::Operator }
+        if self.shrink { Role::Administrator } else { Self::ROLE }
     }
 
     fn audit(&self) -> Option<String> {
@@ -306,30 +273,23 @@ impl Call for messages::ResizeVolumeRequest {
         tenant.sized(&self.name, self.size_bytes)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         if request.get_ref().add_bytes > 0 {
             service.control.core.check_lifecycle_format().map_err(status)?;
         }
-        route_call!(
-            service,
-            request,
-            resize_volume,
-            |message| service.control.core.primary_of(&message.name),
-            |message| service.control.volumes.resize_volume(message)
-        )
+        service
+            .on_primary(
+                request,
+                |message| &message.name,
+                |message| service.control.volumes.resize_volume(message),
+            )
+            .await
     }
 }
 
 impl Call for messages::RenameVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/rename")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume rename {} {}", self.name, self.new_name))
@@ -340,28 +300,21 @@ impl Call for messages::RenameVolumeRequest {
         tenant.own(&self.name)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.control.core.check_lifecycle_format().map_err(status)?;
-        route_call!(
-            service,
-            request,
-            rename_volume,
-            |message| service.control.core.primary_of(&message.name),
-            |message| service.control.volumes.rename_volume(message)
-        )
+        service
+            .on_primary(
+                request,
+                |message| &message.name,
+                |message| service.control.volumes.rename_volume(message),
+            )
+            .await
     }
 }
 
 impl Call for messages::MoveVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/move")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume move {} --to {}", self.name, self.to))
@@ -371,27 +324,20 @@ impl Call for messages::MoveVolumeRequest {
         tenant.own(&self.name)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
-        route_call!(
-            service,
-            request,
-            move_volume,
-            |message| service.control.core.primary_of(&message.name),
-            |message| { service.control.volumes.move_volume(message) }
-        )
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        service
+            .on_primary(
+                request,
+                |message| &message.name,
+                |message| service.control.volumes.move_volume(message),
+            )
+            .await
     }
 }
 
 impl Call for messages::SetVolumeHomeRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/home")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
+    const ROLE: Role = Role::Operator;
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -405,54 +351,39 @@ impl Call for messages::SetVolumeHomeRequest {
         tenant.own(&self.name)
     }
 
-    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
-        tenant.hide_others(answer);
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.volumes.set_volume_home(request.into_inner()).await)
     }
 }
 
 impl Call for messages::ForcePrimaryRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/force-primary")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
         audited(format!("force primary {} --on {}", self.name, self.node))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let node = service.known(&request.get_ref().node)?;
-        route_call!(service, request, force_primary, |message| node.clone(), |message| service
-            .control
-            .volumes
-            .force_primary(message))
+        service
+            .route(request, |_| node.clone(), |message| service.control.volumes.force_primary(message))
+            .await
     }
 }
 
 impl Call for messages::AdoptVolumesRequest {
     const ROUTES: &[Route] = &[post("/pool/adopt-volumes")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Administrator
-    }
+    const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
-        audited(format!("volume adopt {}", self.name).trim_end().to_owned())
+        audited(format!("volume adopt {}", self.name))
     }
 
-    async fn run(
-        service: &ManagementService,
-        request: Request<Self>,
-    ) -> Answer<messages::ListVolumesResponse> {
-        match service.named(&request, &request.get_ref().node).await? {
-            Some(mut other) => other.adopt_volumes(forwarded(request.into_inner())).await,
-            None => answer(service.control.volumes.adopt_volumes(request.into_inner()).await),
-        }
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let other = service.named(&request, &request.get_ref().node).await?;
+        forward_or(other, request.into_inner(), |message| service.control.volumes.adopt_volumes(message))
+            .await
     }
 }
 
@@ -476,7 +407,6 @@ impl ManagementService {
 }
 
 /// Refuses, before a request is forwarded, the settings that a node of an older release would ignore.
-#[allow(clippy::result_large_err)] // the type that tonic requires
 fn check_supported(
     service: &ManagementService,
     settings: &messages::SetVolumeRequest,
@@ -484,7 +414,7 @@ fn check_supported(
 ) -> Result<(), Status> {
     service.control.volumes.requested_tier(&settings.tier).map_err(status)?;
     if settings.compress.is_some() || !settings.protocol.is_empty() {
-        service.control.core.check_format(gemel_cluster::state::format::SITE_FORMAT).map_err(status)?;
+        service.control.core.check_format(SITE_FORMAT).map_err(status)?;
     }
     let numbers = [
         settings.iops_limit,

@@ -216,7 +216,7 @@ impl Site for NodeSite {
 
     async fn room(&self, remote: &RemoteName) -> Result<u64, Failure> {
         let measure = async || {
-            let is_peer_up = self.service.names_of_others().any(|node| self.control.core.is_reachable(&node));
+            let is_peer_up = self.service.reachable_others().next().is_some();
             let peer = if is_peer_up { self.service.other_pool().await } else { None };
             self.control.remotes.room_for(remote, peer).await
         };

@@ -19,7 +19,7 @@ pub use self::demo::{DemoArguments, DemoVerb};
 pub use self::disk::{DiskVerb, SpareVerb};
 pub use self::force::ForceVerb;
 pub use self::node::{NodeVerb, Switch};
-pub use self::pool::{ExpandArguments, PoolVerb, RebuildPriority, ScrubAction};
+pub use self::pool::{ExpandArguments, PoolVerb};
 pub(crate) use self::volume::label;
 pub use self::volume::{Tier, VolumeVerb};
 use super::bench::BenchArguments;
@@ -167,6 +167,11 @@ pub enum Noun {
     Demo(DemoArguments),
 }
 
+/// The word that stands for `value` on the command line, and in requests.
+pub fn word(value: &impl clap::ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
 /// Parses a size such as 512M, 10G or 2T.
 pub fn size(text: &str) -> Result<u64, String> {
     gemel_rpc::size::parse(text).map_err(|error| error.to_string())
@@ -225,7 +230,7 @@ mod tests {
         for (typed, name) in [("auto", "auto"), ("SSD", "fast"), ("flash", "fast"), ("hdd", "capacity")] {
             let parsed = Arguments::try_parse_from(["gemel", "volume", "set", "v", "--tier", typed]).unwrap();
             let Noun::Volume(VolumeVerb::Set { tier, .. }) = parsed.noun else { panic!() };
-            assert_eq!(tier.map(Tier::name), Some(name));
+            assert_eq!(tier.as_ref().map(word).as_deref(), Some(name));
         }
         assert!(Arguments::try_parse_from(["gemel", "volume", "set", "v", "--tier", "tape"]).is_err());
     }

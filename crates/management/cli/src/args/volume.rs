@@ -266,14 +266,3 @@ pub enum Tier {
     #[value(alias = "hdd")]
     Capacity,
 }
-
-impl Tier {
-    /// Its name in a request.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Auto => "auto",
-            Self::Fast => "fast",
-            Self::Capacity => "capacity",
-        }
-    }
-}

@@ -11,11 +11,9 @@ mod report;
 mod volume;
 
 use std::net::{SocketAddr, UdpSocket};
-use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
-use tonic::transport::Channel;
 
 use self::cases::Case;
 use self::diagnosis::{Observation, diagnose};
@@ -24,10 +22,10 @@ use self::report::CaseResult;
 pub use self::report::Report;
 use super::args::size;
 use super::error::CliError;
+use super::portals;
 use super::test_host::{self, Protocol};
-use super::{client, portals};
+use crate::client::{Client, Endpoints};
 use gemel_load::{ChapSecret, Endpoint};
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     GetPerformanceRequest, GetStatusRequest, GetVolumeRequest, Health, Performance, Status, Volume,
     VolumeState,
@@ -63,9 +61,8 @@ pub struct BenchArguments {
 /// A running benchmark.
 struct Bench<'a> {
     arguments: &'a BenchArguments,
-    endpoints: &'a [String],
-    identity: Option<&'a Path>,
-    client: ManagementClient<Channel>,
+    endpoints: Endpoints<'a>,
+    client: Client,
     volume: String,
     protocol: Protocol,
     /// The load generator's name and secret.
@@ -73,12 +70,8 @@ struct Bench<'a> {
 }
 
 /// Runs the benchmark.
-pub async fn run(
-    arguments: &BenchArguments,
-    endpoints: &[String],
-    identity: Option<&Path>,
-) -> Result<Report, CliError> {
-    let mut client = client::connect(endpoints, identity).await?;
+pub async fn run(arguments: &BenchArguments, endpoints: Endpoints<'_>) -> Result<Report, CliError> {
+    let mut client = endpoints.connect().await?;
     let protocol = match arguments.volume.clone() {
         Some(name)
             if client.get_volume(GetVolumeRequest { name: name.clone() }).await?.get_ref().protocol
@@ -90,18 +83,12 @@ pub async fn run(
     };
     let (temporary, initiator) = test_host::names("bench", protocol)?;
     let volume = arguments.volume.clone().unwrap_or(temporary);
-    let mut bench = Bench { arguments, endpoints, identity, client, volume, protocol, initiator };
+    let mut bench = Bench { arguments, endpoints, client, volume, protocol, initiator };
     let status = bench.client.get_status(GetStatusRequest {}).await?.into_inner();
     bench.check(&status).await?;
-    let measured = tokio::select! {
-        measured = bench.measure(&status) => measured,
-        () = test_host::interruption() => Err(CliError::Refused("the benchmark was interrupted".to_owned())),
-    };
-    match (measured, bench.clean_up().await) {
-        (Ok(report), Ok(())) => Ok(report),
-        (Ok(_), Err(error)) | (Err(error), Ok(())) => Err(error),
-        (Err(error), Err(left)) => Err(CliError::Refused(format!("{error}. In addition, {left}"))),
-    }
+    let measured =
+        test_host::unless_interrupted("the benchmark was interrupted", bench.measure(&status)).await;
+    test_host::with_clean_up(measured, bench.clean_up().await)
 }
 
 impl Bench<'_> {
@@ -160,7 +147,7 @@ impl Bench<'_> {
         }
         let primary: Vec<_> =
             status.nodes.iter().filter(|node| node.name == volume.primary).cloned().collect();
-        let found = portals::find(&primary, self.protocol, self.endpoints, self.identity).await?.pop();
+        let found = portals::find(&primary, self.protocol, self.endpoints).await?.pop();
         found.ok_or_else(|| {
             CliError::Usage(format!("no portal of node {} is known: use --portal", volume.primary))
         })

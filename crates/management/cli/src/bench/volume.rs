@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::Bench;
+use crate::client::Client;
 use crate::error::CliError;
-use crate::test_host::{self, POLL_INTERVAL, interruption, retry_request};
+use crate::test_host::{self, POLL_INTERVAL, retry_request, unless_interrupted};
 use gemel_rpc::management::{
     CreateVolumeRequest, DeleteVolumeRequest, DenyAccessRequest, GetVolumeRequest, NodeState, Pool,
     ReadVolumeRequest, Status, Volume, VolumeState,
@@ -82,10 +83,7 @@ impl Bench<'_> {
 
     /// Undoes the benchmark's changes. If this fails or is interrupted, the error says what is left to clean up.
     pub(super) async fn clean_up(&self) -> Result<(), CliError> {
-        let removed = tokio::select! {
-            removed = self.try_clean_up() => removed,
-            () = interruption() => Err(CliError::Refused("interrupted".to_owned())),
-        };
+        let removed = unless_interrupted("interrupted", self.try_clean_up()).await;
         removed.map_err(|error| {
             let (volume, initiator) = (&self.volume, test_host::entry(&self.initiator));
             let first = if self.is_temporary() {
@@ -101,29 +99,22 @@ impl Bench<'_> {
     }
 
     async fn try_clean_up(&self) -> Result<(), CliError> {
-        let Self { endpoints, identity, volume, initiator, .. } = self;
-        retry_request(endpoints, *identity, TIMEOUT, async |mut client| {
+        let remove = async |mut client: Client| {
+            let volume = self.volume.clone();
             if self.is_temporary() {
-                client
-                    .delete_volume(DeleteVolumeRequest {
-                        name: volume.clone(),
-                        force: true,
-                        purge: true,
-                        ..Default::default()
-                    })
-                    .await
-                    .map(drop)
+                let request = DeleteVolumeRequest { name: volume, force: true, purge: true, deferred: false };
+                client.delete_volume(request).await.map(drop)
             } else {
                 let request = DenyAccessRequest {
-                    volume: volume.clone(),
-                    initiator: test_host::entry(initiator),
-                    ..Default::default()
+                    volume,
+                    initiator: test_host::entry(&self.initiator),
+                    release_lun: false,
                 };
                 client.deny_access(request).await.map(drop)
             }
-        })
-        .await?;
-        test_host::remove(endpoints, *identity, TIMEOUT, initiator).await
+        };
+        retry_request(self.endpoints, TIMEOUT, remove).await?;
+        test_host::remove(self.endpoints, TIMEOUT, &self.initiator).await
     }
 }
 

@@ -1,7 +1,6 @@
 //! `gemel cluster init`: creates a cluster on its first node.
 
 use std::net::SocketAddr;
-use std::time::SystemTime;
 
 use serde::Serialize;
 
@@ -20,6 +19,7 @@ use gemel_peer::joining::service::{JoinService, JoinServiceSetup};
 use gemel_peer::joining::token_store::DEFAULT_VALIDITY;
 use gemel_peer::quorum::{self, NODE_DIRECTORY};
 use gemel_peer::settings::{PeerAddress, PeerSettings};
+use gemel_service::now_ms;
 
 /// The result of creating a cluster, and the next steps.
 #[derive(Serialize)]
@@ -76,7 +76,7 @@ pub fn run(arguments: &InitArguments) -> Result<Created, CliError> {
     let uuid = ClusterUuid(random()?);
     let names = console_names(&own, &peers, arguments.local.console);
     let authority = create_authority(uuid, names).map_err(|error| local(&error))?;
-    let create = Command::CreateCluster { name: cluster.clone(), uuid, created_unix_ms: unix_ms() };
+    let create = Command::CreateCluster { name: cluster.clone(), uuid, created_unix_ms: now_ms() };
     let rooms = arguments.room.iter().cloned();
     let rooms = rooms.map(|RoomArgument { member, room }| Command::SetRoom { member, room: Some(room) });
     let state = ControlState::founded(
@@ -98,7 +98,7 @@ fn found_compressed_single(
     let create = Command::CreateCluster {
         name: cluster.clone(),
         uuid: ClusterUuid(random()?),
-        created_unix_ms: unix_ms(),
+        created_unix_ms: now_ms(),
     };
     let state = ControlState::founded([create, Command::AddNode { name: name.clone() }, COMPRESS])
         .map_err(|error| local(&error))?;
@@ -321,16 +321,11 @@ fn local(error: &dyn std::error::Error) -> CliError {
     CliError::Local(error.to_string())
 }
 
-fn random() -> Result<[u8; 16], CliError> {
-    let mut bytes = [0; 16];
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], CliError> {
+    let mut bytes = [0; N];
     getrandom::fill(&mut bytes)
         .map_err(|error| CliError::Local(format!("cannot get random bytes: {error}")))?;
     Ok(bytes)
-}
-
-fn unix_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Name of the first administrator.

@@ -8,16 +8,15 @@ mod folder;
 mod node;
 mod probe;
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::{DemoArguments, DemoVerb};
 use super::error::CliError;
 use super::{client, cluster};
+use crate::client::Client;
 use folder::{DemoDirectory, DemoMember, Ports, Settings};
 use gemel_cluster::state::ClusterUuid;
 use gemel_rpc::management::{
@@ -25,6 +24,7 @@ use gemel_rpc::management::{
     ListUsersRequest, Volume, VolumeState,
 };
 use gemel_rpc::size::show as show_size;
+use gemel_service::program::StopSignals;
 use gemel_service::terminal;
 use node::Node;
 
@@ -86,7 +86,8 @@ async fn restart(name: &str, dir: &Path) -> Result<(), CliError> {
 
 async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
     // From here on, a signal shuts the demo down cleanly, leaving no processes or temporary files.
-    let mut stop = Stop::listen()?;
+    let mut stop =
+        StopSignals::catch().map_err(|error| CliError::Local(format!("cannot handle signals: {error}")))?;
     let (dir, temporary) = match &arguments.dir {
         Some(dir) => (dir.clone(), false),
         None => (std::env::temp_dir().join(format!("gemel-demo-{}", std::process::id())), true),
@@ -96,7 +97,7 @@ async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
     let members: Vec<_> = folder::demo_members(nodes).iter().map(|seat| Node::new(&folder, seat)).collect();
     let result = tokio::select! {
         result = serve(arguments, &folder, nodes, &members) => result,
-        () = stop.wait() => Ok(()),
+        () = stop.recv() => Ok(()),
     };
     for member in &members {
         member.stop().await;
@@ -153,9 +154,6 @@ async fn serve(
                 size_bytes: arguments.size,
                 sector_bytes: 512,
                 physical_sector_bytes: 4096,
-                local: false,
-                primary: String::new(),
-                tier: String::new(),
                 ..CreateVolumeRequest::default()
             };
             client.create_volume(request).await?.into_inner()
@@ -288,8 +286,6 @@ async fn watch(members: &[Node<'_>]) -> Result<(), CliError> {
     }
 }
 
-type Client = gemel_rpc::management::management_client::ManagementClient<tonic::transport::Channel>;
-
 /// Waits for a response, because a killed process still accepts connections while the kernel closes its files.
 async fn wait_for_management(ports: Ports, node: &Node<'_>) -> Result<Client, CliError> {
     let endpoints = [format!("{}:{}", node.seat.address, ports.members())];
@@ -334,27 +330,6 @@ async fn wait_before_retry(started: Instant, node: &Node<'_>, reason: &str) -> R
     }
     tokio::time::sleep(POLL).await;
     Ok(())
-}
-
-/// SIGINT or SIGTERM.
-struct Stop {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-}
-
-impl Stop {
-    fn listen() -> Result<Self, CliError> {
-        let listen =
-            |kind| signal(kind).map_err(|error| CliError::Local(format!("cannot handle signals: {error}")));
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    async fn wait(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }
 
 /// The summary that a running demo prints.
@@ -435,7 +410,5 @@ impl Summary {
 }
 
 fn print_flushed(text: &str) -> Result<(), CliError> {
-    let text = terminal::page(text, &());
-    let mut output = std::io::stdout().lock();
-    output.write_all(text.as_bytes()).and_then(|()| output.flush()).map_err(CliError::Output)
+    crate::commands::print(&terminal::page(text, &()))
 }

@@ -1,12 +1,10 @@
 //! Setup and cleanup of a drill: the test volume, the test host's CHAP secret, and any node that was taken out of
 //! service. All of these are removed or restored at the end.
 
-use tonic::transport::Channel;
-
 use super::{Drill, RECOVERY_TIMEOUT, shell};
+use crate::client::Client;
 use crate::error::CliError;
-use crate::test_host::{self, interruption};
-use gemel_rpc::management::management_client::ManagementClient;
+use crate::test_host::{self, unless_interrupted};
 use gemel_rpc::management::{CreateVolumeRequest, DeleteVolumeRequest, SetMaintenanceRequest};
 use gemel_service::terminal;
 
@@ -21,7 +19,7 @@ pub(super) enum OutOfService {
 impl Drill<'_> {
     /// Creates the test volume, accessible only to the test host. Returns the name of its target.
     pub(super) async fn make_volume(&self) -> Result<String, CliError> {
-        let mut client = self.client().await?;
+        let mut client = self.endpoints.connect().await?;
         let name = self.volume.clone();
         let request =
             CreateVolumeRequest { name, size_bytes: VOLUME_BYTES, ..CreateVolumeRequest::default() };
@@ -32,10 +30,7 @@ impl Drill<'_> {
     /// Undoes the drill's changes. If this fails or is interrupted, the error says what is left to clean up.
     pub(super) async fn clean_up(&mut self) -> Result<(), CliError> {
         let out_of_service = self.out_of_service.take();
-        let removed = tokio::select! {
-            removed = self.try_clean_up(out_of_service) => removed,
-            () = interruption() => Err(CliError::Refused("interrupted".to_owned())),
-        };
+        let removed = unless_interrupted("interrupted", self.try_clean_up(out_of_service)).await;
         removed.map_err(|error| {
             let (volume, removal) = (&self.volume, test_host::removal(&self.initiator));
             CliError::Refused(format!(
@@ -67,15 +62,15 @@ impl Drill<'_> {
             ..Default::default()
         };
         self.retry_request(async |mut client| client.delete_volume(request()).await.map(drop)).await?;
-        test_host::remove(self.endpoints, self.identity, RECOVERY_TIMEOUT, &self.initiator).await
+        test_host::remove(self.endpoints, RECOVERY_TIMEOUT, &self.initiator).await
     }
 
     /// Retries a request until a node carries it out. `NotFound` counts as success.
     async fn retry_request(
         &self,
-        act: impl AsyncFn(ManagementClient<Channel>) -> Result<(), tonic::Status>,
+        act: impl AsyncFn(Client) -> Result<(), tonic::Status>,
     ) -> Result<(), CliError> {
-        test_host::retry_request(self.endpoints, self.identity, RECOVERY_TIMEOUT, act).await
+        test_host::retry_request(self.endpoints, RECOVERY_TIMEOUT, act).await
     }
 }
 

@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use gemel_base::sync::Mutex;
 use gemel_iscsi::initiator::{
     ChapSecret, Command, Connection, Event, Login, LoginProgress, LoginSettings, Outcome,
 };
@@ -54,16 +55,12 @@ impl Host {
 
     /// The statistics so far.
     pub fn seen(&self) -> HostStatistics {
-        self.lock().clone()
+        self.seen.lock().clone()
     }
 
     /// Returns and resets the longest command time.
     pub fn take_longest(&self) -> Duration {
-        std::mem::take(&mut self.lock().longest)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HostStatistics> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut self.seen.lock().longest)
     }
 }
 
@@ -128,19 +125,15 @@ impl Workload {
             let Some(data) = self.execute(block, None, ends).await else { return };
             self.note(began);
             if data != contents(stamp, block) {
-                self.lock().wrong += 1;
+                self.seen.lock().wrong += 1;
             }
         }
     }
 
     fn note(&self, began: Instant) {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         seen.operations += 1;
         seen.longest = seen.longest.max(began.elapsed());
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HostStatistics> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes `data` to a block, or else reads it. Alternates between the paths until that succeeds or the drill ends.
@@ -160,7 +153,7 @@ impl Workload {
 
     fn lose_path(&mut self, reason: &str) {
         self.paths[self.active] = None;
-        self.lock().trouble = format!("{}: {reason}", self.portals[self.active]);
+        self.seen.lock().trouble = format!("{}: {reason}", self.portals[self.active]);
     }
 
     /// `None` means that the path is up, but cannot serve the command now.

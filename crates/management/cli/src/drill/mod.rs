@@ -14,16 +14,15 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
-use tonic::transport::Channel;
 
 use self::cleanup::OutOfService;
 use self::host::Host;
 use self::report::{Report, Step};
 use super::error::CliError;
+use super::portals;
 use super::test_host::{self, POLL_INTERVAL, Protocol};
-use super::{client, portals};
+use crate::client::Endpoints;
 use gemel_iscsi::initiator::ChapSecret;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     GetStatusRequest, GetVolumeRequest, MoveVolumeRequest, SetMaintenanceRequest, Status, Volume,
 };
@@ -66,8 +65,7 @@ pub struct DrillArguments {
 /// A running drill.
 struct Drill<'a> {
     arguments: &'a DrillArguments,
-    endpoints: &'a [String],
-    identity: Option<&'a std::path::Path>,
+    endpoints: Endpoints<'a>,
     volume: String,
     /// The test host's name and CHAP secret.
     initiator: ChapSecret,
@@ -77,19 +75,15 @@ struct Drill<'a> {
     out_of_service: Option<OutOfService>,
 }
 
-/// Runs a drill. Returns the report, and whether the drill passed.
-pub async fn run(
-    arguments: &DrillArguments,
-    endpoints: &[String],
-    identity: Option<&std::path::Path>,
-) -> Result<(Report, bool), CliError> {
+/// Runs a drill. Returns its report.
+pub async fn run(arguments: &DrillArguments, endpoints: Endpoints<'_>) -> Result<Report, CliError> {
     let (volume, initiator) = test_host::names("drill", arguments.protocol)?;
     let (nodes, acts, out_of_service) = (Vec::new(), Vec::new(), None);
-    let mut drill = Drill { arguments, endpoints, identity, volume, initiator, nodes, acts, out_of_service };
-    let status = drill.client().await?.get_status(GetStatusRequest {}).await?.into_inner();
+    let mut drill = Drill { arguments, endpoints, volume, initiator, nodes, acts, out_of_service };
+    let status = drill.endpoints.connect().await?.get_status(GetStatusRequest {}).await?.into_inner();
     drill.check(&status)?;
     if !arguments.only_moves || arguments.start.is_some() {
-        let nodes = crate::host::nodes_with_hosts(&mut drill.client().await?).await?;
+        let nodes = crate::host::nodes_with_hosts(&mut drill.endpoints.connect().await?).await?;
         // Maintenance alone keeps all paths, so there is nothing to ask.
         crate::host::warn_of_last_paths(
             nodes.iter(),
@@ -97,39 +91,21 @@ pub async fn run(
         )?;
     }
     let portals = match &arguments.portal[..] {
-        [] => portals::find(&status.nodes, arguments.protocol, endpoints, identity).await?,
+        [] => portals::find(&status.nodes, arguments.protocol, endpoints).await?,
         named => named.to_vec(),
     };
-    let drilled = tokio::select! {
-        drilled = drill.drill(portals) => drilled,
-        () = test_host::interruption() => Err(CliError::Refused("the drill was interrupted".to_owned())),
-    };
-    let (operations, wrong) = match (drilled, drill.clean_up().await) {
-        (Ok(seen), Ok(())) => seen,
-        (Ok(_), Err(error)) | (Err(error), Ok(())) => return Err(error),
-        (Err(error), Err(left)) => return Err(CliError::Refused(format!("{error}. In addition, {left}"))),
-    };
+    let drilled = test_host::unless_interrupted("the drill was interrupted", drill.drill(portals)).await;
+    let (operations, wrong) = test_host::with_clean_up(drilled, drill.clean_up().await)?;
     let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let report = Report { cluster: status.cluster, time, acts: drill.acts, operations, wrong };
     if let Some(file) = &arguments.report {
         let written = std::fs::write(file, report.text());
         written.map_err(|error| CliError::Local(format!("cannot write {}: {error}", file.display())))?;
     }
-    let is_passed = report.is_passed();
-    Ok((report, is_passed))
-}
-
-/// The human-readable report.
-pub fn text(report: &Report) -> String {
-    report.text()
+    Ok(report)
 }
 
 impl Drill<'_> {
-    /// Connects to any node that responds, which may change during the drill.
-    async fn client(&self) -> Result<ManagementClient<Channel>, CliError> {
-        client::connect(self.endpoints, self.identity).await
-    }
-
     fn check(&mut self, status: &Status) -> Result<(), CliError> {
         if !crate::health::allows_failover(status) {
             return Err(CliError::Refused(
@@ -141,7 +117,9 @@ impl Drill<'_> {
         if self.nodes.len() < 2 {
             return Err(CliError::Refused("a drill requires two nodes".to_owned()));
         }
-        if (self.arguments.stop.is_some() || self.arguments.kill.is_some()) && self.endpoints.len() < 2 {
+        if (self.arguments.stop.is_some() || self.arguments.kill.is_some())
+            && self.endpoints.addresses.len() < 2
+        {
             return Err(CliError::Usage(
                 "specify both nodes with --cluster A,B, because the drill stops each of them in turn"
                     .to_owned(),
@@ -162,7 +140,7 @@ impl Drill<'_> {
             let Some(to) = self.nodes.iter().find(|node| **node != from).cloned() else { break };
             let (name, what) = (self.volume.clone(), format!("volume moved from {from} to {to}"));
             let request = MoveVolumeRequest { name, to };
-            let mut client = self.client().await?;
+            let mut client = self.endpoints.connect().await?;
             self.act(&host, (what.clone(), what), async || {
                 client.move_volume(request).await.map(drop).map_err(CliError::from)
             })
@@ -171,7 +149,7 @@ impl Drill<'_> {
         let nodes = self.nodes.clone();
         for node in nodes.iter().filter(|_| !self.arguments.only_moves) {
             self.move_to(node).await?;
-            let mut client = self.client().await?;
+            let mut client = self.endpoints.connect().await?;
             let set = |on| SetMaintenanceRequest { node: node.clone(), on };
             let (drain, back) = (set(true), set(false));
             self.out_of_service = Some(OutOfService::Drained(node.clone()));
@@ -214,7 +192,7 @@ impl Drill<'_> {
     async fn move_to(&self, node: &str) -> Result<(), CliError> {
         if self.volume().await?.primary != *node {
             let request = MoveVolumeRequest { name: self.volume.clone(), to: node.to_owned() };
-            self.client().await?.move_volume(request).await?;
+            self.endpoints.connect().await?.move_volume(request).await?;
         }
         self.wait_in_sync().await
     }
@@ -247,7 +225,7 @@ impl Drill<'_> {
 
     async fn volume(&self) -> Result<Volume, CliError> {
         let request = GetVolumeRequest { name: self.volume.clone() };
-        Ok(self.client().await?.get_volume(request).await?.into_inner())
+        Ok(self.endpoints.connect().await?.get_volume(request).await?.into_inner())
     }
 
     /// Waits until the cluster is healthy and every volume is in sync.
@@ -255,7 +233,7 @@ impl Drill<'_> {
         let began = Instant::now();
         loop {
             let status = async {
-                let status = self.client().await?.get_status(GetStatusRequest {}).await?;
+                let status = self.endpoints.connect().await?.get_status(GetStatusRequest {}).await?;
                 Ok::<_, CliError>(status.into_inner())
             };
             if status.await.is_ok_and(|status| crate::health::allows_failover(&status)) {

@@ -2,20 +2,18 @@
 
 use std::path::Path;
 
-use tonic::transport::Channel;
-
 use super::pieces::Pieces;
 use super::progress::Progress;
+use crate::client::Client;
 use crate::error::CliError;
 use gemel_image::BaseDigest;
 use gemel_rpc::management::ReadVolumeRequest;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_service::terminal;
 use gemel_volume::digest::Digest;
 
 /// The digest of the first `size_bytes` of a snapshot or of the live volume, as far as the node's release computes it.
 pub async fn digest(
-    client: &ManagementClient<Channel>,
+    client: &Client,
     (volume, snapshot): (&str, &str),
     size_bytes: u64,
 ) -> Result<Option<BaseDigest>, CliError> {
@@ -43,7 +41,7 @@ pub async fn digest(
 
 /// Refuses unless the first `size_bytes` of a volume have the digest `base` of the increment in `file`.
 pub async fn check(
-    client: &ManagementClient<Channel>,
+    client: &Client,
     (volume, size_bytes): (&str, u64),
     (file, base): (&Path, Option<BaseDigest>),
 ) -> Result<(), CliError> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use tonic::transport::Channel;
 
 use super::changes::ChangeWriter;
 use super::format::{self, Compression, Signature};
@@ -17,12 +16,12 @@ use super::sink::Sink;
 use super::temporary::TemporarySnapshot;
 use super::{DiffArguments, ImageFormat, base, local};
 use crate::args::Sector;
+use crate::client::Client;
 use crate::commands::Output;
 use crate::error::CliError;
 use gemel_image::BaseDigest;
 use gemel_image::qcow2::{Backing, CLUSTER_BYTES, Clusters, Layout};
 use gemel_rpc::images::is_temporary_name;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{GetVolumeRequest, ReadVolumeRequest, VolumePiece};
 use gemel_rpc::size::show as show_size;
 use gemel_service::terminal;
@@ -70,11 +69,7 @@ struct Exported {
 }
 
 /// Runs `gemel volume export`.
-pub async fn export(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    arguments: ExportArguments,
-) -> Result<(), CliError> {
+pub async fn export(client: &mut Client, output: Output, arguments: ExportArguments) -> Result<(), CliError> {
     let (volume, snapshot) = match arguments.source.split_once('@') {
         Some((volume, name)) if !name.is_empty() => (volume.to_owned(), Some(name.to_owned())),
         Some(_) => return Err(CliError::Usage("specify a snapshot as VOLUME@NAME".to_owned())),
@@ -155,7 +150,7 @@ impl ExportArguments {
 
 /// Runs `gemel snapshot diff`.
 pub async fn diff(
-    client: &mut ManagementClient<Channel>,
+    client: &mut Client,
     output: Output,
     DiffArguments { older, newer }: DiffArguments,
 ) -> Result<(), CliError> {
@@ -182,7 +177,7 @@ pub async fn diff(
 /// The snapshot being exported.
 #[derive(Clone)]
 struct Source {
-    client: ManagementClient<Channel>,
+    client: Client,
     volume: String,
     snapshot: String,
     size_bytes: u64,

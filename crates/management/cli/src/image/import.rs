@@ -11,7 +11,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
-use tonic::transport::Channel;
 
 use super::blocks::BLOCK_BYTES;
 use super::changes::Change;
@@ -23,13 +22,12 @@ use super::source::{Source, SourceOptions};
 use super::unpack;
 use super::{ImageFormat, base, local};
 use crate::args::{Sector, sector};
-use crate::client::require_format;
+use crate::client::{Client, require_format};
 use crate::commands::Output;
 use crate::error::{CliError, connection_error};
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
 use gemel_rpc::images::{CLEARS_LATER, FAILOVER_WAIT, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE};
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CreateVolumeRequest, DeleteVolumeRequest, GetClusterRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
 };
@@ -117,11 +115,7 @@ struct Imported {
 }
 
 /// Runs `gemel volume import`.
-pub async fn import(
-    client: &mut ManagementClient<Channel>,
-    output: Output,
-    arguments: ImportArguments,
-) -> Result<(), CliError> {
+pub async fn import(client: &mut Client, output: Output, arguments: ImportArguments) -> Result<(), CliError> {
     require_format(client, arguments.resume.then_some(INTEGRITY_FORMAT)).await?;
     let cluster = client.get_cluster(GetClusterRequest {}).await;
     let is_upgraded = cluster.is_ok_and(|cluster| cluster.get_ref().format >= INTEGRITY_FORMAT);
@@ -157,7 +151,7 @@ pub async fn import(
 
 /// Opens the image, and imports it over one stream.
 async fn attempt(
-    client: &mut ManagementClient<Channel>,
+    client: &mut Client,
     arguments: &ImportArguments,
     attempts: &mut Attempts,
 ) -> Result<Imported, CliError> {
@@ -260,7 +254,7 @@ fn check_fit(
 
 /// Creates the volume for the image.
 async fn create(
-    client: &mut ManagementClient<Channel>,
+    client: &mut Client,
     arguments: &ImportArguments,
     source: &Source,
 ) -> Result<Volume, CliError> {
@@ -299,7 +293,7 @@ async fn create(
 
 /// Sends the source's data, and commits if all of it could be read. Returns the bytes of data.
 async fn send(
-    client: &mut ManagementClient<Channel>,
+    client: &mut Client,
     arguments: &ImportArguments,
     attempts: &mut Attempts,
     first: WriteVolumeRequest,

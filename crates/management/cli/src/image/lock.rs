@@ -7,8 +7,9 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use gemel_base::sync::Mutex;
 use rustix::fs::{FlockOperation, flock};
 
 /// The state in which each file of an import was opened. Clones share the list, which the reading thread checks.
@@ -51,13 +52,13 @@ impl Stamps {
         if let Some(device) = writable_loop_device(&metadata) {
             return Err(in_use(path, &format!("it is attached to /dev/{device}")));
         }
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((path.to_owned(), stamp(&metadata)));
+        self.0.lock().push((path.to_owned(), stamp(&metadata)));
         Ok(())
     }
 
     /// Fails if a file was written to or replaced since it was opened.
     pub fn check_unchanged(&self) -> io::Result<()> {
-        let stamps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamps = self.0.lock();
         match stamps.iter().find(|(path, before)| path.metadata().is_ok_and(|now| stamp(&now) != *before)) {
             Some((path, _)) => Err(in_use(path, "it changed while it was being read")),
             None => Ok(()),

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
 use super::super::error::{CliError, connection_error};
-use gemel_rpc::management::management_client::ManagementClient;
+use crate::client::Client;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece};
 
 /// A stream of ranges that resumes after the last one received if it is interrupted.
 pub struct Pieces {
-    client: ManagementClient<Channel>,
+    client: Client,
     request: ReadVolumeRequest,
     stream: Option<Streaming<VolumePiece>>,
     failures: u32,
@@ -19,7 +18,7 @@ pub struct Pieces {
 
 impl Pieces {
     /// The ranges that `request` asks for.
-    pub fn new(client: &ManagementClient<Channel>, request: ReadVolumeRequest) -> Self {
+    pub fn new(client: &Client, request: ReadVolumeRequest) -> Self {
         Self { client: client.clone(), request, stream: None, failures: 0 }
     }
 

@@ -5,11 +5,9 @@
 use std::io;
 use std::ops::Range;
 
-use tonic::transport::Channel;
-
 use super::blocks::BLOCK_BYTES;
 use super::pieces::Pieces;
-use gemel_rpc::management::management_client::ManagementClient;
+use crate::client::Client;
 use gemel_rpc::management::{ReadVolumeRequest, WriteVolumeRequest};
 use gemel_rpc::size::show as show_size;
 use gemel_service::terminal;
@@ -68,7 +66,7 @@ impl<'a> Skipper<'a> {
 }
 
 /// The digest of a range of a volume; `None` if it cannot be read, and so must be written.
-pub async fn digest(client: &ManagementClient<Channel>, volume: &str, bytes: Range<u64>) -> Option<Digest> {
+pub async fn digest(client: &Client, volume: &str, bytes: Range<u64>) -> Option<Digest> {
     let request = ReadVolumeRequest {
         volume: volume.to_owned(),
         from: bytes.start,

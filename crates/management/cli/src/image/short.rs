@@ -3,14 +3,12 @@
 
 use std::path::Path;
 
-use tonic::transport::Channel;
-
 use super::blocks::BLOCK_BYTES;
 use super::pieces::Pieces;
 use super::raw::SECTOR_BYTES;
+use crate::client::Client;
 use crate::error::CliError;
 use gemel_rpc::images::PREVIOUS_PREFIX;
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{ListSnapshotsRequest, ReadVolumeRequest};
 use gemel_rpc::size::show as show_size;
 use gemel_service::terminal;
@@ -34,7 +32,7 @@ pub struct Precaution {
 impl Precaution {
     /// `None` if nothing suggests truncation: the input is a file of whole sectors that covers all of the volume's data.
     pub async fn of(
-        client: &ManagementClient<Channel>,
+        client: &Client,
         (volume, size_bytes): (&str, u64),
         input: UncheckedLength,
     ) -> Result<Option<Self>, CliError> {
@@ -64,12 +62,7 @@ impl Precaution {
     }
 
     /// Warns after the import of an image that lacked `missing_bytes`.
-    pub async fn warn(
-        &self,
-        client: &ManagementClient<Channel>,
-        (file, volume): (&Path, &str),
-        missing_bytes: u64,
-    ) {
+    pub async fn warn(&self, client: &Client, (file, volume): (&Path, &str), missing_bytes: u64) {
         // Neither `--in-place` nor a node of an earlier release keeps one.
         let kept = kept_snapshots(client, volume).await.unwrap_or_default();
         let advice = kept.iter().rfind(|name| !self.earlier.contains(name)).map(|name| {
@@ -84,7 +77,7 @@ impl Precaution {
     }
 }
 
-async fn kept_snapshots(client: &ManagementClient<Channel>, volume: &str) -> Result<Vec<String>, CliError> {
+async fn kept_snapshots(client: &Client, volume: &str) -> Result<Vec<String>, CliError> {
     let request = ListSnapshotsRequest { volume: volume.to_owned(), ..Default::default() };
     let listed = client.clone().list_snapshots(request).await?.into_inner().snapshots;
     Ok(listed

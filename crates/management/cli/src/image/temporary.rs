@@ -1,35 +1,29 @@
 //! The snapshot from which a live volume is exported. The node deletes it if its lease is no longer renewed.
 
 use std::convert::Infallible;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use tonic::Code;
-use tonic::transport::Channel;
 
 use super::blocks::BLOCK_BYTES;
 use super::pieces::{RETRY_DELAY, retry_timeout};
+use crate::client::Client;
 use crate::error::CliError;
 use gemel_rpc::images::{EXPORT_LEASE, temporary_name};
-use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{CreateSnapshotRequest, DeleteSnapshotRequest, ReadVolumeRequest};
 
 /// A snapshot that exists for the duration of an export.
 pub struct TemporarySnapshot {
-    client: ManagementClient<Channel>,
+    client: Client,
     volume: String,
     pub name: String,
 }
 
 impl TemporarySnapshot {
     /// Chooses the name.
-    pub fn new(client: &ManagementClient<Channel>, volume: &str) -> Self {
-        let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
-        Self {
-            client: client.clone(),
-            volume: volume.to_owned(),
-            name: temporary_name(now_ms, std::process::id()),
-        }
+    pub fn new(client: &Client, volume: &str) -> Self {
+        let name = temporary_name(gemel_service::now_ms(), std::process::id());
+        Self { client: client.clone(), volume: volume.to_owned(), name }
     }
 
     /// Takes the snapshot, runs `work`, and deletes the snapshot whatever the result.

@@ -13,10 +13,11 @@ mod second_factor;
 
 pub use gemel_authentication::key;
 use gemel_authentication::throttle;
+use gemel_base::sync::Mutex;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -205,7 +206,7 @@ impl Accounts {
                 self.check_code(&name, code)
                     .await
                     .inspect_err(|_| self.report_failure(name.as_str(), from, None))?;
-                self.lock().throttle.refund(&keys);
+                self.inner.lock().throttle.refund(&keys);
                 self.events.log_info("sign-in", message!("user-signed-in", name, from), &[]);
                 self.begin(Credential::Password(name, hash), from)
             }
@@ -225,7 +226,7 @@ impl Accounts {
     ) -> Result<String, SignInError> {
         match gemel_node::ldap::sign_in(directory, name, password).await {
             Ok(role) => {
-                self.lock().throttle.refund(keys);
+                self.inner.lock().throttle.refund(keys);
                 let message = message!("ldap-user-signed-in", name, role, from);
                 self.events.log_info("sign-in", message, &[]);
                 self.begin(Credential::Directory(name.to_owned(), role), from)
@@ -267,7 +268,7 @@ impl Accounts {
         self.admit(&keys)?;
         let set = self.control.users.set_password_by_link(name, key, password).await;
         let (name, hash) = set?;
-        self.lock().throttle.refund(&keys);
+        self.inner.lock().throttle.refund(&keys);
         let message = message!("password-set-by-link", name, from);
         self.events.log_info("password-set", message, &[]);
         if self.control.core.look(|state| state.second_factor(&name).is_some()) {
@@ -289,10 +290,10 @@ impl Accounts {
         let keys = [ThrottleKey::Member(session.actor.name.clone())];
         self.admit(&keys)?;
         let name = self.check_password(session, present).await?;
-        self.lock().throttle.refund(&keys);
+        self.inner.lock().throttle.refund(&keys);
         let set = self.control.users.set_own_password(&name, new).await;
         let hash = set?;
-        if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
+        if let Some(kept) = self.inner.lock().sessions.get_mut(&session.key) {
             kept.proof = Credential::Password(name.clone(), hash);
         }
         self.events.log_info("password-set", message!("own-password-changed", name), &[]);
@@ -311,7 +312,7 @@ impl Accounts {
     #[must_use]
     pub fn session(&self, key: &str, is_visit: bool) -> Option<Session> {
         let key = Key::parse(key)?.digest().0;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let kept = inner.sessions.get_mut(&key)?;
         let now = Instant::now();
         let (longest, who) = match &kept.proof {
@@ -347,21 +348,21 @@ impl Accounts {
 
     /// Shows a notice on the session's next page.
     pub fn say(&self, session: &Session, notice: Notice) {
-        if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
+        if let Some(kept) = self.inner.lock().sessions.get_mut(&session.key) {
             (kept.notice, kept.refused_form) = (Some(notice), None);
         }
     }
 
     /// Shows a form again on the session's next page, with the reason for its refusal.
     pub fn refuse(&self, session: &Session, reason: Notice, form: RefusedForm) {
-        if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
+        if let Some(kept) = self.inner.lock().sessions.get_mut(&session.key) {
             (kept.notice, kept.refused_form) = (Some(reason), Some(form));
         }
     }
 
     /// Ends a session.
     pub fn sign_out(&self, session: &Session) {
-        self.lock().sessions.remove(&session.key);
+        self.inner.lock().sessions.remove(&session.key);
     }
 
     /// Authenticates an API token. Failures are not rate-limited: 256 bits cannot be guessed, and a script with an
@@ -387,7 +388,7 @@ impl Accounts {
     fn begin(&self, proof: Credential, from: IpAddr) -> Result<String, SignInError> {
         let random = || Key::random().map_err(|error| SignInError::Refused(Message::plain(error)));
         let (key, form_key, now) = (random()?, random()?.to_string(), Instant::now());
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.sessions.retain(|_, kept| now - kept.used <= SESSION_IDLE_TIMEOUT);
         if inner.sessions.len() >= MAX_SESSIONS {
             let oldest = inner.sessions.iter().min_by_key(|(_, kept)| kept.used).map(|(key, _)| key.clone());
@@ -417,12 +418,7 @@ impl Accounts {
     /// Counts an attempt, or refuses it if there have been too many.
     fn admit(&self, keys: &[ThrottleKey]) -> Result<(), SignInError> {
         let now = self.started.elapsed();
-        self.lock().throttle.admit(now, keys).map_err(SignInError::TooMany)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        // The data is consistent between any two statements, so a poisoned lock is safe to use.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().throttle.admit(now, keys).map_err(SignInError::TooMany)
     }
 }
 

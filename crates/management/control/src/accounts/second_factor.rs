@@ -19,7 +19,7 @@ impl Accounts {
     pub fn offer_second_factor(&self, session: &Session) -> Option<(String, String)> {
         let mut bytes = [0; 20];
         getrandom::fill(&mut bytes).ok()?;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let secret = inner
             .sessions
             .get_mut(&session.key)?
@@ -53,16 +53,17 @@ impl Accounts {
         let name = self.check_password(session, password).await?;
         let present = self.control.users.second_factor(&name)?;
         let offered = self
+            .inner
             .lock()
             .sessions
             .get(&session.key)
             .and_then(|kept| kept.offered_secret.clone())
             .filter(|_| present.is_none());
         self.use_code(&name, &present.or(offered.clone()).unwrap_or_default(), code).await?;
-        self.lock().throttle.refund(&keys);
+        self.inner.lock().throttle.refund(&keys);
         self.control.users.set_second_factor(name.as_str(), offered).await?;
         let factor = self.control.core.look(|state| state.second_factor(&name).cloned());
-        if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
+        if let Some(kept) = self.inner.lock().sessions.get_mut(&session.key) {
             (kept.second_factor, kept.offered_secret) = (factor, None);
         }
         Ok(())
@@ -81,7 +82,7 @@ impl Accounts {
 
     /// Returns the code's period.
     fn use_code_here(&self, name: &UserName, secret: &str, code: &str) -> Result<u64, SignInError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let (count, last) = inner.wrong_codes.entry(name.clone()).or_insert((0, Instant::now()));
         if let Some(wait) = delay_after(*count).checked_sub(last.elapsed()).filter(|wait| !wait.is_zero()) {
             return Err(SignInError::TooMany(wait));

@@ -78,6 +78,10 @@ impl Core {
         *node == self.node || self.peer(node).is_some_and(|peer| peer.is_reachable)
     }
 
+    pub(super) fn are_all_reachable(&self) -> bool {
+        self.state().nodes().all(|(node, _)| self.is_reachable(node))
+    }
+
     pub(super) fn peer(&self, name: &NodeName) -> Option<PeerStatus> {
         let status = self.quorum()?.status();
         status.peers.iter().find(|peer| peer.name == *name).cloned()
@@ -87,6 +91,11 @@ impl Core {
     /// the first refusal.
     pub(super) async fn apply(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Refusal> {
         self.machine.apply(commands).await
+    }
+
+    /// Applies one command and makes it durable. Returns whether anything has changed.
+    pub(super) async fn change(&self, command: Command) -> Result<bool, Refusal> {
+        Ok(changed(&self.apply(vec![command]).await?))
     }
 
     /// Applies all of `commands` or none, if the cluster's format can. Returns whether anything has changed.
@@ -132,7 +141,7 @@ impl Core {
 
     /// Reads this node's copy of the control state.
     pub fn look<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
-        self.machine.read(look)
+        look(&self.state())
     }
 
     /// The local (unmirrored) volumes that this node serves.
@@ -175,8 +184,7 @@ impl Core {
 
     pub(super) fn node_or_own(&self, name: &str) -> Result<NodeName, Refusal> {
         let node = if name.is_empty() { self.node.clone() } else { name.parse()? };
-        let is_known = self.look(|state| state.nodes().any(|(known, _)| *known == node));
-        if is_known { Ok(node) } else { Err(Rejection::NoSuchNode(node).into()) }
+        if self.is_member(&node) { Ok(node) } else { Err(Rejection::NoSuchNode(node).into()) }
     }
 
     /// Refuses until all members have been upgraded. A node of an older release would ignore new fields of a request.
@@ -194,7 +202,7 @@ impl Core {
     pub async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
         if self.look(|state| state.is_formatting(volume)) {
             let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
-            self.apply(vec![Command::Hosts(command)]).await?;
+            self.change(Command::Hosts(command)).await?;
         }
         Ok(())
     }
@@ -296,6 +304,11 @@ pub(super) fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskR
 /// The mirrored volumes whose data hosts can read.
 pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
     state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored)
+}
+
+/// Whether a node stores the volume.
+pub(super) fn has_copy(record: &VolumeRecord, node: &NodeName) -> bool {
+    record.redundancy == Redundancy::Mirrored || record.primary == *node
 }
 
 /// Whether idempotent commands changed anything.

@@ -1,14 +1,15 @@
 //! The control thread's link to the data plane: requests, the last reports, and keeping it in step with the control state.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::Refusal;
 use super::core::Core;
 use super::secrets::Secrets;
 use crate::opaque::Opaque;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::prelude::*;
@@ -83,9 +84,9 @@ impl DataPlane {
     pub async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
         let mut report = self.ask(Request::Report).await?;
         let outlook = Arc::new(self.ask_outlook().await?);
-        *self.outlook.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = outlook;
+        *self.outlook.lock() = outlook;
         self.hide_deleted(&mut report);
-        *self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = report.pool.clone();
+        *self.pool.lock() = report.pool.clone();
         Ok(report)
     }
 
@@ -96,7 +97,7 @@ impl DataPlane {
         let chap = self.secrets.chap_rules(&state);
         self.secrets.report_unreadable_secrets(&chap);
         // They also change without the state, when the key that decrypts them is put back.
-        let sent = || self.sent_chap.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let sent = || self.sent_chap.lock();
         let source = (sent().as_ref() != Some(&chap)).then(|| {
             let secrets = self.secrets.clone();
             Arc::new(move |state: &ControlState| secrets.chap_rules(state)) as ChapSource
@@ -142,7 +143,7 @@ impl DataPlane {
 
     /// When the last complete scrub finished, as of the last report.
     pub(super) fn scrub_finished_unix_ms(&self) -> Option<u64> {
-        self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner).scrub.finished_unix_ms
+        self.pool.lock().scrub.finished_unix_ms
     }
 
     /// Starts the resync that repairs this node's map of a volume. Returns whether it did.
@@ -152,7 +153,7 @@ impl DataPlane {
 
     /// The outlook that came with the last report.
     pub(crate) fn outlook(&self) -> Arc<PoolOutlook> {
-        self.outlook.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.outlook.lock().clone()
     }
 
     /// Records that the shutdown has begun. From then on the data plane does not respond.
@@ -204,7 +205,7 @@ impl DataPlane {
             Ok(Ok(report)) => Ok(report),
             Ok(Err(refusal)) if !self.is_stopping() => Err(refusal),
             _ => {
-                let pool = self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+                let pool = self.pool.lock().clone();
                 Ok(Box::new(EngineReport { is_silent: true, pool, ..EngineReport::default() }))
             }
         }

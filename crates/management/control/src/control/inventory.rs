@@ -3,13 +3,14 @@
 //! Left to others: which copy of a volume is chosen ([`gemel_cluster::state::recovery`]).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::attention::Kind;
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::monitor::redundancy::{Advice, LastResort};
 use super::{Refusal, now_ms};
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
@@ -41,7 +42,7 @@ impl PoolInventory {
     /// Reports the pool to the cluster, if it has not been reported since startup or a volume in recovery is waiting
     /// for it.
     pub(super) async fn reconcile(&self) -> Result<(), Refusal> {
-        let is_first = self.found_volumes().is_none();
+        let is_first = self.found.lock().is_none();
         let is_due = self.core.look(|state| {
             let is_awaited = state
                 .volumes_of(VolumeKind::InRecovery)
@@ -58,7 +59,7 @@ impl PoolInventory {
         }
         // A volume that is deleted later must not look like a found one.
         self.core.look(|state| {
-            self.found_volumes().iter_mut().for_each(|found| found.retain(|id, _| !state.knows_volume(*id)))
+            self.found.lock().iter_mut().for_each(|found| found.retain(|id, _| !state.knows_volume(*id)))
         });
         Ok(())
     }
@@ -82,11 +83,11 @@ impl PoolInventory {
     }
 
     pub(super) fn has_reported_pool(&self) -> bool {
-        self.found_volumes().is_some()
+        self.found.lock().is_some()
     }
 
     pub(super) async fn report_pool(&self, mut inventory: Inventory) -> Result<(), Refusal> {
-        let is_first = self.found_volumes().is_none();
+        let is_first = self.found.lock().is_none();
         inventory.is_rolled_back &= is_first;
         if is_first {
             self.rename_replaced(&inventory).await?;
@@ -101,7 +102,7 @@ impl PoolInventory {
                 reported.iter().map(|id| state.volume_by_id(*id).map(|record| record.epoch)).collect()
             };
             let before = self.core.look(epochs);
-            self.core.apply(vec![report]).await?;
+            self.core.change(report).await?;
             if self.core.quorum().is_none() && before != self.core.look(epochs) {
                 let message = message!("volume-records-recovered", count = reported.len());
                 self.core.events.log_warning("volumes-recovered", message, &[]);
@@ -113,7 +114,7 @@ impl PoolInventory {
         }
         if is_first {
             self.core.look(|state| inventory.volumes.retain(|id, _| !state.knows_volume(*id)));
-            *self.found_volumes() = Some(inventory.volumes);
+            *self.found.lock() = Some(inventory.volumes);
             if let Some(alert) = self.core.look(|state| self.found_volumes_alert(state)) {
                 self.core.events.log_warning(
                     "volumes-found",
@@ -223,12 +224,8 @@ impl PoolInventory {
     }
 
     fn unadopted(&self, state: &ControlState) -> Vec<(VolumeId, StoredVolume)> {
-        let found = self.found_volumes().clone().unwrap_or_default();
+        let found = self.found.lock().clone().unwrap_or_default();
         found.into_iter().filter(|(id, _)| !state.knows_volume(*id)).collect()
-    }
-
-    fn found_volumes(&self) -> MutexGuard<'_, FoundVolumes> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,11 @@
 //! A node's control state and its durable copy. A single node saves the state itself; a pair replicates it through the
 //! quorum.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::Refusal;
 use super::refusal::random_failed;
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::format::NEWEST_FORMAT;
@@ -22,18 +23,10 @@ pub enum Machine {
 }
 
 impl Machine {
-    /// Reads this node's copy of the state.
-    pub fn read<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
-        match self {
-            Self::Local(local) => local.read(look),
-            Self::Pair(quorum) => look(&quorum.state()),
-        }
-    }
-
     /// This node's copy of the state, as it is now.
     pub fn state(&self) -> Arc<ControlState> {
         match self {
-            Self::Local(local) => local.lock().clone(),
+            Self::Local(local) => local.state(),
             Self::Pair(quorum) => quorum.state(),
         }
     }
@@ -105,18 +98,17 @@ impl LocalMachine {
                 Command::AddNode { name: node.clone() },
             ])?;
         }
-        machine.read(|state| check_names(state, cluster, node))?;
+        check_names(&machine.state(), cluster, node)?;
         Ok(machine)
     }
 
-    /// Reads the state.
-    pub fn read<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
-        look(&self.lock())
+    fn state(&self) -> Arc<ControlState> {
+        self.state.lock().clone()
     }
 
     /// Applies `commands`, all or none, and makes them durable.
     pub fn apply(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Refusal> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let (next, outcomes) = applied(&state, commands)?;
         if outcomes.iter().all(|outcome| *outcome == Outcome::Unchanged) {
             return Ok(outcomes);
@@ -124,11 +116,6 @@ impl LocalMachine {
         self.records.save_control(&next.encode())?;
         *state = Arc::new(next);
         Ok(outcomes)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<ControlState>> {
-        // The state is replaced as a whole, so a panic elsewhere leaves a consistent one.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -202,7 +189,7 @@ mod tests {
     #[test]
     fn the_state_survives_and_belongs_to_its_names() {
         let place = tempfile::tempdir().unwrap();
-        let uuid = |machine: &LocalMachine| machine.read(|state| state.cluster().unwrap().uuid);
+        let uuid = |machine: &LocalMachine| machine.state().cluster().unwrap().uuid;
         let first = uuid(&open(place.path(), "demo", "a").unwrap());
         assert_eq!(uuid(&open(place.path(), "demo", "a").unwrap()), first);
         let error = open(place.path(), "other", "a").err().unwrap().to_string();
@@ -215,11 +202,11 @@ mod tests {
     fn commands_are_applied_all_or_none() {
         let place = tempfile::tempdir().unwrap();
         let machine = open(place.path(), "demo", "a").unwrap();
-        let before = machine.read(ControlState::encode);
+        let before = machine.state().encode();
         let node = |name: &str| Command::AddNode { name: name.parse().unwrap() };
         let removed = Command::DeleteVolume { name: "v".parse().unwrap(), force: false, deleted_unix_ms: 1 };
         assert!(matches!(machine.apply(vec![node("b"), removed]), Err(Refusal::NotFound(_))));
-        assert_eq!(machine.read(ControlState::encode), before);
+        assert_eq!(machine.state().encode(), before);
     }
 
     #[test]

@@ -35,7 +35,7 @@ mod verification;
 mod volumes;
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::Instant;
 
 pub use self::data_plane::CATCH_UP_TIMEOUT;
 pub use self::hosts::access::lun_choice;
@@ -56,6 +56,7 @@ pub use self::volumes::quotas;
 pub use self::volumes::retained::retained_name;
 pub use self::volumes::status::identity;
 pub use gemel_node::volume_spec::volume_spec;
+pub use gemel_service::now_ms;
 
 use self::core::Core;
 use self::data_plane::DataPlane;
@@ -162,23 +163,25 @@ impl Control {
             &volumes,
             activities,
         ));
-        let monitor = Arc::new(Monitor::new(
-            &core,
-            &data_plane,
-            &members,
-            &inventory,
-            &snapshots,
-            &volumes,
-            &groups,
-            &imports,
-            &hosts,
-            &disks,
-            &verifications,
-            &remotes,
-            &policies,
-            &retention,
-            log,
-        ));
+        let monitor = Arc::new(Monitor {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            members: members.clone(),
+            inventory: inventory.clone(),
+            snapshots: snapshots.clone(),
+            volumes: volumes.clone(),
+            groups: groups.clone(),
+            imports: imports.clone(),
+            hosts: hosts.clone(),
+            disks: disks.clone(),
+            verifications: verifications.clone(),
+            remotes: remotes.clone(),
+            policies: policies.clone(),
+            retention: retention.clone(),
+            log: log.into(),
+            started: Instant::now(),
+            observed: Default::default(),
+        });
         let operation = Arc::new(Operation::new(&core, &data_plane, &members, &hosts, &monitor));
         Ok(Self {
             core,
@@ -204,10 +207,4 @@ impl Control {
             config: config.clone(),
         })
     }
-}
-
-/// The time in milliseconds since 1970.
-pub fn now_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }

@@ -63,7 +63,7 @@ impl Scopes {
         let snapshot_bytes = self.extra_bytes(scope, origin.map(|id| (id, size_bytes)), peer.await).await?;
         let id = getrandom::u64().map_err(random_failed)?;
         let claim = Claim { scope: scope.clone(), volume, size_bytes, unix_ms: now_ms() };
-        self.core.apply(vec![Command::Scopes(ScopeCommand::Claim { id, claim, snapshot_bytes })]).await?;
+        self.core.change(Command::Scopes(ScopeCommand::Claim { id, claim, snapshot_bytes })).await?;
         Ok(Some(id))
     }
 
@@ -111,7 +111,7 @@ impl Scopes {
         if let Some(limit) = request.max_volumes {
             self.core.check_format(INTEGRITY_FORMAT)?;
             let limit = (limit > 0).then_some(limit);
-            self.core.apply(vec![Command::Scopes(ScopeCommand::LimitVolumes { label, limit })]).await?;
+            self.core.change(Command::Scopes(ScopeCommand::LimitVolumes { label, limit })).await?;
         }
         find()
     }

@@ -7,11 +7,12 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use super::Refusal;
 use super::core::{Core, changed};
 use super::refusal::random_failed;
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::InitiatorName;
 use gemel_cluster::sealing::{SealingKey, UnsealError};
 use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
@@ -166,7 +167,7 @@ impl Secrets {
     pub(super) fn report_unreadable_secrets(&self, rules: &[ChapRule]) {
         let closed = rules.iter().filter(|rule| rule.secrets.is_none());
         let closed: BTreeSet<InitiatorName> = closed.filter_map(|rule| rule.initiator.parse().ok()).collect();
-        let mut known = self.not_opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.not_opened.lock();
         for initiator in closed.difference(&known) {
             let message = if self.key().is_some() {
                 message!("chap-encrypted-with-other-key", initiator)

@@ -1,7 +1,7 @@
 //! Commands for console users and API tokens.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::core::{Core, changed};
@@ -10,6 +10,7 @@ use super::secrets::Secrets;
 use super::{Refusal, now_ms};
 use crate::accounts::key::{self, Key};
 use crate::accounts::password::{self, PasswordError};
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::{NodeName, TokenName, UserName};
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::prelude::*;
@@ -59,7 +60,7 @@ impl Users {
             return Ok(access(&name, None));
         }
         let command = Command::AddUser { name: name.clone(), role, password, invitation };
-        self.core.apply(vec![command]).await?;
+        self.core.change(command).await?;
         self.core.events.log_info(
             "user-added",
             message!("user-added", user = name, role = role_name(role)),
@@ -72,7 +73,7 @@ impl Users {
     pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
-        if !changed(&self.core.apply(vec![Command::RemoveUser { name: name.clone() }]).await?) {
+        if !self.core.change(Command::RemoveUser { name: name.clone() }).await? {
             return Err(Rejection::NoSuchUser(name).into());
         }
         self.core.events.log_info("user-removed", message!("user-removed", user = name), &[]);
@@ -86,7 +87,7 @@ impl Users {
     ) -> Result<messages::User, Refusal> {
         let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
         let _change_lock = self.core.change_lock().await;
-        if changed(&self.core.apply(vec![Command::SetUserRole { name: name.clone(), role }]).await?) {
+        if self.core.change(Command::SetUserRole { name: name.clone(), role }).await? {
             self.core.events.log_info(
                 "user-role",
                 message!("user-role-changed", user = name, role = role_name(role)),
@@ -111,7 +112,7 @@ impl Users {
         let link = Link::new(&name)?;
         let _change_lock = self.core.change_lock().await;
         let command = Command::InviteUser { name: name.clone(), invitation: link.invitation.clone() };
-        self.core.apply(vec![command]).await?;
+        self.core.change(command).await?;
         self.core.events.log_info("user-invited", message!("user-password-link-created", user = name), &[]);
         Ok(access(&name, Some(link)))
     }
@@ -155,7 +156,7 @@ impl Users {
             by: by.map(Key::digest),
             set_unix_ms: now_ms(),
         };
-        self.core.apply(vec![command]).await?;
+        self.core.change(command).await?;
         Ok(hash)
     }
 
@@ -194,15 +195,8 @@ impl Users {
             None => message!("second-factor-removed", user = name),
         };
         let _change_lock = self.core.change_lock().await;
-        if changed(
-            &self
-                .secrets
-                .apply_secret(Command::SetSecondFactor {
-                    user: name.clone(),
-                    secret: secret.map(Secret::new),
-                })
-                .await?,
-        ) {
+        let command = Command::SetSecondFactor { user: name.clone(), secret: secret.map(Secret::new) };
+        if changed(&self.secrets.apply_secret(command).await?) {
             self.core.events.log_info("second-factor", event, &[]);
         }
         let shown = self.core.look(|state| state.user(&name).map(|user| message(state, &name, user)));
@@ -266,7 +260,7 @@ impl Users {
         self.count_token_change(&user, asking)?;
         let _change_lock = self.core.change_lock().await;
         let command = Command::RemoveToken { user: user.clone(), name: name.clone() };
-        if !changed(&self.core.apply(vec![command]).await?) {
+        if !self.core.change(command).await? {
             return Err(Refusal::NotFound(message!("api-token-not-found", user, name)));
         }
         self.core.events.log_info("token-removed", message!("api-token-removed", name, user), &[]);
@@ -274,7 +268,7 @@ impl Users {
     }
 
     fn count_token_change(&self, user: &UserName, asking: Role) -> Result<(), Refusal> {
-        let mut changes = self.token_changes.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut changes = self.token_changes.lock();
         if asking == Role::Administrator || changes.count(user, Instant::now()) {
             return Ok(());
         }
@@ -286,7 +280,7 @@ impl Users {
         let _change_lock = self.core.change_lock().await;
         let command = Command::RevokeAdministrator { name: name.clone() };
         self.core.check(command.clone())?;
-        if changed(&self.core.apply(vec![command]).await?) {
+        if self.core.change(command).await? {
             self.core.events.log_warning(
                 "administrator-revoked",
                 message!("administrator-identities-revoked", name),

@@ -131,12 +131,8 @@ impl DiskRegistry {
     /// Deletes the registry in a state directory.
     pub fn begin_anew(state_dir: &Path) -> Result<(), Message> {
         let path = state_dir.join(NAME);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(message!("disk-registry-remove-failed", path = path.display(), error))
-            }
-            _ => Ok(()),
-        }
+        gemel_service::files::remove(&path)
+            .map_err(|error| message!("disk-registry-remove-failed", path = path.display(), error))
     }
 
     /// Allows the next start of the node with this state directory to use an older copy of its pool.

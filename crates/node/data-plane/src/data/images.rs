@@ -7,28 +7,12 @@ use bytes::Bytes;
 use super::DataThread;
 use super::pool::Pool;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
-use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
+use gemel_node::engine::{EngineError, FillData};
 use gemel_store_api::BlockStore;
 use gemel_store_api::outlook::CopyTarget;
 use gemel_volume::device::BlockDevice;
 
 impl<P: Pool> DataThread<P> {
-    /// Runs of blocks in a view of a volume.
-    pub(super) async fn list_ranges(&self, wanted: RangeQuery) -> Result<RangeQueryResult, EngineError> {
-        let volume = self.device(wanted.volume)?;
-        Ok(volume.ranges(wanted.at, wanted.since, wanted.blocks).await?)
-    }
-
-    /// Whether a shrink has truncated data that a snapshot shows beyond the end of its volume.
-    pub(super) async fn is_cut_off(
-        &self,
-        id: VolumeId,
-        snapshot: Version,
-        end: u64,
-    ) -> Result<bool, EngineError> {
-        Ok(self.device(id)?.is_cut_off(snapshot, end).await?)
-    }
-
     /// Reads blocks from a snapshot.
     pub(super) async fn read_snapshot(
         &self,

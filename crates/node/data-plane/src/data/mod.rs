@@ -442,10 +442,17 @@ impl<P: Pool> DataThread<P> {
                     self.spawn_on(reply, async move |thread| thread.drop_set_aside(id, version).await);
                 }
                 Request::LookAtRanges(wanted, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.list_ranges(wanted).await);
+                    self.spawn_on(reply, async move |thread| {
+                        Ok(thread
+                            .device(wanted.volume)?
+                            .ranges(wanted.at, wanted.since, wanted.blocks)
+                            .await?)
+                    });
                 }
                 Request::IsCutOff(id, snapshot, end, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.is_cut_off(id, snapshot, end).await);
+                    self.spawn_on(reply, async move |thread| {
+                        Ok(thread.device(id)?.is_cut_off(snapshot, end).await?)
+                    });
                 }
                 Request::Digest(id, at, blocks, reply) => {
                     self.spawn_on(reply, async move |thread| {

@@ -4,7 +4,7 @@
 
 use std::borrow::Borrow;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -13,6 +13,7 @@ use gemel_array::SegmentIndex;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::ScrubProgress;
 use gemel_node::event_log::EventReporter;
+use gemel_service::now_ms;
 use gemel_store::{ScrubReport, Store};
 
 /// Scrubs a pool.
@@ -167,11 +168,6 @@ impl Scrubber {
             _ => self.events.log_warning("scrub-finished", message, &[]),
         }
     }
-}
-
-fn now_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// How often the progress is saved.

@@ -29,7 +29,8 @@ use crate::syslog::Receiver;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::settings::PeerSettings;
-use gemel_service::config::{ConfigFile, LoadError};
+pub use gemel_service::config::ConfigError;
+use gemel_service::config::ConfigFile;
 
 pub use protocols::{Digest, IscsiConfig, NvmeConfig};
 pub use values::{Bounded, ByteSize};
@@ -314,59 +315,17 @@ fn default_spin_us() -> Bounded<0, 1000> {
     Bounded::new(100)
 }
 
-/// Failure to load the configuration.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The file cannot be read.
-    #[error("cannot read the configuration {path}: {source}; use --config to specify another file")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Cause.
-        source: std::io::Error,
-    },
-    /// The file has a syntax error, an unknown key or an invalid value. The source names the line and key.
-    #[error("invalid configuration {path}: {source}")]
-    Parse {
-        /// The file.
-        path: PathBuf,
-        /// Line, key and cause.
-        source: Box<toml::de::Error>,
-    },
-    /// The values are valid individually but conflict with each other.
-    #[error("invalid configuration {path}: {reason}")]
-    Conflict {
-        /// The file.
-        path: PathBuf,
-        /// A description of the conflict.
-        reason: String,
-    },
-}
-
-impl ConfigError {
-    fn new(path: &Path, error: LoadError) -> Self {
-        let path = path.to_owned();
-        match error {
-            LoadError::Read(source) => Self::Read { path, source },
-            LoadError::Parse(source) => Self::Parse { path, source },
-            LoadError::Conflict(reason) => Self::Conflict { path, reason },
-        }
-    }
-}
-
 impl Config {
     /// Reads and validates the file at `path`.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = gemel_service::small_file::read_text(path);
-        Self::parse(path, &text.map_err(|error| ConfigError::new(path, LoadError::Read(error)))?)
+        Self::parse(path, &gemel_service::config::read(path)?)
     }
 
     /// Parses and validates `text`. `path` is used in error messages.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        let mut config: Self =
-            gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))?;
+        let mut config: Self = gemel_service::config::parse(path, text)?;
         if let Some(reason) = fast_disks::conflict(text) {
-            return Err(ConfigError::new(path, LoadError::Conflict(reason)));
+            return Err(ConfigError::Conflict { path: path.to_owned(), reason });
         }
         let keys = text.parse::<toml::Table>().unwrap_or_default();
         config.pool.lacks_map_memory = keys.get("pool").is_some_and(|pool| pool.get("map_memory").is_none());

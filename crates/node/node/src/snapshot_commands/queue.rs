@@ -4,9 +4,10 @@
 //! just failed. Otherwise the order is that of arrival.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use gemel_base::sync::Mutex;
 use tokio::sync::oneshot;
 
 /// The waiting snapshots. A lock because calls are tasks that move between threads.
@@ -45,7 +46,7 @@ impl Queue {
         let (is_scheduled, entered) = (ticket.is_scheduled, Instant::now());
         let (sender, mut receiver) = oneshot::channel();
         let lost_before = {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             state.waiting.push((ticket, sender));
             state.lost
         };
@@ -54,7 +55,7 @@ impl Queue {
             if let Ok(permit) = tokio::time::timeout(CHECK_INTERVAL, &mut receiver).await {
                 return permit.ok();
             }
-            let stalled = self.state().stalled().saturating_sub(lost_before);
+            let stalled = self.0.lock().stalled().saturating_sub(lost_before);
             if is_scheduled && stalled.min(entered.elapsed()) >= max_stall {
                 return None;
             }
@@ -62,15 +63,11 @@ impl Queue {
     }
 
     fn admit_next(self: &Arc<Self>) {
-        let next = self.state().take_next();
+        let next = self.0.lock().take_next();
         if let Some((ticket, sender)) = next {
             // If the snapshot has just left, this drops the permit.
             let _ = sender.send(Permit { queue: self.clone(), ticket, has_failed: false });
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -114,7 +111,7 @@ impl State {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.queue.state().release(&self.ticket, self.has_failed);
+        self.queue.0.lock().release(&self.ticket, self.has_failed);
         self.queue.admit_next();
     }
 }

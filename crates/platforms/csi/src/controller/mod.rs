@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use crate::errors::{api, no_volume, required};
-use crate::operations::Operations;
+use crate::operations::{Operations, alone};
 use crate::proto::{self, Empty, controller_server, group_controller_server};
 use crate::{Answer, capabilities};
 use gemel_client::models::{Volume, Volumes};
@@ -53,15 +53,6 @@ impl Controller {
     async fn volume(&self, id: &str) -> Result<Volume, Status> {
         self.stored_volume(id).await?.filter(|volume| !is_deleted(volume)).ok_or_else(|| no_volume(id))
     }
-}
-
-/// Runs a method as the only operation for a field of its request.
-macro_rules! alone {
-    ($self:ident.$method:ident($request:ident), $key:ident) => {{
-        let (own, request) = (Arc::clone($self), $request.into_inner());
-        let key = (stringify!($method), request.$key.clone());
-        $self.operations.run(key, async move { own.$method(request).await }).await
-    }};
 }
 
 #[tonic::async_trait]

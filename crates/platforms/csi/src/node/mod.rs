@@ -16,7 +16,7 @@ use tokio::sync::{Notify, OnceCell};
 use tonic::{Request, Response, Status};
 
 use crate::errors::host;
-use crate::operations::Operations;
+use crate::operations::{Operations, alone};
 use crate::proto::{self, Empty, node_server};
 use crate::{Answer, capabilities};
 use gemel_client::Settings;
@@ -67,15 +67,6 @@ impl Node {
     }
 }
 
-/// Runs a method as the only operation for the volume of its request.
-macro_rules! alone {
-    ($self:ident.$method:ident($request:ident)) => {{
-        let (own, request) = (Arc::clone($self), $request.into_inner());
-        let key = (stringify!($method), request.volume_id.clone());
-        $self.operations.run(key, async move { own.$method(request).await }).await
-    }};
-}
-
 #[tonic::async_trait]
 impl node_server::Node for Arc<Node> {
     async fn node_get_capabilities(&self, _: Request<Empty>) -> Answer<proto::Capabilities> {
@@ -88,19 +79,19 @@ impl node_server::Node for Arc<Node> {
     }
 
     async fn node_stage_volume(&self, request: Request<proto::StageRequest>) -> Answer<Empty> {
-        alone!(self.stage(request))
+        alone!(self.stage(request), volume_id)
     }
 
     async fn node_unstage_volume(&self, request: Request<proto::PathRequest>) -> Answer<Empty> {
-        alone!(self.unstage(request))
+        alone!(self.unstage(request), volume_id)
     }
 
     async fn node_publish_volume(&self, request: Request<proto::NodePublishRequest>) -> Answer<Empty> {
-        alone!(self.publish(request))
+        alone!(self.publish(request), volume_id)
     }
 
     async fn node_unpublish_volume(&self, request: Request<proto::PathRequest>) -> Answer<Empty> {
-        alone!(self.unpublish(request))
+        alone!(self.unpublish(request), volume_id)
     }
 
     async fn node_get_volume_stats(
@@ -114,7 +105,7 @@ impl node_server::Node for Arc<Node> {
         &self,
         request: Request<proto::NodeExpandRequest>,
     ) -> Answer<proto::ExpandResponse> {
-        alone!(self.expand(request))
+        alone!(self.expand(request), volume_id)
     }
 }
 

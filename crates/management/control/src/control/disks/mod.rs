@@ -8,7 +8,7 @@ pub(super) mod pool_alerts;
 mod resync_reserve;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use super::Refusal;
 use super::attention::Kind;
@@ -17,6 +17,7 @@ use super::data_plane::DataPlane;
 use super::disks::pool::scrub_message;
 use crate::disk_health::{Health, HealthByPath};
 use crate::pool_watch::Forecast;
+use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
 use gemel_node::disks::Priority;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport, RebuildReport, Request};
@@ -256,14 +257,14 @@ impl Disks {
 
     /// The health that a disk last reported, unless it is failed or missing.
     fn health_of(&self, disk: &DiskReport) -> Option<Health> {
-        let known = self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let known = self.disk_health.lock();
         let is_out = matches!(disk.state, DiskState::Failed | DiskState::Missing);
         known.get(&disk.path).filter(|_| !is_out).cloned()
     }
 
     /// Stores the health that the pool's devices report.
     pub fn set_disk_health(&self, health: HealthByPath) {
-        *self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = health;
+        *self.disk_health.lock() = health;
     }
 }
 

@@ -19,7 +19,7 @@ use gemel_rpc::pool::percent;
 impl Disks {
     /// Stores the pool's space forecast.
     pub fn set_forecast(&self, forecast: Option<Forecast>) {
-        *self.forecast.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = forecast;
+        *self.forecast.lock() = forecast;
     }
 
     /// The node's pool, for a caller that has just changed it. Waits for the data plane without a timeout.
@@ -44,7 +44,7 @@ impl Disks {
     }
 
     pub(crate) fn pool_message(&self, state: &ControlState, pool: &PoolReport) -> messages::Pool {
-        let forecast = *self.forecast.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let forecast = *self.forecast.lock();
         let outlook = self.data_plane.outlook();
         messages::Pool {
             node: self.core.node.to_string(),

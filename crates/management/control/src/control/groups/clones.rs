@@ -88,7 +88,7 @@ impl Groups {
         }
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
         let task = tokio::spawn(async move {
-            groups.core.apply(vec![GroupCommand::Hold(hold, origins).into_command()]).await?;
+            groups.core.change(GroupCommand::Hold(hold, origins).into_command()).await?;
             let created = groups.clone_held(hold, &*prelude, &members, moment, others).await;
             if created.is_err() {
                 // If this fails too, the hold has ended or will expire.

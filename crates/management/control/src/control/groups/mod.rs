@@ -8,7 +8,7 @@ pub(crate) mod sources;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
@@ -19,6 +19,7 @@ use super::snapshots::Snapshots;
 use super::snapshots::groups::MAX_GROUP_VOLUMES;
 use super::volumes::Volumes;
 use super::{Control, Refusal};
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
 use gemel_node::peer_clients::PeerClients;

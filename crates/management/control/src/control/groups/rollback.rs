@@ -55,7 +55,7 @@ impl Groups {
         for record in &records {
             self.core.end_formatting(&record.name).await?;
         }
-        self.core.apply(vec![begin]).await?;
+        self.core.change(begin).await?;
         self.changed.notify_one();
         self.wait_for_end(id).await?;
         self.data_plane.catch_up().await?;
@@ -91,7 +91,7 @@ impl Groups {
         if let Some(other) = all.iter().find(|own| records.iter().all(|named| named.id != own.id)) {
             return Err(Refusal::Invalid(message!("group-member-left-out", volume = other.name)));
         }
-        self.core.apply(vec![GroupCommand::Abandon(*id).into_command()]).await?;
+        self.core.change(GroupCommand::Abandon(*id).into_command()).await?;
         self.data_plane.catch_up().await?;
         let undo_snapshot = rollback.plan.undo_name.clone();
         let volumes = abridged(all.iter().map(|own| &own.name));

@@ -1,7 +1,6 @@
 //! Does this node's part of the group rollbacks in the control state, and ends what a dead node has left behind.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::{Groups, abridged};
@@ -30,10 +29,11 @@ impl Groups {
         loop {
             let state = self.core.state();
             let numbers = BTreeSet::from_iter(state.group_rollbacks().keys().copied().chain(state.holds()));
-            self.seen().retain(|id, _| numbers.contains(id));
+            self.seen.lock().retain(|id, _| numbers.contains(id));
             for id in numbers {
                 let age = self
-                    .seen()
+                    .seen
+                    .lock()
                     .entry(id)
                     .or_insert(Seen { since: Instant::now(), failure: None })
                     .since
@@ -48,7 +48,8 @@ impl Groups {
                     None if age > MAX_HOLD => self.send(GroupCommand::Release(id)).await,
                     None => Ok(()),
                 };
-                self.seen()
+                self.seen
+                    .lock()
                     .entry(id)
                     .and_modify(|seen| seen.failure = result.err().map(|why| why.to_message()));
             }
@@ -63,7 +64,7 @@ impl Groups {
     /// An entry for each rollback in progress, which becomes an error once hosts have waited long.
     pub(crate) fn rollback_alerts(&self, state: &ControlState) -> Vec<Attention> {
         let alert = |(id, rollback): (&u64, &GroupRollback)| {
-            let known = self.seen().get(id).map(|seen| (seen.since.elapsed(), seen.failure.clone()));
+            let known = self.seen.lock().get(id).map(|seen| (seen.since.elapsed(), seen.failure.clone()));
             let (age, failure) = known.unwrap_or_default();
             let severity = if age > MAX_QUIET_WAIT { Severity::Error } else { Severity::Info };
             let cause = failure.unwrap_or_else(|| {
@@ -120,13 +121,9 @@ impl Groups {
     }
 
     async fn send(&self, command: GroupCommand) -> Result<(), Refusal> {
-        self.core.apply(vec![command.into_command()]).await?;
+        self.core.change(command.into_command()).await?;
         self.changed.notify_one();
         self.data_plane.catch_up().await
-    }
-
-    fn seen(&self) -> MutexGuard<'_, BTreeMap<u64, Seen>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

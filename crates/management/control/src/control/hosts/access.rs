@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::{Hosts, duplicates};
 use crate::control::Refusal;
-use crate::control::core::changed;
 use gemel_base::nqn::is_nqn;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
@@ -93,7 +92,7 @@ impl Hosts {
             true => Command::Hosts(HostCommand::Release { volume: volume.clone(), owner: initiator.clone() }),
             false => Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() },
         };
-        let is_changed = changed(&self.core.apply(vec![command]).await?);
+        let is_changed = self.core.change(command).await?;
         // Also if there was no entry: this may repeat a request that was interrupted.
         self.data_plane.catch_up().await?;
         if !is_changed {

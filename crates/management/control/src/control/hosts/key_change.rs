@@ -53,7 +53,7 @@ impl Hosts {
             return Err(Refusal::NotFound(message!("chap-former-not-found", initiator)));
         }
         let revoke = FormerChapCommand::Revoke(members.into_iter().cloned().collect());
-        self.core.apply(vec![command(revoke)]).await?;
+        self.core.change(command(revoke)).await?;
         self.data_plane.catch_up().await?;
         self.core.events.log_info("chap-cleared", message!("chap-former-revoked", initiator), &[]);
         Ok(())
@@ -79,7 +79,7 @@ impl Hosts {
             };
             let (node, since_index) = (node.clone(), former.since_index);
             let step = FormerChapCommand::Await { initiator: initiator.clone(), since_index, node, sessions };
-            self.core.apply(vec![command(step)]).await?;
+            self.core.change(command(step)).await?;
             self.data_plane.catch_up().await?;
             if !self.core.look(|state| state.former_chap().contains_key(initiator)) {
                 self.core.events.log_info("chap-cleared", message!("chap-former-revoked", initiator), &[]);
@@ -90,7 +90,7 @@ impl Hosts {
 
     /// The alerts about hosts that have not moved to their present credentials on this node.
     pub(in crate::control) fn key_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let (node, outdated) = (&self.core.node, self.known_hosts().outdated.clone());
+        let (node, outdated) = (&self.core.node, self.known_hosts.lock().outdated.clone());
         let awaited = state.former_chap().iter().filter(|(initiator, former)| {
             former.awaited.contains_key(node) && !outdated.contains_key(initiator.as_str())
         });
@@ -119,7 +119,7 @@ impl Hosts {
 
     /// The nodes on which an initiator has sessions. A node that does not answer is taken to have as many as this one.
     fn sessions_by_node(&self, state: &ControlState, initiator: &InitiatorName) -> BTreeMap<NodeName, u32> {
-        let known = self.known_hosts();
+        let known = self.known_hosts.lock();
         let count = |node: &NodeName| {
             let paths = known.other.as_ref().filter(|_| *node != self.core.node).unwrap_or(&known.own);
             clamp(paths.iter().filter(|path| path.initiator == initiator.as_str()).count() as u64)

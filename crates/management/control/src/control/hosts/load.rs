@@ -4,7 +4,6 @@
 //! keeps its busiest pairs of host and volume and adds up the others, so both take at most about 30 MiB.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Hosts;
@@ -38,7 +37,7 @@ impl Hosts {
         loop {
             ticks.tick().await;
             let load = self.data_plane.ask(Request::TakeLoad).await.unwrap_or_default();
-            self.load_history().push(load);
+            self.load_history.lock().push(load);
         }
     }
 
@@ -53,11 +52,7 @@ impl Hosts {
             .transpose()?;
         let initiator = Some(request.initiator.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
         let name = |id| self.core.look(|state| Some(state.volume_by_id(id)?.name.to_string()));
-        Ok(self.load_history().query(seconds, (initiator.as_deref(), volume), now_ms(), name))
-    }
-
-    fn load_history(&self) -> MutexGuard<'_, LoadHistory> {
-        self.load_history.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(self.load_history.lock().query(seconds, (initiator.as_deref(), volume), now_ms(), name))
     }
 }
 

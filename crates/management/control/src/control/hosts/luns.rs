@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use super::Hosts;
 use super::names::{host_name, no_such_host};
 use super::portals::{own_portals, usable_portals};
-use crate::control::core::clamp;
+use crate::control::core::{clamp, has_copy};
 use crate::control::{Refusal, identity};
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_node::own_addresses::expand_portals;
 use gemel_rpc::management as messages;
@@ -35,7 +35,7 @@ impl Hosts {
                 wwid: state.volume_by_id(id).map(|record| identity(&state, record).wwid).unwrap_or_default(),
             });
         let sessions =
-            self.known_hosts().paths().filter(|path| Some(&path.target) == target.as_ref()).count();
+            self.known_hosts.lock().paths().filter(|path| Some(&path.target) == target.as_ref()).count();
         Ok(messages::HostLuns {
             target: target.unwrap_or_default(),
             luns: Vec::from_iter(luns),
@@ -49,7 +49,7 @@ impl Hosts {
     pub async fn release_luns(&self, request: messages::ReleaseLunsRequest) -> Result<(), Refusal> {
         let owner = AllowedInitiator::Host(host_name(&request.name)?);
         let luns: BTreeSet<u16> = request.luns.iter().filter_map(|lun| u16::try_from(*lun).ok()).collect();
-        self.core.apply(vec![Command::Hosts(HostCommand::ReleaseRetired { owner, luns })]).await.map(drop)
+        self.core.change(Command::Hosts(HostCommand::ReleaseRetired { owner, luns })).await.map(drop)
     }
 
     fn lun(&self, state: &ControlState, record: &VolumeRecord) -> messages::Lun {
@@ -57,7 +57,7 @@ impl Hosts {
         let is_linked = state.nodes().all(|(name, _)| self.core.is_reachable(name));
         let (nodes, missing_nodes): (Vec<_>, Vec<_>) = state
             .nodes()
-            .filter(|(name, _)| record.redundancy == Redundancy::Mirrored || **name == record.primary)
+            .filter(|(name, _)| has_copy(record, name))
             .partition(|(name, node)| **name == record.primary || (is_linked && !node.is_in_maintenance));
         let exported = record.origin.as_ref().filter(|_| record.is_snapshot_export).and_then(|origin| {
             Some(format!("{}@{}", state.volume_by_id(origin.volume)?.name, origin.snapshot_name))

@@ -15,15 +15,16 @@ mod reach;
 mod reservations;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::reach::Reach;
 use super::Refusal;
 use super::attention::Kind;
-use super::core::{Core, changed};
+use super::core::Core;
 use super::data_plane::DataPlane;
 use super::secrets::Secrets;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::access::AllowedInitiator;
@@ -101,7 +102,7 @@ impl Hosts {
         let paths: Vec<HostPath> = report.sessions.into_iter().filter_map(path).collect();
         let redirected: Vec<Attachment> =
             report.redirected.into_iter().filter_map(|(host, id)| Some((host, name(id)?))).collect();
-        let mut known = self.known_hosts();
+        let mut known = self.known_hosts.lock();
         known.own.clone_from(&paths);
         known.turned_away = report.turned_away;
         known.outdated = outdated.into_iter().collect();
@@ -120,21 +121,21 @@ impl Hosts {
         let state = self.core.state();
         let reach = Reach::new(
             &state,
-            self.known_hosts().own.iter().chain(other.iter().flat_map(|other| &other.paths)),
+            self.known_hosts.lock().own.iter().chain(other.iter().flat_map(|other| &other.paths)),
         );
         let counts = reach.count(other.iter().flat_map(|other| &other.paths));
-        *self.other_counts.lock().unwrap_or_else(PoisonError::into_inner) = counts;
-        self.known_hosts().update(other, &reach.mirrored(), Instant::now());
+        *self.other_counts.lock() = counts;
+        self.known_hosts.lock().update(other, &reach.mirrored(), Instant::now());
     }
 
     /// The other node's sessions that reach a volume.
     pub(crate) fn other_session_count(&self, volume: VolumeId) -> u64 {
-        self.other_counts.lock().unwrap_or_else(PoisonError::into_inner).get(&volume).copied().unwrap_or(0)
+        self.other_counts.lock().get(&volume).copied().unwrap_or(0)
     }
 
     /// This node's sessions that reach a volume, as last reported.
     pub fn own_session_count(&self, volume: VolumeId) -> u64 {
-        let (state, known) = (self.core.state(), self.known_hosts());
+        let (state, known) = (self.core.state(), self.known_hosts.lock());
         Reach::new(&state, &known.own).count(&known.own).get(&volume).copied().unwrap_or(0)
     }
 
@@ -142,7 +143,7 @@ impl Hosts {
     /// connected to it, and their paths to it.
     pub fn hosts(&self, volume: &str) -> Result<messages::ListHostsResponse, Refusal> {
         let only = if volume.is_empty() { None } else { Some(self.core.record_of(&volume.parse()?)?) };
-        let (state, known) = (self.core.state(), self.known_hosts());
+        let (state, known) = (self.core.state(), self.known_hosts.lock());
         let reach = Reach::new(&state, known.paths());
         let single = known.single_paths(&reach.mirrored());
         let named = state.hosts().flat_map(|(_, initiators)| initiators).filter(|_| only.is_none());
@@ -179,7 +180,7 @@ impl Hosts {
             let item = Kind::HostLimit.item(Severity::Warning, initiator, message, action);
             Attention { node: node.to_string(), ..item }
         };
-        self.known_hosts().turned_away.iter().take(MAX_HOST_ALERTS).map(alert).collect()
+        self.known_hosts.lock().turned_away.iter().take(MAX_HOST_ALERTS).map(alert).collect()
     }
 
     /// Turns the alert about a host that reaches only one node off or on.
@@ -187,7 +188,7 @@ impl Hosts {
         let host: AllowedInitiator = request.initiator.parse()?;
         let _change_lock = self.core.change_lock().await;
         let command = Command::AcceptSinglePath { host: host.clone(), is_accepted: !request.undo };
-        if changed(&self.core.apply(vec![command]).await?) {
+        if self.core.change(command).await? {
             let message = match request.undo {
                 true => message!("single-path-alert-on", host),
                 false => message!("single-path-alert-off", host),
@@ -199,7 +200,7 @@ impl Hosts {
 
     /// The alerts about hosts that reach a mirrored volume through one node only.
     pub(super) fn single_path_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let known = self.known_hosts();
+        let known = self.known_hosts.lock();
         let reach = Reach::new(state, known.paths());
         let single = known.single_paths(&reach.mirrored());
         let alert = |(host, since): (&String, &Instant)| {
@@ -218,12 +219,12 @@ impl Hosts {
 
     /// The hosts that have reached a mirrored volume through one node only for some seconds, acknowledged or not.
     pub(super) fn single_path_hosts(&self) -> Vec<String> {
-        self.known_hosts().lasting().map(|(host, _)| host.clone()).collect()
+        self.known_hosts.lock().lasting().map(|(host, _)| host.clone()).collect()
     }
 
     /// The volumes that some host reaches through their primary only, as far as is known.
     pub fn tied_volumes(&self, state: &ControlState) -> BTreeSet<VolumeId> {
-        let known = self.known_hosts();
+        let known = self.known_hosts.lock();
         if known.other.is_none() {
             return state.live_volumes().map(|record| record.id).collect();
         }
@@ -238,7 +239,7 @@ impl Hosts {
     /// The hosts that would lose their last path to some volume if `node` stopped.
     pub(super) fn last_path_hosts(&self, state: &ControlState, node: &NodeName) -> Vec<String> {
         let is_alone = !state.nodes().any(|(other, _)| other != node && self.core.is_reachable(other));
-        let known = self.known_hosts();
+        let known = self.known_hosts.lock();
         let reach = Reach::new(state, known.paths());
         let single = known.single_paths(&reach.mirrored());
         let is_last = |path: &&HostPath| {
@@ -265,10 +266,6 @@ impl Hosts {
             hosts => message!("stop-warning-hosts", count = hosts.len(), hosts = hosts.join(", ")),
         };
         Message::clauses([data, hosts])
-    }
-
-    fn known_hosts(&self) -> MutexGuard<'_, KnownHosts> {
-        self.known_hosts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 
@@ -13,6 +13,7 @@ use super::streams::{
     BLOCK_BYTES, PIECE_BLOCKS, QUERY_BLOCKS, READS_AHEAD, ReadStream, StreamError, refusal,
 };
 use crate::control::Refusal;
+use gemel_base::sync::Mutex;
 use gemel_base::units::{Version, VolumeId};
 use gemel_message::message;
 use gemel_node::engine::{EngineError, RangeQuery, RangeQueryResult, Request, VolumeSnapshot};
@@ -46,22 +47,18 @@ impl DigestCache {
         let is_usable = |entry: &&Cached| {
             entry.volume == wanted.volume && entry.version <= wanted.version && entry.end <= end
         };
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         entries.retain(|entry| entry.volume != wanted.volume || is_listed(entry));
         entries.iter().filter(is_usable).max_by_key(|entry| entry.version).cloned()
     }
 
     fn insert(&self, snapshot: &VolumeSnapshot, end: u64, digest: Digest) {
-        let (volume, version, mut entries) = (snapshot.volume, snapshot.version, self.entries());
+        let (volume, version, mut entries) = (snapshot.volume, snapshot.version, self.0.lock());
         entries.retain(|entry| (entry.volume, entry.version) != (volume, version));
         if entries.len() == MAX_CACHED {
             entries.pop_front();
         }
         entries.push_back(Cached { volume, version, id: snapshot.record.id, end, digest });
-    }
-
-    fn entries(&self) -> MutexGuard<'_, VecDeque<Cached>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

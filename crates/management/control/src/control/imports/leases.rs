@@ -3,11 +3,12 @@
 //! A snapshot stays while a stream reads it, and for [`EXPORT_LEASE`] after that. A new primary begins a new lease.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Imports;
 use crate::control::Refusal;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
@@ -51,11 +52,7 @@ impl Leases {
     ) -> Option<T> {
         let (key, new) =
             ((snapshot.volume, snapshot.record.id), || Lease { renewed: now, readers: Arc::default() });
-        is_temporary_name(&snapshot.record.name).then(|| work(self.all().entry(key).or_insert_with(new)))
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<(VolumeId, u64), Lease>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        is_temporary_name(&snapshot.record.name).then(|| work(self.0.lock().entry(key).or_insert_with(new)))
     }
 }
 
@@ -68,8 +65,8 @@ impl Imports {
                 let own = state.live_volumes().filter(|record| record.primary == self.core.node);
                 own.map(|record| (record.id, record.name.clone())).collect()
             });
-            self.leases.all().retain(|(id, _), _| served.contains_key(id));
-            let leased: BTreeSet<VolumeId> = self.leases.all().keys().map(|(id, _)| *id).collect();
+            self.leases.0.lock().retain(|(id, _), _| served.contains_key(id));
+            let leased: BTreeSet<VolumeId> = self.leases.0.lock().keys().map(|(id, _)| *id).collect();
             for (id, volume) in served.iter().filter(|(id, _)| round == 0 || leased.contains(id)) {
                 if let Err(error) = self.drop_expired(*id, volume).await {
                     tracing::debug!(%volume, %error, "cannot delete the snapshots of abandoned exports");
@@ -80,7 +77,7 @@ impl Imports {
 
     async fn drop_expired(&self, id: VolumeId, volume: &VolumeName) -> Result<(), Refusal> {
         let listed = self.snapshots.list(id, volume).await?;
-        self.leases.all().retain(|(of, snapshot), lease| {
+        self.leases.0.lock().retain(|(of, snapshot), lease| {
             let is_read = Arc::strong_count(&lease.readers) > 1;
             *of != id || is_read || listed.iter().any(|own| own.record.id == *snapshot)
         });

@@ -7,7 +7,7 @@ mod resumption;
 pub mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Refusal;
@@ -17,6 +17,7 @@ use super::data_plane::DataPlane;
 use super::refusal::random_failed;
 use super::snapshots::{Snapshots, refusal as snapshot_refusal};
 use super::volumes::Volumes;
+use gemel_base::sync::Mutex;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::import::{Import, ImportPhase};
@@ -78,7 +79,7 @@ impl Transaction {
             };
         }
         let id = import_id(getrandom::u32().map_err(random_failed)?, first);
-        imports.progress().running.insert(id);
+        imports.progress.lock().running.insert(id);
         let import = Import { id, is_new_volume, phase: ImportPhase::Writing };
         let transaction = Self { imports: imports.clone(), volume, import };
         // An import that was just interrupted may still be rolling back.
@@ -131,7 +132,7 @@ impl Transaction {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
-        self.imports.progress().running.remove(&self.import.id);
+        self.imports.progress.lock().running.remove(&self.import.id);
     }
 }
 
@@ -162,16 +163,16 @@ impl Imports {
                 own.filter_map(|record| Some((record.id, record.import?.id))).collect()
             });
             let mut failures = BTreeMap::new();
-            self.progress().waiting.retain(|import, _| on_record.contains(import));
+            self.progress.lock().waiting.retain(|import, _| on_record.contains(import));
             for (volume, id) in on_record {
                 if self.claim_abandoned(volume, id) {
                     if let Err(refusal) = self.finish_import(volume, id).await {
                         failures.insert(volume, refusal.to_message());
                     }
-                    self.progress().running.remove(&id);
+                    self.progress.lock().running.remove(&id);
                 }
             }
-            self.progress().failures = failures;
+            self.progress.lock().failures = failures;
         }
     }
 
@@ -317,7 +318,7 @@ impl Imports {
 
     /// The volumes that are being imported into, each with the number of pieces written.
     pub(super) fn written_pieces(&self) -> BTreeMap<VolumeId, u64> {
-        self.progress().pieces.clone()
+        self.progress.lock().pieces.clone()
     }
 
     /// Alerts for volumes that stay closed to hosts because an import waits or can't be undone.
@@ -339,7 +340,7 @@ impl Imports {
                 message!("action-resume-import"),
             ))
         };
-        let progress = self.progress();
+        let progress = self.progress.lock();
         progress.failures.iter().filter_map(alert).chain(progress.waiting.keys().filter_map(waits)).collect()
     }
 
@@ -350,16 +351,12 @@ impl Imports {
         import: Option<Import>,
     ) -> Result<(), Refusal> {
         let _change_lock = self.core.change_lock().await;
-        self.core.apply(vec![Command::SetImport { volume, expected, import }]).await?;
+        self.core.change(Command::SetImport { volume, expected, import }).await?;
         self.data_plane.catch_up().await
     }
 
     fn import_of(&self, volume: VolumeId) -> Option<Import> {
         self.core.look(|state| state.volume_by_id(volume)?.import)
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -23,17 +23,17 @@ impl Imports {
         let found = || self.core.look(|state| resumable(state, volume)).map(|(import, _)| import);
         // The previous stream may still be ending.
         let _ = retry_briefly(|| async {
-            found().filter(|import| self.progress().running.contains(&import.id)).map_or(Ok(()), Err)
+            found().filter(|import| self.progress.lock().running.contains(&import.id)).map_or(Ok(()), Err)
         })
         .await;
         let Some(import) = found() else { return Ok(None) };
         let is_allowed = first.atomic && first.clear && (import.is_new_volume || !first.is_new_volume);
-        if !is_allowed || !self.progress().running.insert(import.id) {
+        if !is_allowed || !self.progress.lock().running.insert(import.id) {
             return Err(Refusal::Impossible(unfinished(name)));
         }
         let (transaction, saved) =
             (Transaction { imports: self.clone(), volume, import }, saved_name(import));
-        self.progress().waiting.remove(&(volume, import.id));
+        self.progress.lock().waiting.remove(&(volume, import.id));
         let listed = self.snapshots.list(volume, name).await?;
         // Without the snapshot nothing was written.
         if !import.is_new_volume && !listed.iter().any(|snapshot| snapshot.record.name == saved) {
@@ -45,7 +45,7 @@ impl Imports {
     /// Marks an import as running, unless it is running already or waits to be resumed. Returns whether it did.
     pub(super) fn claim_abandoned(&self, volume: VolumeId, id: u32) -> bool {
         let wait = self.core.look(|state| resumable(state, volume)).map(|(_, wait)| wait);
-        let mut progress = self.progress();
+        let mut progress = self.progress.lock();
         !progress.running.contains(&id)
             && wait.is_none_or(|wait| {
                 progress.waiting.entry((volume, id)).or_insert_with(Instant::now).elapsed() >= wait

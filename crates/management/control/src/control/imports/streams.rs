@@ -112,7 +112,7 @@ impl Imports {
         match self.allocation(name).await? {
             Allocation { formatting: true, .. } => {}
             Allocation { blank: true, .. } => {
-                self.core.apply(vec![Command::Hosts(HostCommand::SetFormatting { volume, owner })]).await?;
+                self.core.change(Command::Hosts(HostCommand::SetFormatting { volume, owner })).await?;
             }
             _ => return Err(Refusal::Impossible(message!("volume-not-blank", volume))),
         }
@@ -165,9 +165,9 @@ impl Imports {
         };
         self.core.events.log_info("volume-import", message, &[("volume", name.to_string())]);
         tokio::spawn(async move {
-            writing.imports.progress().pieces.insert(id, 0);
+            writing.imports.progress.lock().pieces.insert(id, 0);
             let written = writing.run(&first, pieces).await;
-            writing.imports.progress().pieces.remove(&id);
+            writing.imports.progress.lock().pieces.remove(&id);
             let is_kept = match &written {
                 Err(StreamError::Refused(Refusal::Elsewhere(_))) if first.offset == OUTLASTS_NODE => true,
                 Err(
@@ -469,7 +469,7 @@ impl WriteStream {
             let filled =
                 self.imports.data_plane.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
             tries += 1;
-            self.imports.progress().pieces.entry(volume).and_modify(|pieces| *pieces += 1);
+            self.imports.progress.lock().pieces.entry(volume).and_modify(|pieces| *pieces += 1);
             match filled.map_err(refusal) {
                 Err(Refusal::Elsewhere(_)) if tries < MAX_TRIES => tokio::time::sleep(RETRY_DELAY).await,
                 filled => return filled,

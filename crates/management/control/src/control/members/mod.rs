@@ -46,35 +46,22 @@ impl Members {
 
     /// The cluster and its members.
     pub fn cluster(&self) -> messages::Cluster {
-        let cluster = self.core.look(|state| state.cluster().cloned());
-        let (space_warning_percent, space_error_percent, resync_limit_bytes_per_second) =
-            self.core.look(|state| {
-                let settings = state.settings();
-                let limit = settings.resync_limit_bytes_per_second.unwrap_or(0);
-                (settings.space_warning_percent.into(), settings.space_thresholds_percent().1.into(), limit)
-            });
-        let resync_reserve = Some(self.core.look(ControlState::has_resync_reserve));
-        let rebalance = Some(self.core.look(ControlState::is_rebalancing));
-        let compress = Some(self.core.look(ControlState::compresses_new_volumes));
-        let format = self.core.look(ControlState::format);
-        let (name, uuid) = cluster
-            .map_or_else(Default::default, |cluster| (cluster.name.to_string(), cluster.uuid.to_string()));
-        let Some(quorum) = self.core.quorum() else {
-            let has_majority = true;
-            return messages::Cluster {
-                name,
-                uuid,
-                has_majority,
-                space_warning_percent,
-                space_error_percent,
-                resync_limit_bytes_per_second,
-                resync_reserve,
-                rebalance,
-                compress,
-                format,
-                ..messages::Cluster::default()
-            };
+        let state = self.core.state();
+        let settings = state.settings();
+        let single = messages::Cluster {
+            name: state.cluster().map(|cluster| cluster.name.to_string()).unwrap_or_default(),
+            uuid: state.cluster().map(|cluster| cluster.uuid.to_string()).unwrap_or_default(),
+            has_majority: true,
+            space_warning_percent: settings.space_warning_percent.into(),
+            space_error_percent: settings.space_thresholds_percent().1.into(),
+            resync_limit_bytes_per_second: settings.resync_limit_bytes_per_second.unwrap_or(0),
+            resync_reserve: Some(state.has_resync_reserve()),
+            rebalance: Some(state.is_rebalancing()),
+            compress: Some(state.compresses_new_volumes()),
+            format: state.format(),
+            ..messages::Cluster::default()
         };
+        let Some(quorum) = self.core.quorum() else { return single };
         let QuorumStatus { view, peers } = &*quorum.status();
         let (reason, reason_text) = encode(&view.failure.clone().unwrap_or_default());
         let own = messages::Member {
@@ -105,20 +92,12 @@ impl Members {
         let mut members: Vec<_> = std::iter::once(own).chain(others).collect();
         members.sort_by(|one, other| (&one.kind, &one.name).cmp(&(&other.kind, &other.name)));
         messages::Cluster {
-            name,
-            uuid,
             has_majority: view.has_majority(),
             leader: view.leader().unwrap_or_default().to_owned(),
             term: view.leadership.term,
             applied_index: view.applied_index,
             members,
-            space_warning_percent,
-            space_error_percent,
-            resync_limit_bytes_per_second,
-            resync_reserve,
-            rebalance,
-            compress,
-            format,
+            ..single
         }
     }
 
@@ -163,7 +142,7 @@ impl Members {
         if self.core.look(|state| state.key_of(node.as_ref()).is_none()) {
             return Ok(());
         }
-        self.core.apply(vec![Command::SetKey { node, key, is_first: false }]).await.map(drop)
+        self.core.change(Command::SetKey { node, key, is_first: false }).await.map(drop)
     }
 
     /// Removes a node or the witness that is permanently lost. It loses its vote, and its certificate is revoked.
@@ -191,7 +170,7 @@ impl Members {
             SeatKind::Node => Command::RemoveNode { name: name.clone() },
             SeatKind::Witness => Command::RemoveWitness {},
         };
-        self.core.apply(vec![command]).await?;
+        self.core.change(command).await?;
         let is_gone = |status: &QuorumStatus| {
             status.view.voters.values().all(|seat| seat != name.as_str()) && !status.view.is_changing_voters
         };
@@ -225,7 +204,7 @@ impl Members {
             "" => None,
             room => Some(room.parse()?),
         };
-        self.core.apply(vec![Command::SetRoom { member, room }]).await.map(drop)
+        self.core.change(Command::SetRoom { member, room }).await.map(drop)
     }
 
     /// Checks that another machine may take over a member's slot. Refuses while the member is in service.

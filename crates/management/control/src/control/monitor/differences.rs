@@ -4,7 +4,6 @@
 //! While the other node is down, its last known settings count.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::Monitor;
@@ -21,11 +20,16 @@ pub(super) struct Differences(BTreeMap<String, (Message, Instant)>);
 impl Monitor {
     /// Records the shared settings of this node and of `other`, and how far their clocks are apart.
     pub fn compare_nodes(&self, other: &str, settings: [&[String]; 2], skew: Duration) {
-        self.differences().update([self.core.node.as_str(), other], settings, skew, Instant::now());
+        self.observed.differences.lock().update(
+            [self.core.node.as_str(), other],
+            settings,
+            skew,
+            Instant::now(),
+        );
     }
 
     pub(super) fn difference_alerts(&self) -> Vec<Attention> {
-        self.differences().alerts(Instant::now())
+        self.observed.differences.lock().alerts(Instant::now())
     }
 
     /// Adds the notices that need the status of both nodes.
@@ -57,10 +61,6 @@ impl Monitor {
             );
             note("version", message, message!("action-finish-upgrade"));
         }
-    }
-
-    fn differences(&self) -> MutexGuard<'_, Differences> {
-        self.differences.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::Monitor;
 use crate::control::attention::Kind;
+use crate::control::core::has_copy;
 use crate::control::now_ms;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::ReportFaults;
@@ -18,8 +19,7 @@ impl Monitor {
     pub(super) fn fault_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
         let (node, mut faults) = (&self.core.node, self.core.events.faults().all());
         if report.nvme_portals.is_empty() && !report.is_silent {
-            let is_here =
-                |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored || record.primary == *node;
+            let is_here = |record: &&VolumeRecord| has_copy(record, node);
             let mapped = state.live_volumes().filter(is_here).filter(|record| state.is_nvme(record.id));
             let names = Vec::from_iter(mapped.map(|record| record.name.to_string()));
             if !names.is_empty() {

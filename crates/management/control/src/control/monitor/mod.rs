@@ -8,7 +8,7 @@ pub(super) mod redundancy;
 mod watchdog;
 mod why;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::attention::Kind;
@@ -31,6 +31,7 @@ use super::volumes::Volumes;
 use super::{NextLoss, Refusal};
 use crate::opaque::Opaque;
 use crate::power::PowerReport;
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_message::{Message, ToMessage, message};
@@ -43,70 +44,35 @@ use gemel_rpc::text::encode;
 
 /// The status and the active alerts. It reads the other services and changes none.
 pub struct Monitor {
-    core: Arc<Core>,
-    data_plane: Arc<DataPlane>,
-    members: Arc<Members>,
-    inventory: Arc<PoolInventory>,
-    snapshots: Arc<Snapshots>,
-    volumes: Arc<Volumes>,
-    groups: Arc<Groups>,
-    imports: Arc<Imports>,
-    hosts: Arc<Hosts>,
-    disks: Arc<Disks>,
-    verifications: Arc<Verifications>,
-    remotes: Arc<Remotes>,
-    policies: Arc<Policies>,
-    retention: Arc<Retention>,
+    pub(super) core: Arc<Core>,
+    pub(super) data_plane: Arc<DataPlane>,
+    pub(super) members: Arc<Members>,
+    pub(super) inventory: Arc<PoolInventory>,
+    pub(super) snapshots: Arc<Snapshots>,
+    pub(super) volumes: Arc<Volumes>,
+    pub(super) groups: Arc<Groups>,
+    pub(super) imports: Arc<Imports>,
+    pub(super) hosts: Arc<Hosts>,
+    pub(super) disks: Arc<Disks>,
+    pub(super) verifications: Arc<Verifications>,
+    pub(super) remotes: Arc<Remotes>,
+    pub(super) policies: Arc<Policies>,
+    pub(super) retention: Arc<Retention>,
     /// Explains active alerts.
-    log: Opaque<EventLog>,
+    pub(super) log: Opaque<EventLog>,
+    pub(super) started: Instant,
+    pub(super) observed: Observed,
+}
+
+/// What the monitor remembers between two looks.
+#[derive(Default)]
+pub(super) struct Observed {
     differences: Mutex<differences::Differences>,
-    started: Instant,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
 }
 
 impl Monitor {
-    #[allow(clippy::too_many_arguments)] // the status covers every service
-    pub(super) fn new(
-        core: &Arc<Core>,
-        data_plane: &Arc<DataPlane>,
-        members: &Arc<Members>,
-        inventory: &Arc<PoolInventory>,
-        snapshots: &Arc<Snapshots>,
-        volumes: &Arc<Volumes>,
-        groups: &Arc<Groups>,
-        imports: &Arc<Imports>,
-        hosts: &Arc<Hosts>,
-        disks: &Arc<Disks>,
-        verifications: &Arc<Verifications>,
-        remotes: &Arc<Remotes>,
-        policies: &Arc<Policies>,
-        retention: &Arc<Retention>,
-        log: EventLog,
-    ) -> Self {
-        Self {
-            core: core.clone(),
-            data_plane: data_plane.clone(),
-            members: members.clone(),
-            inventory: inventory.clone(),
-            snapshots: snapshots.clone(),
-            volumes: volumes.clone(),
-            groups: groups.clone(),
-            imports: imports.clone(),
-            hosts: hosts.clone(),
-            disks: disks.clone(),
-            verifications: verifications.clone(),
-            remotes: remotes.clone(),
-            policies: policies.clone(),
-            retention: retention.clone(),
-            log: log.into(),
-            differences: Mutex::default(),
-            started: Instant::now(),
-            power: Mutex::default(),
-            findings: Mutex::default(),
-        }
-    }
-
     /// The status page: overall health, active alerts, and the nodes, volumes and pool.
     pub async fn status(&self) -> Result<messages::Status, Refusal> {
         let report = self.data_plane.report_in_time().await?;
@@ -277,12 +243,12 @@ impl Monitor {
 
     /// Stores the power status of this node's room.
     pub fn set_power(&self, report: PowerReport) {
-        *self.power.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(report);
+        *self.observed.power.lock() = Some(report);
     }
 
     /// The power status of this node's room, if it has a UPS.
     pub fn power(&self) -> Option<PowerReport> {
-        self.power.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.observed.power.lock().clone()
     }
 
     /// The alert about this node's power, if any.

@@ -1,7 +1,6 @@
 //! Detects problems that do not resolve themselves: an unwritable state directory, a mirror connection that stays down,
 //! and a resync, a rebuild or other work (`long_work`) that makes no progress.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::Monitor;
@@ -76,7 +75,7 @@ impl Monitor {
     }
 
     fn note_state_trouble(&self, trouble: Option<Message>) {
-        let before = std::mem::replace(&mut self.findings().state_trouble, trouble.clone());
+        let before = std::mem::replace(&mut self.observed.findings.lock().state_trouble, trouble.clone());
         match (before, trouble) {
             (None, Some(trouble)) => {
                 self.core.events.log_error("state-unwritable", self.state_message(&trouble), &[])
@@ -107,7 +106,7 @@ impl Monitor {
         let is_mirror_down =
             has_peer && report.mirror.as_ref().is_some_and(|mirror| mirror.address.is_none());
         let rebuilding = report.pool.disks.iter().find(|disk| disk.state == DiskState::Rebuilding);
-        let mut findings = self.findings();
+        let mut findings = self.observed.findings.lock();
         findings.mirror_down.observe(is_mirror_down.then_some(()), now);
         let advances = findings.resync_runs.observe(&resyncs);
         findings.resync.observe((!resyncs.is_empty()).then_some((resyncs.len(), advances)), now);
@@ -120,7 +119,7 @@ impl Monitor {
     /// The alerts for what the watchdog has found.
     pub(super) fn watchdog_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
         let (node, mut items) = (&self.core.node, Vec::new());
-        if let Some(trouble) = self.findings().state_trouble.clone() {
+        if let Some(trouble) = self.observed.findings.lock().state_trouble.clone() {
             let action = message!("action-repair-system-disk", node);
             items.push(Kind::StateUnwritable.item(
                 Severity::Error,
@@ -158,25 +157,25 @@ impl Monitor {
             let duration = show_duration(time.as_secs());
             items.push(stalled("", message!("status-rebuild-stalled", node, duration, cause)));
         }
-        items.extend(self.findings().long_work.alerts(node, Instant::now()));
+        items.extend(self.observed.findings.lock().long_work.alerts(node, Instant::now()));
         items.into_iter().map(|item| Attention { node: node.to_string(), ..item }).collect()
     }
 
     /// Why the mirror connection to the other node is down, once the grace period has passed.
     pub(super) fn mirror_failure(&self, report: &EngineReport) -> Option<Message> {
-        self.findings().mirror_down.for_at_least(MIRROR_GRACE)?;
+        self.observed.findings.lock().mirror_down.for_at_least(MIRROR_GRACE)?;
         let mirror = report.mirror.as_ref().filter(|mirror| mirror.address.is_none())?;
         Some(mirror.reason.clone())
     }
 
     /// How long the other node's resync has been stalled, if that is long enough for an alert.
     pub(super) fn resync_stall(&self) -> Option<Duration> {
-        self.findings().resync.for_at_least(STALL)
+        self.observed.findings.lock().resync.for_at_least(STALL)
     }
 
     /// How long a disk's rebuild has been stalled, if that is long enough for an alert.
     pub(super) fn rebuild_stall(&self) -> Option<Duration> {
-        self.findings().rebuild.for_at_least(STALL)
+        self.observed.findings.lock().rebuild.for_at_least(STALL)
     }
 
     fn reachable_peer<'a>(&self, state: &'a ControlState) -> Option<&'a NodeName> {
@@ -184,10 +183,6 @@ impl Monitor {
             .nodes()
             .map(|(name, _)| name)
             .find(|name| **name != self.core.node && self.core.is_reachable(name))
-    }
-
-    fn findings(&self) -> MutexGuard<'_, Findings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -100,7 +100,7 @@ impl Operation {
         }
         let _change_lock = self.core.change_lock().await;
         let command = Command::SetMaintenance { node: node.clone(), is_on: request.on };
-        self.core.apply(vec![command]).await?;
+        self.core.change(command).await?;
         if request.on {
             let is_free = |state: &ControlState| !mirrored(state).any(|record| record.primary == node);
             if !quorum.state_becomes(EVACUATION_TIMEOUT, is_free).await {

@@ -7,14 +7,15 @@ mod snapshots;
 pub mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use jiff::tz::TimeZone;
 
 use super::attention::Kind;
-use super::core::{Core, changed, clamp};
+use super::core::{Core, clamp};
 use super::snapshots::Snapshots;
 use super::{Refusal, now_ms};
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::{PolicyName, RemoteName, VolumeName};
 use gemel_cluster::state::policy::{Policy, PolicyCommand, PolicyReplication, PolicyRules, no_such_policy};
 use gemel_cluster::state::prelude::*;
@@ -185,7 +186,7 @@ impl Policies {
     }
 
     async fn change(&self, command: PolicyCommand, message: Message) -> Result<(), Refusal> {
-        if changed(&self.core.apply(vec![Command::Policies(command)]).await?) {
+        if self.core.change(Command::Policies(command)).await? {
             self.core.events.log_info("policy-changed", message, &[]);
         }
         Ok(())
@@ -201,9 +202,9 @@ impl Policies {
     /// Records whether a part of a policy has been carried out. A new failure is logged.
     pub fn report(&self, policy: &PolicyName, part: Option<u64>, failure: Option<Message>) {
         let key = (policy.clone(), part);
-        let Some(reason) = failure else { return drop(self.failures().remove(&key)) };
+        let Some(reason) = failure else { return drop(self.failures.lock().remove(&key)) };
         let message = message!("status-policy-failed", policy, reason);
-        if self.failures().insert(key, message.clone()).is_none() {
+        if self.failures.lock().insert(key, message.clone()).is_none() {
             self.core.events.log_warning(
                 Kind::PolicyFailed.name(),
                 message,
@@ -214,7 +215,7 @@ impl Policies {
 
     /// An alert for each policy that this node cannot carry out.
     pub(super) fn policy_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let mut failures = self.failures();
+        let mut failures = self.failures.lock();
         failures.retain(|(name, part), _| {
             state.policies().get(name).is_some_and(|Policy { rules, .. }| match part {
                 Some(mark) => rules.schedules.iter().any(|schedule| schedule.mark(name) == *mark),
@@ -233,10 +234,6 @@ impl Policies {
             Attention { node: self.core.node.to_string(), ..item }
         };
         by_policy.into_iter().map(alert).collect()
-    }
-
-    fn failures(&self) -> MutexGuard<'_, BTreeMap<(PolicyName, Option<u64>), Message>> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,7 @@
 //! The leader's hosts wait for a round trip through both control threads. [`HoldBudget`] limits what a slow one costs them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -17,6 +17,7 @@ use super::TICK;
 use crate::control::core::Core;
 use crate::control::data_plane::DataPlane;
 use crate::control::{Refusal, now_ms};
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -69,7 +70,7 @@ impl Cuts {
 
     /// Sets the interval of a volume's recovery points. Returns whether the cuts are taking them.
     pub(super) fn plan(&self, volume: VolumeId, interval_ms: u64) -> bool {
-        let mut plan = self.lock();
+        let mut plan = self.plan.lock();
         let member = plan.members.entry(volume).or_default();
         member.interval_ms = interval_ms;
         member.taken_ms.is_some()
@@ -81,8 +82,8 @@ impl Cuts {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let is_led = self.lock().led.is_some_and(|led| led.elapsed() < TICK * 3 / 2);
-            if is_led || self.lock().members.is_empty() {
+            let is_led = self.plan.lock().led.is_some_and(|led| led.elapsed() < TICK * 3 / 2);
+            if is_led || self.plan.lock().members.is_empty() {
                 continue;
             }
             let connected = match (others.as_ref().zip(self.follower()), client.take()) {
@@ -101,8 +102,8 @@ impl Cuts {
 
     /// Takes this node's cut, after that of the leader.
     pub async fn join(&self, request: JoinCutRequest) -> Result<JoinCutResponse, Refusal> {
-        self.lock().led = Some(Instant::now());
-        self.lock().known = request.cuts.first_chunk().copied().unwrap_or_default();
+        self.plan.lock().led = Some(Instant::now());
+        self.plan.lock().known = request.cuts.first_chunk().copied().unwrap_or_default();
         Ok(JoinCutResponse { cuts: self.cut(request.time_ms, None).await?.into() })
     }
 
@@ -111,10 +112,10 @@ impl Cuts {
         let ((confirm, answer), time_ms, began) = (oneshot::channel(), now_ms(), Instant::now());
         let cuts = self.cut(time_ms, Some(answer)).await.ok()?.to_vec();
         let joined = timeout(PEER_TIMEOUT, other.join_cut(forwarded(JoinCutRequest { time_ms, cuts }))).await;
-        self.lock().budget.record_cut(began.elapsed());
+        self.plan.lock().budget.record_cut(began.elapsed());
         let theirs: CutNumbers = *joined.ok()?.ok()?.get_ref().cuts.first_chunk()?;
         let _ = confirm.send(theirs); // the data plane may have stopped waiting
-        self.lock().known = theirs;
+        self.plan.lock().known = theirs;
         Some(())
     }
 
@@ -125,11 +126,11 @@ impl Cuts {
     ) -> Result<CutNumbers, Refusal> {
         let state = self.core.state();
         let is_own = |record: &VolumeRecord| record.primary == self.core.node && is_member(&state, record);
-        self.lock().members.retain(|id, _| state.volume_by_id(*id).is_some_and(is_own));
-        let cut = self.lock().cut(time_ms, answer);
+        self.plan.lock().members.retain(|id, _| state.volume_by_id(*id).is_some_and(is_own));
+        let cut = self.plan.lock().cut(time_ms, answer);
         let request = |reply| Request::Group(GroupRequest::Cut(cut, reply));
         let (known, taken) = self.data_plane.ask(request).await?;
-        for (id, member) in self.lock().members.iter_mut().filter(|(_, own)| own.is_due(time_ms)) {
+        for (id, member) in self.plan.lock().members.iter_mut().filter(|(_, own)| own.is_due(time_ms)) {
             member.taken_ms = taken.contains(id).then_some(time_ms);
         }
         Ok(known)
@@ -141,10 +142,6 @@ impl Cuts {
         let theirs =
             state.volumes().find(|record| record.primary > self.core.node && is_member(&state, record))?;
         Some(theirs.primary.clone()).filter(|node| self.core.is_reachable(node))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Plan> {
-        self.plan.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

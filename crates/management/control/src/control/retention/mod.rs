@@ -14,12 +14,12 @@ pub(super) mod schedules;
 mod window;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::core::{Core, changed};
+use super::core::Core;
 use super::data_plane::DataPlane;
 use super::imports::Imports;
 use super::retention::window::{Due, MAX_RESYNC_POINTS, Progress, WindowUsage};
@@ -27,6 +27,7 @@ use super::snapshots::{Snapshots, refusal};
 use super::volumes::Volumes;
 use super::{Refusal, now_ms};
 use gemel_base::clocks::Clocks;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
@@ -97,7 +98,7 @@ impl Retention {
         let seconds = RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX));
         let _change_lock = self.core.change_lock().await;
         let command = Command::SetRetentionWindow { volume: volume.clone(), seconds };
-        if changed(&self.core.apply(vec![command]).await?) {
+        if self.core.change(command).await? {
             let message = describe_window(&volume, seconds);
             self.core.events.log_info("retention-window", message, &[("volume", volume.to_string())]);
         }

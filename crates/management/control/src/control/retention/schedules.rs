@@ -2,7 +2,6 @@
 //! which snapshots are due and which have expired.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use futures::stream::FuturesUnordered;
@@ -10,7 +9,6 @@ use futures::stream::FuturesUnordered;
 use super::Retention;
 use super::jobs::{Pacer, is_late, run_for_a_tick};
 use crate::control::attention::Kind;
-use crate::control::core::changed;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
 use gemel_base::units::VolumeId;
@@ -72,7 +70,7 @@ impl Retention {
             self.core.check_not_replica(&volume)?;
         }
         let command = self.core.look(|state| state.schedule_command(volume.clone(), change));
-        if changed(&self.core.apply(vec![command]).await?) {
+        if self.core.change(command).await? {
             let message = describe_change(&volume, change);
             self.core.events.log_info("snapshot-schedule", message, &[("volume", volume.to_string())]);
         }
@@ -126,7 +124,7 @@ impl Retention {
                     followed.is_running = true;
                 }
             }
-            *self.schedule_failure.lock().unwrap_or_else(PoisonError::into_inner) = troubles
+            *self.schedule_failure.lock() = troubles
                 .first()
                 .map(|reason| message!("status-schedules-failed", reason, count = troubles.len()));
         }
@@ -134,7 +132,7 @@ impl Retention {
 
     /// The alert for volumes whose own schedules this node cannot carry out.
     pub(crate) fn schedule_alert(&self) -> Option<messages::Attention> {
-        let message = self.schedule_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let message = self.schedule_failure.lock().clone()?;
         let action = message!("action-check-schedule");
         let item = Kind::SnapshotFailed.item(messages::Severity::Warning, "", message, action);
         Some(messages::Attention { node: self.core.node.to_string(), ..item })

@@ -35,7 +35,7 @@ impl Snapshots {
         let record = Self::record(&name, (SnapshotKind::Manual, None))?;
         let taken = self.take_as(id, volume, SnapshotRecord { group: Some(MARK), ..record }).await;
         // The clone may be purged before the next check, or never be created.
-        self.cloning().checked.remove(&id);
+        self.cloning.lock().checked.remove(&id);
         taken
     }
 
@@ -46,7 +46,7 @@ impl Snapshots {
             for (id, volume) in self.core.look(|state| self.volumes_to_check(state)) {
                 if let Err(error) = self.drop_unused_clone_snapshots(id, &volume).await {
                     tracing::debug!(%volume, %error, "cannot delete the unused snapshots of clones");
-                    self.cloning().checked.remove(&id);
+                    self.cloning.lock().checked.remove(&id);
                 }
             }
         }
@@ -60,7 +60,7 @@ impl Snapshots {
     ) -> Result<(), Refusal> {
         // A volume's origin is known only once it has been recovered.
         if self.core.look(|state| state.volumes_of(VolumeKind::InRecovery).any(|record| record.id > id)) {
-            self.cloning().checked.remove(&id);
+            self.cloning.lock().checked.remove(&id);
             return Ok(());
         }
         // Before the list, so that a snapshot that the list lacks has been dropped.
@@ -75,7 +75,7 @@ impl Snapshots {
                     .await?
                 {
                     dropped.remove(&snapshot.record.id);
-                    self.cloning().checked.remove(&id);
+                    self.cloning.lock().checked.remove(&id);
                     continue;
                 }
                 let message = message!("clone-snapshot-deleted", volume, snapshot = snapshot.record.name);
@@ -112,8 +112,8 @@ impl Snapshots {
         }
         let _change_lock = self.core.change_lock().await;
         let delete = DeferCommand::DeleteSnapshot { volume: snapshot.volume, snapshot: snapshot.record.id };
-        self.core.apply(vec![Command::Defer(delete)]).await?;
-        self.cloning().checked.remove(&snapshot.volume);
+        self.core.change(Command::Defer(delete)).await?;
+        self.cloning.lock().checked.remove(&snapshot.volume);
         self.data_plane.catch_up().await
     }
 
@@ -129,7 +129,7 @@ impl Snapshots {
         for origin in state.volumes().map(|record| &record.origin).chain(purged).flatten() {
             now.entry(origin.volume).and_modify(|(_, cloned)| cloned.push(origin.version()));
         }
-        let checked = &mut self.cloning().checked;
+        let checked = &mut self.cloning.lock().checked;
         let changed = now.iter().filter(|(id, seen)| checked.get(id) != Some(seen));
         let due = changed.filter_map(|(id, _)| Some((*id, state.volume_by_id(*id)?.name.clone()))).collect();
         *checked = now;
@@ -172,7 +172,7 @@ impl Snapshots {
     pub(crate) fn cloned_snapshots(&self, volume: VolumeId) -> Vec<Version> {
         let mut all = self.core.look(|state| state.cloned_snapshots(volume));
         all.extend(
-            self.cloning().pending.keys().filter(|(of, _)| *of == volume).map(|(_, snapshot)| *snapshot),
+            self.cloning.lock().pending.keys().filter(|(of, _)| *of == volume).map(|(_, snapshot)| *snapshot),
         );
         all
     }
@@ -189,7 +189,7 @@ impl Snapshots {
     }
 
     fn is_cloning(&self, snapshot: &VolumeSnapshot) -> bool {
-        let epoch = self.cloning().pending.get(&(snapshot.volume, snapshot.version)).copied();
+        let epoch = self.cloning.lock().pending.get(&(snapshot.volume, snapshot.version)).copied();
         self.core.look(|state| state.is_being_cloned(snapshot.volume))
             || epoch.is_some_and(|epoch| {
                 self.core.look(|state| {
@@ -200,19 +200,14 @@ impl Snapshots {
 
     /// Looks for unused clone snapshots of a volume again.
     pub(super) fn check_again(&self, volume: VolumeId) {
-        self.cloning().checked.remove(&volume);
+        self.cloning.lock().checked.remove(&volume);
     }
 
     pub(crate) fn note_cloning(&self, snapshot: (VolumeId, Version), epoch: Option<u32>) {
         match epoch {
-            Some(epoch) => drop(self.cloning().pending.insert(snapshot, epoch)),
-            None => drop(self.cloning().pending.remove(&snapshot)),
+            Some(epoch) => drop(self.cloning.lock().pending.insert(snapshot, epoch)),
+            None => drop(self.cloning.lock().pending.remove(&snapshot)),
         }
-    }
-
-    fn cloning(&self) -> std::sync::MutexGuard<'_, Cloning> {
-        // The maps are consistent at all times, so a poisoned lock is safe to use.
-        self.cloning.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,7 @@ pub(super) mod protection;
 mod quiescing;
 mod recovery_points;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::core::Core;
@@ -16,6 +16,7 @@ use super::refusal::random_failed;
 use super::snapshots::refusal as snapshot_refusal;
 use super::{Refusal, now_ms};
 use crate::opaque::Opaque;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
@@ -141,7 +142,7 @@ impl Snapshots {
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
         if let Some(command) = end_import {
-            self.core.apply(vec![command]).await?;
+            self.core.change(command).await?;
         }
         if request.discard {
             // The store needs it only at the moment of the rollback.

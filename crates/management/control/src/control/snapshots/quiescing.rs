@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Snapshots;
 use crate::control::attention::Kind;
 use crate::control::{Refusal, now_ms};
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
@@ -43,16 +43,12 @@ impl Unquiesced {
     }
 
     fn save(&self) -> std::io::Result<()> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.lock();
         self.is_changed.store(false, Ordering::SeqCst);
-        let bytes = serde_json::to_vec(&*self.failures())?;
+        let bytes = serde_json::to_vec(&*self.failures.lock())?;
         let temporary = file.with_extension("new");
         std::fs::write(&temporary, bytes)?;
         std::fs::rename(temporary, &*file)
-    }
-
-    fn failures(&self) -> MutexGuard<'_, Failures> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -90,7 +86,7 @@ impl Snapshots {
             name.parse::<VolumeName>().ok().and_then(|name| state.volume(&name).map(|own| own.id))
         };
         let mut reasons = self.snapshot_commands.unquiesced_volumes(|name| id_of(name).is_some());
-        let (mut failures, mut is_changed) = (self.unquiesced.failures(), false);
+        let (mut failures, mut is_changed) = (self.unquiesced.failures.lock(), false);
         for name in volumes.split(' ') {
             let Some(id) = id_of(name) else { continue };
             let reason = reasons.remove(name);
@@ -114,7 +110,7 @@ impl Snapshots {
 
     /// The alert for volumes whose last scheduled snapshot is only crash-consistent.
     pub(crate) fn unquiesced_alert(&self, state: &ControlState) -> Option<Attention> {
-        let mut volumes = self.unquiesced.failures();
+        let mut volumes = self.unquiesced.failures.lock();
         volumes.retain(|id, (taken_ms, _)| {
             // After a restart, the state may not have caught up yet.
             let Some(record) = state.volume_by_id(*id) else {

@@ -8,14 +8,15 @@ mod report;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::core::Core;
+use super::core::{Core, has_copy};
 use super::data_plane::DataPlane;
 use super::{Refusal, now_ms};
 use crate::opaque::Opaque;
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -115,7 +116,7 @@ impl Verifications {
     pub async fn control(&self, request: &messages::VerifyVolumeRequest) -> Result<(), Refusal> {
         let record = self.core.record_of(&request.name.parse()?)?;
         if request.cancel {
-            let mut records = self.records();
+            let mut records = self.records.lock();
             records
                 .volumes
                 .get_mut(&record.id)
@@ -136,7 +137,7 @@ impl Verifications {
     /// Starts a verification, unless one is running. One in the background starts over if an administrator asks, who expects a
     /// result about the present.
     fn start(&self, volume: VolumeId, is_background: bool) {
-        let mut records = self.records();
+        let mut records = self.records.lock();
         let own = records.volumes.entry(volume).or_default();
         if own.done.next.is_some() && own.is_background && !is_background {
             own.end();
@@ -172,7 +173,7 @@ impl Verifications {
     /// Saves any change. A failed attempt is repeated by the next call; an unwritable state directory has its own alert.
     async fn save(&self) {
         let mut saved = self.saved.lock().await;
-        let now = self.records().clone();
+        let now = self.records.lock().clone();
         if now == *saved {
             return;
         }
@@ -184,19 +185,11 @@ impl Verifications {
             *saved = now;
         }
     }
-
-    fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn coordinator<'a>(state: &'a ControlState, record: &'a VolumeRecord) -> &'a NodeName {
     let first = state.nodes().map(|(name, _)| name).min();
     first.filter(|_| record.redundancy == Redundancy::Mirrored).unwrap_or(&record.primary)
-}
-
-fn has_copy(record: &VolumeRecord, node: &NodeName) -> bool {
-    record.redundancy == Redundancy::Mirrored || record.primary == *node
 }
 
 fn not_in_sync(record: &VolumeRecord) -> Refusal {

@@ -46,7 +46,7 @@ impl Verifications {
     }
 
     fn difference_alert(&self, state: &ControlState) -> Option<Attention> {
-        let records = self.records();
+        let records = self.records.lock();
         let all = Vec::from_iter(
             records
                 .volumes
@@ -63,7 +63,7 @@ impl Verifications {
     /// whether the damage to its map is known to be in other volumes only.
     pub async fn message(&self, name: &str) -> Result<(messages::Verification, bool), Refusal> {
         let (record, node) = (self.core.record_of(&name.parse()?)?, &self.core.node);
-        let own = self.records().volumes.get(&record.id).cloned().unwrap_or_default();
+        let own = self.records.lock().volumes.get(&record.id).cloned().unwrap_or_default();
         let current = self.data_plane.outlook_in_time().await;
         let is_elsewhere = is_map_damage_elsewhere(current.as_ref(), record.id);
         let outlook = current.map_or_else(|| self.data_plane.outlook(), Arc::new);

@@ -45,7 +45,8 @@ impl Worker<'_> {
             if saved_at.elapsed() >= SAVE_INTERVAL {
                 let state = self.all.core.state();
                 self.all
-                    .records()
+                    .records
+                    .lock()
                     .volumes
                     .retain(|id, _| state.cluster().is_none() || state.volume_by_id(*id).is_some());
                 self.follow_scrub().await;
@@ -70,7 +71,7 @@ impl Worker<'_> {
 
     /// The volume to work on, and the block at which to start. Verifications of equal priority take turns.
     fn next_due(&self) -> Option<(VolumeId, Verification, u64)> {
-        let records = self.all.records();
+        let records = self.all.records.lock();
         let ready = records
             .volumes
             .iter()
@@ -113,7 +114,7 @@ impl Worker<'_> {
         before: &Verification,
         part: Result<VerifiedPart, Message>,
     ) -> Option<Verification> {
-        let mut records = self.all.records();
+        let mut records = self.all.records.lock();
         let own = records.volumes.get_mut(&volume).filter(|own| **own == *before)?;
         let is_running = own.done.next.is_some();
         let mut delay = |delay: Duration| {
@@ -176,7 +177,7 @@ impl Worker<'_> {
     async fn follow_scrub(&mut self) {
         let (all, finished) = (self.all, self.all.data_plane.scrub_finished_unix_ms());
         if finished.is_none()
-            || finished == all.records().scrub_unix_ms
+            || finished == all.records.lock().scrub_unix_ms
             || all.core.check_format(INTEGRITY_FORMAT).is_err()
         {
             return;
@@ -194,7 +195,7 @@ impl Worker<'_> {
             }
         }
         own.iter().for_each(|record| all.start(record.id, true));
-        all.records().scrub_unix_ms = finished;
+        all.records.lock().scrub_unix_ms = finished;
     }
 }
 

@@ -66,7 +66,7 @@ impl Volumes {
         let Some(spec) = self.core.volume_specs().into_iter().find(|spec| spec.name == name.as_str()) else {
             // A mirrored volume is served once the other node has reported its pool. If that node is down, the status
             // says so.
-            if self.core.look(|state| state.nodes().all(|(node, _)| self.core.is_reachable(node))) {
+            if self.core.are_all_reachable() {
                 self.core
                     .wait_for_volume(name, |record| record.recovery.is_none() && record.proposer_life != 0)
                     .await;

@@ -57,7 +57,7 @@ impl Volumes {
         let state = self.core.state();
         let specs =
             Vec::from_iter(names.iter().filter_map(|name| Some(volume_spec(&state, state.volume(name)?))));
-        self.opened().extend(specs.iter().map(|spec| spec.id));
+        self.opened.lock().extend(specs.iter().map(|spec| spec.id));
         let open = |reply| Request::Group(GroupRequest::Open(specs, reply));
         let Err(error) = self.data_plane.ask(open).await else { return Ok(()) };
         let deleted_unix_ms = now_ms();

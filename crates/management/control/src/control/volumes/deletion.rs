@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use super::Volumes;
 use super::retained::{crowded_volumes, purge_ms};
-use crate::control::core::changed;
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::deferred::DeferCommand;
@@ -238,11 +237,7 @@ impl Volumes {
             self.purge_deleted(clone, message!("purge-reason-snapshot", snapshot = snapshot.record.name))
                 .await?;
         }
-        if let Some(quorum) = self
-            .core
-            .quorum()
-            .filter(|_| self.core.look(|state| state.nodes().all(|(node, _)| self.core.is_reachable(node))))
-        {
+        if let Some(quorum) = self.core.quorum().filter(|_| self.core.are_all_reachable()) {
             let is_free =
                 |state: &ControlState| state.clone_of_snapshot(snapshot.volume, snapshot.version).is_none();
             quorum.state_becomes(FREE_TIMEOUT, is_free).await;
@@ -253,12 +248,7 @@ impl Volumes {
     pub(super) async fn purge_deleted(&self, record: &VolumeRecord, reason: Message) -> Result<(), Refusal> {
         let _change_lock = self.core.change_lock().await;
         let deleted_unix_ms = record.deleted_unix_ms.unwrap_or_default();
-        if changed(
-            &self
-                .core
-                .apply(vec![Command::PurgeDeletedVolume { volume: record.id, deleted_unix_ms }])
-                .await?,
-        ) {
+        if self.core.change(Command::PurgeDeletedVolume { volume: record.id, deleted_unix_ms }).await? {
             let message = message!("volume-purged", volume = record.name, reason);
             self.core.events.log_info("volume-purged", message, &[("volume", record.name.to_string())]);
         }
@@ -275,9 +265,9 @@ impl Volumes {
         for id in volumes {
             match self.data_plane.ask(|reply| Request::DeleteVolume(id, reply)).await {
                 Ok(()) => {
-                    self.opened().remove(&id);
+                    self.opened.lock().remove(&id);
                     let purged = Command::VolumePurged { volume: id, node: self.core.node.clone() };
-                    outcome = self.core.apply(vec![purged]).await.map(drop).and(outcome);
+                    outcome = self.core.change(purged).await.map(drop).and(outcome);
                 }
                 Err(error) => outcome = Err(error.into()),
             }

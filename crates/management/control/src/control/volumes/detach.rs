@@ -2,12 +2,10 @@
 //! ([`gemel_cluster::state::detach`]). One clone is copied at a time.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Volumes;
 use crate::control::Refusal;
-use crate::control::core::changed;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::detach::{Detach, DetachStep};
@@ -43,7 +41,7 @@ impl Volumes {
             return Err(Refusal::Impossible(message!("snapshot-export-not-detachable", volume)));
         }
         let command = Command::SetDetaching { volume: volume.clone(), is_on: !request.cancel };
-        if changed(&self.core.apply(vec![command]).await?) {
+        if self.core.change(command).await? {
             let message = match request.cancel {
                 true => message!("clone-detach-cancelled", volume),
                 false => message!("clone-detach-started", volume),
@@ -64,13 +62,14 @@ impl Volumes {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let due: Vec<_> = self.core.look(|state| {
-                self.detach_progress()
+                self.detach_progress
+                    .lock()
                     .retain(|id, _| state.volume_by_id(*id).is_some_and(|record| record.detach.is_some()));
                 state.volumes().filter_map(|record| Some((record.id, self.due_step(record)?))).collect()
             });
             for (volume, step) in due {
                 if let Err(refusal) = self.take_step(volume, step).await {
-                    self.detach_progress().entry(volume).or_default().stopped = refusal.to_message();
+                    self.detach_progress.lock().entry(volume).or_default().stopped = refusal.to_message();
                 }
             }
         }
@@ -80,7 +79,7 @@ impl Volumes {
     pub(super) fn detach_message(&self, record: &VolumeRecord) -> Option<messages::Detach> {
         let is_unlinking = matches!(record.detach.as_ref()?, Detach::Unlinking { .. });
         let Position { block, stopped, .. } =
-            self.detach_progress().get(&record.id).cloned().unwrap_or_default();
+            self.detach_progress.lock().get(&record.id).cloned().unwrap_or_default();
         let is_redundant = record.redundancy == Redundancy::Local || record.in_sync.len() == 2;
         let copied =
             (block.saturating_mul(BLOCK_SIZE as u64) / record.size_bytes.div_ceil(100)).min(99) as u32;
@@ -100,7 +99,7 @@ impl Volumes {
             state.volume_by_id(id).is_some_and(|record| self.due_step(record).is_some())
                 && !self.competes_with_resync(state, id)
         };
-        let all = self.detach_progress().clone().into_iter();
+        let all = self.detach_progress.lock().clone().into_iter();
         all.filter(|(id, own)| !own.stopped.is_empty() && is_due(*id))
             .map(|(id, own)| (id, own.block, own.stopped))
             .collect()
@@ -117,7 +116,7 @@ impl Volumes {
             DetachStep::Copy { .. } => {}
             DetachStep::Unlink => self.data_plane.ask(|reply| Request::UnlinkClone(volume, reply)).await?,
         }
-        self.core.apply(vec![Command::ReportDetach { volume, node: self.core.node.clone(), step }]).await?;
+        self.core.change(Command::ReportDetach { volume, node: self.core.node.clone(), step }).await?;
         if let Some(record) = self
             .core
             .look(|state| state.volume_by_id(volume).filter(|record| record.origin.is_none()).cloned())
@@ -131,7 +130,8 @@ impl Volumes {
     /// Copies from where `step` has stopped, while it stays due. Returns whether everything has been copied.
     async fn copy_inherited(&self, volume: VolumeId, step: DetachStep) -> Result<bool, Refusal> {
         let mut from = self
-            .detach_progress()
+            .detach_progress
+            .lock()
             .get(&volume)
             .filter(|own| own.step == Some(step))
             .map_or(0, |own| own.block);
@@ -146,11 +146,12 @@ impl Volumes {
                 InheritedCopy::ContinueAt(next) => from = next,
                 InheritedCopy::Done => return Ok(true),
                 InheritedCopy::NotReady => {
-                    self.detach_progress().remove(&volume);
+                    self.detach_progress.lock().remove(&volume);
                     break;
                 }
             }
-            self.detach_progress()
+            self.detach_progress
+                .lock()
                 .insert(volume, Position { step: Some(step), block: from, stopped: Message::default() });
         }
         Ok(false)
@@ -163,10 +164,6 @@ impl Volumes {
         let mut behind =
             state.live_volumes().filter(|record| is_mirrored(record) && record.in_sync.len() < 2);
         behind.any(|record| is_on_both || !record.in_sync.contains(&self.core.node))
-    }
-
-    fn detach_progress(&self) -> MutexGuard<'_, DetachProgress> {
-        self.detach_progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -17,9 +17,9 @@ mod snapshot_exports;
 pub(super) mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use super::core::{Core, changed, clamp};
+use super::core::{Core, clamp};
 use super::data_plane::DataPlane;
 use super::hosts::Hosts;
 use super::inventory::PoolInventory;
@@ -27,6 +27,7 @@ use super::snapshots::Snapshots;
 use super::volumes::properties::properties_of;
 use super::volumes::status::identity;
 use super::{Refusal, now_ms};
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
@@ -170,7 +171,7 @@ impl Volumes {
             // Do not leave a record of a volume that cannot be served.
             let deleted_unix_ms = now_ms();
             let delete = Command::DeleteVolume { name: name.clone(), force: true, deleted_unix_ms };
-            self.core.apply(vec![delete]).await?;
+            self.core.change(delete).await?;
             return Err(error.into());
         }
         followed
@@ -179,23 +180,24 @@ impl Volumes {
     async fn open_local(&self, spec: VolumeSpec) -> Result<(), EngineError> {
         let id = spec.id;
         self.data_plane.ask(|reply| Request::OpenVolume(spec, reply)).await?;
-        self.opened().insert(id);
+        self.opened.lock().insert(id);
         Ok(())
     }
 
     /// Opens the local volumes of a node in a pair that are not open yet. `reported` has the last error of each, which is not
     /// reported again. The caller holds the change lock.
     pub(super) async fn open_local_volumes(&self) {
-        for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened().contains(&spec.id)) {
+        for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened.lock().contains(&spec.id))
+        {
             let (id, name) = (spec.id, spec.name.clone());
             match self.open_local(spec).await {
                 Ok(()) => {
-                    self.open_failures().remove(&id);
+                    self.open_failures.lock().remove(&id);
                     tracing::info!(volume = name, "volume is online");
                 }
                 Err(error) => {
                     let text = error.to_string();
-                    if self.open_failures().insert(id, text.clone()).as_ref() != Some(&text) {
+                    if self.open_failures.lock().insert(id, text.clone()).as_ref() != Some(&text) {
                         let message = message!("local-volume-open-failed", volume = name, error);
                         self.core.events.log_error("volume-offline", message, &[]);
                     }
@@ -207,17 +209,9 @@ impl Volumes {
     /// Whether this node has tried to open a local volume, and failed. A single node tries all before it answers calls.
     pub(super) fn has_failed_to_open(&self, record: &VolumeRecord) -> bool {
         match self.core.quorum() {
-            Some(_) => self.open_failures().contains_key(&record.id),
+            Some(_) => self.open_failures.lock().contains_key(&record.id),
             None => record.epoch > 0,
         }
-    }
-
-    fn open_failures(&self) -> MutexGuard<'_, BTreeMap<VolumeId, String>> {
-        self.open_failures.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn opened(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The reachable node that is the primary of the fewest volumes.
@@ -298,7 +292,7 @@ impl Volumes {
         }
         let namesake = self.deleted_namesake(&new_name)?;
         let rename = Command::RenameVolume { name: name.clone(), new_name: new_name.clone() };
-        if changed(&self.core.apply(vec![rename]).await?) {
+        if self.core.change(rename).await? {
             let message = message!("volume-renamed", volume = name, new_name);
             self.core.events.log_info("volume-renamed", message, &[("volume", new_name.to_string())]);
             self.report_new_name(namesake, &new_name);

@@ -22,7 +22,7 @@ impl Volumes {
             home => Some(home.parse()?),
         };
         let _change_lock = self.core.change_lock().await;
-        self.core.apply(vec![Command::SetHome { volume, home }]).await?;
+        self.core.change(Command::SetHome { volume, home }).await?;
         self.volume(&request.name).await
     }
 
@@ -51,7 +51,7 @@ impl Volumes {
             return Err(Rejection::NotMirrored(name).into());
         }
         if record.recovery.is_some() {
-            self.core.apply(vec![Command::ForceRecovery { volume: record.id, node }]).await?;
+            self.core.change(Command::ForceRecovery { volume: record.id, node }).await?;
             self.core.wait_for_record(record.id, |now| now.proposer_life != 0).await;
             return self.volume_by_id(record.id).await;
         }
@@ -82,12 +82,9 @@ impl Volumes {
     ) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = request.name.parse()?;
         let to: NodeName = request.to.parse()?;
-        let (record, is_known) = self.core.look(|state| {
-            let record = state.volume(&name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
-            Ok::<_, Rejection>((record.clone(), state.nodes().any(|(node, _)| *node == to)))
-        })?;
+        let record = self.core.record_of(&name)?;
         let (id, primary) = (record.id, record.primary);
-        if !is_known {
+        if !self.core.is_member(&to) {
             return Err(Refusal::NotFound(message!("move-node-not-found", node = to)));
         }
         if primary == to {
@@ -110,7 +107,7 @@ impl Volumes {
         if record.home.as_ref().is_some_and(|home| *home != to) {
             // Otherwise it would fail back to its home within a minute.
             let command = Command::SetHome { volume: name.clone(), home: Some(to.clone()) };
-            self.core.apply(vec![command]).await?;
+            self.core.change(command).await?;
         }
         let reason = reason.unwrap_or_else(gemel_node::engine::moved_by_administrator);
         if !self.data_plane.ask(|reply| Request::HandOver(id, reason, reply)).await? {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Volumes;
 use crate::control::Refusal;
-use crate::control::core::changed;
+use crate::control::core::has_copy;
 use crate::control::hosts::access::set_protocol;
 use crate::control::hosts::duplicates;
 use crate::control::retention::describe_window;
@@ -46,7 +46,7 @@ impl Volumes {
         let after = self.core.state_after(commands.iter().cloned().chain(resize).collect())?;
         duplicates::check(&self.core.state(), &after)?;
         for command in commands {
-            if changed(&self.core.apply(vec![command.clone()]).await?)
+            if self.core.change(command.clone()).await?
                 && let Some((kind, message)) = describe(&name, &command)
             {
                 self.core.events.log_info(kind, message, &[("volume", name.to_string())]);
@@ -134,9 +134,7 @@ impl Volumes {
                 .saturating_sub(volume.map_or(0, |volume| self.data_plane.outlook().stored_bytes(volume)))
         };
         let needed = self.core.look(|state| {
-            let is_here = |record: &&VolumeRecord| {
-                record.redundancy == Redundancy::Mirrored || record.primary == self.core.node
-            };
+            let is_here = |record: &&VolumeRecord| has_copy(record, &self.core.node);
             let others = state.volumes().filter(is_here).filter(|record| Some(record.id) != id);
             others
                 .map(|record| unused(Some(record.id), record.limits.reserved_bytes))

@@ -76,9 +76,7 @@ impl Volumes {
         self.snapshots
             .check_unprotected(&record.name, &Vec::from_iter(listed.into_iter().map(|own| own.record)))?;
         let retained = Retained { protected_until_ms: None, ..retained };
-        self.core
-            .apply(vec![Command::Defer(DeferCommand::Retain { volume, deleted_unix_ms, retained })])
-            .await?;
+        self.core.change(Command::Defer(DeferCommand::Retain { volume, deleted_unix_ms, retained })).await?;
         self.data_plane.catch_up().await
     }
 

@@ -1,7 +1,6 @@
 //! Saves the cursors of long rollbacks in the control state, so that the next primary resumes there.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::Volumes;
@@ -23,7 +22,7 @@ impl Volumes {
             let state = self.core.state();
             let asked = self.data_plane.ask(|reply| Request::Rollbacks(state, reply));
             let rollbacks = asked.await.unwrap_or_default();
-            self.rollbacks.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&rollbacks);
+            self.rollbacks.lock().clone_from(&rollbacks);
             if look.is_multiple_of(LOOKS_PER_SAVE) {
                 self.save_cursors(rollbacks).await;
             }
@@ -33,7 +32,7 @@ impl Volumes {
 
     /// The rollbacks at the last look.
     pub(crate) fn rollbacks(&self) -> Rollbacks {
-        self.rollbacks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.rollbacks.lock().clone()
     }
 
     async fn save_cursors(&self, rollbacks: Rollbacks) {

@@ -1,7 +1,7 @@
 //! A volume's state, and its protocol message.
 
 use super::Volumes;
-use crate::control::core::clamp;
+use crate::control::core::{clamp, has_copy};
 use crate::control::monitor::redundancy::resync;
 use crate::control::remotes::status::replication_message;
 use crate::control::retention::schedules::schedule_message;
@@ -20,7 +20,7 @@ use gemel_rpc::text::encode;
 impl Volumes {
     /// Why a volume's tier policy has no effect on this node. Empty if it has, or if the volume is not stored here.
     fn tier_note(&self, record: &VolumeRecord, report: &EngineReport) -> Message {
-        let is_stored_here = record.redundancy == Redundancy::Mirrored || record.primary == self.core.node;
+        let is_stored_here = has_copy(record, &self.core.node);
         let lacks_fast_tier = !report.is_silent && report.pool.fast_tier.is_none();
         if record.tier != Tier::Auto && is_stored_here && lacks_fast_tier {
             message!("volume-tier-without-fast-tier", node = self.core.node)

@@ -1,0 +1,48 @@
+//! What the programs do alike: parsing their arguments, reporting a fatal error and waiting for the signal to stop.
+
+use std::process::ExitCode;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::terminal;
+use gemel_message::Message;
+
+/// Exit code for a usage error (EX_USAGE).
+pub const USAGE: u8 = 64;
+
+/// Parses the arguments of this process.
+///
+/// # Errors
+/// The exit code, after printing the help or a usage error.
+pub fn arguments<A: clap::Parser>() -> Result<A, ExitCode> {
+    A::try_parse().map_err(|message| {
+        let code = if message.use_stderr() { USAGE } else { 0 };
+        terminal::print_usage(message);
+        ExitCode::from(code)
+    })
+}
+
+/// Prints a fatal error, with the operating system's error number on a line of its own.
+pub fn print_error(program: &str, text: &str) {
+    let message = Message::plain(text);
+    eprintln!("{program}: {}", terminal::error(&message));
+    if let Some(number) = message.os_error() {
+        eprintln!("  os error: {number}");
+    }
+}
+
+/// SIGTERM and SIGINT.
+pub struct StopSignals([Signal; 2]);
+
+impl StopSignals {
+    /// From now on, these signals no longer terminate the process.
+    pub fn catch() -> std::io::Result<Self> {
+        Ok(Self([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]))
+    }
+
+    /// Waits for one of them. None is lost if the future is dropped.
+    pub async fn recv(&mut self) {
+        let [terminate, interrupt] = &mut self.0;
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+    }
+}
