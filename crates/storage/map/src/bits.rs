@@ -6,24 +6,40 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 #[derive(Default)]
 pub(super) struct BitWriter {
     bytes: Vec<u8>,
-    pending: u128,
+    /// The bits that do not fill a word yet.
+    pending: u64,
     pending_bits: u32,
 }
 
 impl BitWriter {
+    /// Continues after `bytes`.
+    pub(super) fn after(bytes: Vec<u8>) -> Self {
+        Self { bytes, ..Self::default() }
+    }
+
     #[inline]
     pub(super) fn put(&mut self, value: u64, width: u32) {
-        debug_assert!(width == 64 || value >> width == 0);
-        self.pending |= u128::from(value) << self.pending_bits;
-        self.pending_bits += width;
-        if self.pending_bits >= u64::BITS {
-            self.bytes.extend_from_slice(&(self.pending as u64).to_le_bytes());
-            self.pending >>= u64::BITS;
-            self.pending_bits -= u64::BITS;
+        self.put_all(std::iter::once(value), width);
+    }
+
+    /// Appends numbers of one width.
+    #[inline(always)]
+    pub(super) fn put_all(&mut self, values: impl Iterator<Item = u64>, width: u32) {
+        let (mut pending, mut bits) = (self.pending, self.pending_bits);
+        for value in values {
+            debug_assert!(width == 64 || value >> width == 0);
+            pending |= value << bits;
+            if bits + width >= u64::BITS {
+                self.bytes.extend_from_slice(&pending.to_le_bytes());
+                pending = value >> 1 >> (u64::BITS - 1 - bits);
+            }
+            bits = (bits + width) % u64::BITS;
         }
+        (self.pending, self.pending_bits) = (pending, bits);
     }
 
     /// Appends `value` in unary: that many ones, then a zero.
+    #[inline]
     pub(super) fn put_unary(&mut self, mut value: u64) {
         while value >= 32 {
             self.put((1 << 32) - 1, 32);
@@ -40,17 +56,17 @@ impl BitWriter {
 }
 
 /// Reads `width` bits at bit `at`. Bits past the end read as zeros.
-#[inline]
+#[inline(always)]
 pub(super) fn get(bytes: &[u8], at: usize, width: u32) -> u64 {
-    if width == 0 {
-        return 0;
+    match bytes.get(at / 8..at / 8 + 8).and_then(|word| word.try_into().ok()) {
+        Some(word) if width <= WORD_BITS => u64::from_le_bytes(word) >> (at % 8) & ((1 << width) - 1),
+        _ => get_wide_or_last(bytes, at, width),
     }
+}
+
+#[cold]
+fn get_wide_or_last(bytes: &[u8], at: usize, width: u32) -> u64 {
     let (first, shift) = (at / 8, at % 8);
-    if width <= 57
-        && let Some(word) = bytes.get(first..first + 8).and_then(|word| word.try_into().ok())
-    {
-        return u64::from_le_bytes(word) >> shift & ((1 << width) - 1);
-    }
     let window = match bytes.get(first..first + 16).and_then(|window| window.try_into().ok()) {
         Some(window) => u128::from_le_bytes(window),
         None => {
@@ -66,6 +82,7 @@ pub(super) fn get(bytes: &[u8], at: usize, width: u32) -> u64 {
 }
 
 /// Reads a unary number at bit `at`. Returns it and its length in bits; `None` if it is not terminated.
+#[inline]
 pub(super) fn get_unary(bytes: &[u8], at: usize) -> Option<(u64, usize)> {
     let mut value = 0;
     while (at + value) / 8 < bytes.len() {
@@ -80,13 +97,14 @@ pub(super) fn get_unary(bytes: &[u8], at: usize) -> Option<(u64, usize)> {
 
 /// Reads a Rice code at bit `at`: the high part in unary, then `parameter` low bits. Returns the number and its length
 /// in bits; `None` if it is not terminated.
+#[inline]
 pub(super) fn get_rice(bytes: &[u8], at: usize, parameter: u32) -> Option<(u64, usize)> {
-    // The code usually fits in one word, which has at least 57 valid bits after the shift.
+    // The code usually fits in one word.
     let word = bytes.get(at / 8..at / 8 + 8).and_then(|word| word.try_into().ok());
     let word = u64::from_le_bytes(word.unwrap_or([0xff; 8])) >> (at % 8);
     let ones = (!word).trailing_zeros();
     let length = ones + 1 + parameter;
-    if length <= 57 {
+    if length <= WORD_BITS {
         return Some((
             u64::from(ones) << parameter | word >> (ones + 1) & ((1 << parameter) - 1),
             length as usize,
@@ -96,50 +114,37 @@ pub(super) fn get_rice(bytes: &[u8], at: usize, parameter: u32) -> Option<(u64, 
     Some(((ones << parameter) + get(bytes, at + length, parameter), length + parameter as usize))
 }
 
-/// The Rice codes from a bit on. It reads a word at a time, which holds several.
-pub(super) struct RiceCodes<'a> {
-    bytes: &'a [u8],
-    at: usize,
-    parameter: u32,
-    /// The bits from `at` on, of which the lowest `valid` are known.
-    word: u64,
-    valid: u32,
+/// The position after the first `count` ones. There must be as many.
+#[inline]
+pub(super) fn after_ones(bytes: &[u8], mut count: u32) -> usize {
+    let mut at = 0;
+    // The last one is in the first window that has enough.
+    for width in [56, 14] {
+        loop {
+            let ones = get(bytes, at, width).count_ones();
+            if ones >= count {
+                break;
+            }
+            assert!(at / 8 < bytes.len(), "there are enough ones");
+            (count, at) = (count - ones, at + width as usize);
+        }
+    }
+    let rest = (1..count).fold(get(bytes, at, 14), |word, _| word & (word - 1));
+    if count == 0 { at } else { at + rest.trailing_zeros() as usize + 1 }
 }
 
-impl<'a> RiceCodes<'a> {
-    pub(super) fn new(bytes: &'a [u8], at: usize, parameter: u32) -> Self {
-        Self { bytes, at, parameter, word: 0, valid: 0 }
-    }
-
-    #[inline(always)]
-    fn next_in_word(&mut self) -> Option<u64> {
-        let ones = self.word.trailing_ones();
-        let length = ones + 1 + self.parameter;
-        self.valid = self.valid.checked_sub(length)?;
-        let code = u64::from(ones) << self.parameter | self.word >> (ones + 1) & ((1 << self.parameter) - 1);
-        self.word >>= length;
-        self.at += length as usize;
-        Some(code)
-    }
+/// The number of zeros from bit `at` on, up to `max`.
+#[inline]
+pub(super) fn count_zeros(bytes: &[u8], at: usize, max: usize) -> usize {
+    let words =
+        (0..max).step_by(WORD_BITS as usize).map(|passed| (passed, get(bytes, at + passed, WORD_BITS)));
+    let first_one =
+        { words }.find(|(_, word)| *word != 0).map(|(passed, word)| passed + word.trailing_zeros() as usize);
+    first_one.map_or(max, |zeros| zeros.min(max))
 }
 
-impl Iterator for RiceCodes<'_> {
-    type Item = u64;
-
-    #[inline(always)]
-    fn next(&mut self) -> Option<u64> {
-        self.next_in_word().or_else(|| {
-            let word = self.bytes.get(self.at / 8..).and_then(<[u8]>::first_chunk);
-            (self.word, self.valid) =
-                word.map_or((0, 0), |word| (u64::from_le_bytes(*word) >> (self.at % 8), 57));
-            self.next_in_word().or_else(|| {
-                let (code, length) = get_rice(self.bytes, self.at, self.parameter)?;
-                (self.at, self.valid) = (self.at + length, 0);
-                Some(code)
-            })
-        })
-    }
-}
+/// The bits that a word holds from any bit of its first byte on.
+const WORD_BITS: u32 = 57;
 
 /// Bits that a number takes.
 pub(super) fn width_of(value: u64) -> u32 {
@@ -184,15 +189,35 @@ impl Column {
         bytes.put(&self.base.to_le_bytes()[..self.base_bytes()]);
     }
 
+    /// Reads consecutive numbers from bit `at` on. `None` if one is too large.
+    #[inline(always)]
+    pub(super) fn read_all<'a>(
+        self,
+        bytes: &[u8],
+        at: usize,
+        numbers: impl Iterator<Item = &'a mut u64>,
+    ) -> Option<()> {
+        let positions = numbers.zip((0..).map(|index| at + index * self.width as usize));
+        // Two loops, so that the usual one has no tests.
+        if self.width <= WORD_BITS && self.greatest() < u64::MAX {
+            positions.for_each(|(number, at)| *number = self.base + get(bytes, at, self.width));
+            return Some(());
+        }
+        for (number, at) in positions {
+            *number = self.base.checked_add(get(bytes, at, self.width))?;
+        }
+        Some(())
+    }
+
     /// Reads a header; `None` if it is invalid.
+    #[inline(always)]
     pub(super) fn read_head(reader: &mut Reader<'_>) -> Result<Option<Self>, CutShort> {
         let (width, length) = (u32::from(reader.u8()?), usize::from(reader.u8()?));
         if width > u64::BITS || length > 8 {
             return Ok(None);
         }
-        let mut base = [0; 8];
-        base[..length].copy_from_slice(reader.bytes(length)?);
-        Ok(Some(Self { base: u64::from_le_bytes(base), width }))
+        let base = reader.bytes(length)?.iter().rev().fold(0, |base, byte| base << 8 | u64::from(*byte));
+        Ok(Some(Self { base, width }))
     }
 }
 
@@ -238,7 +263,6 @@ mod tests {
                 assert_eq!(read, *number, "parameter {parameter}");
                 at += length;
             }
-            assert!(RiceCodes::new(&bytes, 0, parameter).take(numbers.len()).eq(numbers.iter().copied()));
         }
     }
 }

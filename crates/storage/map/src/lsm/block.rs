@@ -136,13 +136,14 @@ struct Runs {
 }
 
 impl Runs {
-    /// The counts with one more row, which follows `last`.
+    /// Counts one more row, which follows `last`.
     #[inline(always)]
-    fn with(self, last: Option<&Row>, row: &Row) -> Self {
-        let checksums = self.checksums + usize::from(row.record.place().is_some());
-        match self.last_length < MAX_RUN_BLOCKS && last.is_some_and(|last| continues(last, row)) {
-            true => Self { checksums, last_length: self.last_length + 1, ..self },
-            false => Self { checksums, last_length: 1, count: self.count + 1, ..self },
+    fn add(&mut self, last: Option<&Row>, row: &Row) {
+        self.checksums += usize::from(row.record.place().is_some());
+        if last.is_some_and(|last| continues(last, row)) && self.last_length < MAX_RUN_BLOCKS {
+            self.last_length += 1;
+        } else {
+            (self.last_length, self.count) = (1, self.count + 1);
         }
     }
 
@@ -155,11 +156,12 @@ impl Runs {
 /// Whether `row` can follow `last` in a run.
 #[inline(always)]
 fn continues(last: &Row, row: &Row) -> bool {
-    let rest = |row: &Row| (row.record.version, row.record.is_move, row.record.counts);
-    let places = last.record.place().zip(row.record.place());
-    last.end == row.start
+    let rest = |row: &Row| (row.record.version.epoch, row.record.is_move, row.record.counts);
+    last.record.version.sequence == row.record.version.sequence
+        && last.end == row.start
         && rest(last) == rest(row)
-        && places.is_some_and(|(last, place)| place.bits() == last.bits().wrapping_add(SECTORS))
+        && (last.record.place().zip(row.record.place()))
+            .is_some_and(|(last, place)| place.bits() == last.bits().wrapping_add(SECTORS))
 }
 
 impl BlockBuilder {
@@ -183,7 +185,27 @@ impl BlockBuilder {
     /// Widens the columns for a row's fields. Returns false if the block has no space for one more row.
     #[inline(always)]
     fn widen(&mut self, row: &Row) -> bool {
-        let (fields, runs) = (fields_of(row), self.runs.map(|runs| runs.with(self.rows.last(), row)));
+        // Most rows have data, and differ from all earlier ones only by a greater address.
+        let fields = fields_of(row);
+        let is_between = |at: usize| self.smallest[at] <= fields[at] && fields[at] <= self.greatest[at];
+        let is_usual = self.rows.len() < self.room
+            && row.record.place().is_some()
+            && (self.greatest[START]..=self.widest[START]).contains(&row.start)
+            && (START + 1..COLUMNS).all(is_between);
+        if !is_usual {
+            return self.widen_any(row);
+        }
+        self.greatest[START] = row.start;
+        if let Some(runs) = &mut self.runs {
+            runs.add(self.rows.last(), row);
+        }
+        true
+    }
+
+    #[inline(never)]
+    fn widen_any(&mut self, row: &Row) -> bool {
+        let (fields, mut runs) = (fields_of(row), self.runs);
+        runs.iter_mut().for_each(|runs| runs.add(self.rows.last(), row));
         match row.record.place() {
             Some(_) => self.widen_first::<COLUMNS>(&fields, runs),
             None => self.widen_first::<FIRST_LOCATION_COLUMN>(&fields, runs),
@@ -258,31 +280,36 @@ impl BlockBuilder {
         let has_runs = rows.len() > self.room;
         *self =
             Self { rows: Vec::with_capacity(rows.capacity()), ..Self::new(self.limit, self.runs.is_some()) };
-        let (all, checksums) = match has_runs {
-            true => join_runs(&rows),
-            false => {
-                (rows.iter().map(|row| (fields_of(row), row.record.place().is_some())).collect(), Vec::new())
-            }
-        };
         if has_runs {
             columns = for_runs(columns);
         }
-        let mut bytes = vec![0; 4];
+        // A row without a location has the bases in those columns.
+        let bases = columns.map(|column| column.base);
+        let stored = |row: &Row| {
+            let mut fields = fields_of(row);
+            if row.record.place().is_none() {
+                fields[FIRST_LOCATION_COLUMN..].copy_from_slice(&bases[FIRST_LOCATION_COLUMN..]);
+            }
+            fields
+        };
+        let (all, checksums) = match has_runs {
+            true => join_runs(&rows, stored),
+            false => (rows.iter().map(stored).collect(), Vec::new()),
+        };
+        let mut bytes = Vec::with_capacity(BLOCK_SIZE);
+        bytes.put_u32(0);
         bytes.put_u8(if has_runs { RUNS_FORMAT } else { FORMAT });
         bytes.put_u8(0);
         bytes.put_u16(all.len() as u16);
         bytes.put_u32(rows.first().map_or(0, |row| row.volume.0));
         columns.iter().for_each(|column| column.put_head(&mut bytes));
-        let mut writer = BitWriter::default();
+        let mut writer = BitWriter::after(bytes);
         for (column, Column { base, width }) in
             columns.into_iter().enumerate().filter(|(_, column)| column.width > 0)
         {
-            for (fields, has_place) in &all {
-                let is_there = *has_place || column < FIRST_LOCATION_COLUMN;
-                writer.put(if is_there { fields[column] - base } else { 0 }, width);
-            }
+            writer.put_all(all.iter().map(|fields| fields[column] - base), width);
         }
-        bytes.extend(writer.finish());
+        let mut bytes = writer.finish();
         bytes.extend(checksums);
         assert!(bytes.len() <= BLOCK_SIZE, "the rows fit the block");
         bytes.resize(BLOCK_SIZE, 0);
@@ -308,13 +335,15 @@ fn widths_of(columns: &[Column; COLUMNS]) -> (usize, usize) {
     (BLOCK_SIZE - head_bytes, columns.iter().map(|column| column.width as usize).sum())
 }
 
-/// The fields of each run and whether it has a location, and the encoded checksums.
-fn join_runs(rows: &[Row]) -> (Vec<(Fields, bool)>, Vec<u8>) {
+/// The fields of each run, and the encoded checksums.
+fn join_runs(rows: &[Row], stored: impl Fn(&Row) -> Fields) -> (Vec<Fields>, Vec<u8>) {
     let (mut all, mut checksums) = (Vec::new(), Vec::with_capacity(BLOCK_SIZE));
     for run in rows.chunk_by(continues).flat_map(|run| run.chunks(MAX_RUN_BLOCKS as usize)) {
-        let mut fields = fields_of(&Row { end: run[run.len() - 1].end, ..run[0] });
-        fields[CHECKSUM] = (checksums.len() / CHECKSUM_BYTES) as u64;
-        all.push((fields, run[0].record.place().is_some()));
+        let mut fields = stored(&Row { end: run[run.len() - 1].end, ..run[0] });
+        if run[0].record.place().is_some() {
+            fields[CHECKSUM] = (checksums.len() / CHECKSUM_BYTES) as u64;
+        }
+        all.push(fields);
         for row in run {
             if let MapValue::Data { checksum, .. } = row.record.value {
                 checksums.put_u32(checksum.0);
@@ -347,20 +376,21 @@ pub(super) fn rows_overlapping(
     mut found: impl FnMut(Row),
 ) -> Option<()> {
     let packed = Packed::new(bytes)?;
-    let are_single = packed.columns[LENGTH] == Column::default();
-    let first = packed.rows_before(addresses.start)?;
-    for index in 0..if are_single { 0 } else { first } {
-        let start = packed.field(START, index)?;
-        if start < addresses.end && start.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
-            packed.entries(index..index + 1, addresses, &mut found)?;
+    let first = packed.rows_before(addresses.start.saturating_sub(packed.columns[LENGTH].greatest()));
+    let mut inside = first..first;
+    for index in first..packed.count {
+        match packed.field(START, index)? {
+            start if start >= addresses.end => break,
+            start if start >= addresses.start => inside.end += 1,
+            start => {
+                inside = index + 1..index + 1;
+                if start.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
+                    packed.entries(index..index + 1, addresses, &mut found)?;
+                }
+            }
         }
     }
-    packed.entries(first..packed.rows_before(addresses.end)?, addresses, |row| {
-        // The search returns other rows too if the block is not sorted.
-        if addresses.contains(&row.start) {
-            found(row);
-        }
-    })
+    packed.entries(inside, addresses, found)
 }
 
 /// A block in its packed form.
@@ -376,6 +406,7 @@ struct Packed<'a> {
 }
 
 impl<'a> Packed<'a> {
+    #[inline(always)]
     fn new(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes.get(4..)?);
         let (volume, count, columns) = read_head(&mut reader).ok()??;
@@ -389,24 +420,25 @@ impl<'a> Packed<'a> {
         Some(Self { volume, count, columns, begins, bits, checksums })
     }
 
-    #[inline]
+    #[inline(always)]
     fn field(&self, column: usize, row: usize) -> Option<u64> {
         let Column { base, width } = self.columns[column];
         base.checked_add(bits::get(self.bits, self.begins[column] + row * width as usize, width))
     }
 
     /// The number of rows that start before an address. Rows are sorted by their first block.
-    fn rows_before(&self, address: u64) -> Option<usize> {
-        let (mut low, mut high) = (0, self.count);
+    fn rows_before(&self, address: u64) -> usize {
+        let Column { base, width } = self.columns[START];
+        let (mut low, mut high, offset) = (0, self.count, address.saturating_sub(base));
         while low < high {
-            let middle = low + (high - low) / 2;
-            if self.field(START, middle)? < address {
+            let middle = (low + high) / 2;
+            if bits::get(self.bits, self.begins[START] + middle * width as usize, width) < offset {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
-        Some(low)
+        low
     }
 
     /// Like [`Self::unpack`], but a run gives one row for each of its blocks that is among `addresses`.
@@ -431,19 +463,26 @@ impl<'a> Packed<'a> {
         is_valid.then_some(())
     }
 
-    /// Calls `found` for each of these rows. They are unpacked in groups, column by column as stored, and constant
-    /// columns are set only once.
-    fn unpack(&self, rows: Range<usize>, mut found: impl FnMut(Row)) -> Option<()> {
-        let mut some = [self.columns.map(|column| column.base); ROWS_AT_A_TIME];
-        for first in rows.clone().step_by(ROWS_AT_A_TIME) {
-            let some = &mut some[..ROWS_AT_A_TIME.min(rows.end - first)];
-            for column in (0..COLUMNS).filter(|column| self.columns[*column].width > 0) {
-                let Column { base, width } = self.columns[column];
-                let mut at = self.begins[column] + first * width as usize;
-                for fields in &mut *some {
-                    fields[column] = base.checked_add(bits::get(self.bits, at, width))?;
-                    at += width as usize;
-                }
+    /// Calls `found` for each of these rows.
+    fn unpack(&self, rows: Range<usize>, found: impl FnMut(Row)) -> Option<()> {
+        match rows.len() {
+            0..4 => self.unpack_groups::<1>(rows, found),
+            _ => self.unpack_groups::<ROWS_AT_A_TIME>(rows, found),
+        }
+    }
+
+    /// Unpacks `GROUP` rows at a time, column by column as stored. Constant columns are set only once.
+    fn unpack_groups<const GROUP: usize>(
+        &self,
+        rows: Range<usize>,
+        mut found: impl FnMut(Row),
+    ) -> Option<()> {
+        let mut some = [self.columns.map(|column| column.base); GROUP];
+        for first in rows.clone().step_by(GROUP) {
+            let some = &mut some[..GROUP.min(rows.end - first)];
+            for (index, column) in self.columns.iter().enumerate().filter(|(_, column)| column.width > 0) {
+                let at = self.begins[index] + first * column.width as usize;
+                column.read_all(self.bits, at, some.iter_mut().map(|fields| &mut fields[index]))?;
             }
             for fields in &*some {
                 found(row_of(self.volume, fields)?);
@@ -455,6 +494,7 @@ impl<'a> Packed<'a> {
 
 type Head = (VolumeId, usize, [Column; COLUMNS]);
 
+#[inline(always)]
 fn read_head(reader: &mut Reader<'_>) -> Result<Option<Head>, CutShort> {
     if !matches!((reader.u8()?, reader.u8()?), (FORMAT | RUNS_FORMAT, 0)) {
         return Ok(None);
@@ -480,7 +520,7 @@ const FIRST_LOCATION_COLUMN: usize = 6;
 const CHECKSUM: usize = 10;
 const CHECKSUM_BYTES: usize = 4;
 const FIXED_BYTES: usize = 12;
-const ROWS_AT_A_TIME: usize = 16;
+const ROWS_AT_A_TIME: usize = 32;
 /// A limit is needed because identical rows take no space.
 pub(super) const MAX_ROWS: usize = 2048;
 const SECTORS: u64 = (BLOCK_SIZE / 512) as u64;

@@ -77,11 +77,11 @@ impl Cache {
     }
 
     /// A cached block. With `is_use`, it counts as a hit and stays longer.
-    fn get(&mut self, key: BlockKey, is_use: bool) -> Option<Bytes> {
+    fn get(&mut self, key: BlockKey, is_use: bool) -> Option<&Bytes> {
         let (bytes, is_used) = self.blocks.get_mut(&key)?;
         *is_used |= is_use;
         self.hits += u64::from(is_use);
-        Some(bytes.clone())
+        Some(bytes)
     }
 
     fn put(&mut self, key: BlockKey, bytes: Bytes) {
@@ -253,12 +253,21 @@ impl Pins {
         self.blocks.borrow_mut().insert(key, block);
     }
 
+    /// Passes a data block to `read`; `None` if it must be read first. Most lookups end in their first attempt, so a cached
+    /// block is pinned only once another has been read.
+    pub(super) fn with_block<T>(&self, key: BlockKey, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        if self.blocks.borrow().is_empty() {
+            return self.cache.borrow_mut().get(key, self.is_cached).map(|bytes| read(bytes));
+        }
+        self.block(key).map(|bytes| read(&bytes))
+    }
+
     /// A data block; `None` if it must be read first.
     pub(super) fn block(&self, key: BlockKey) -> Option<Bytes> {
         if let Some(bytes) = self.blocks.borrow().get(&key) {
             return Some(bytes.clone());
         }
-        let bytes = self.cache.borrow_mut().get(key, self.is_cached)?;
+        let bytes = self.cache.borrow_mut().get(key, self.is_cached)?.clone();
         self.blocks.borrow_mut().insert(key, bytes.clone());
         Some(bytes)
     }

@@ -1,18 +1,16 @@
 //! The index of an SSTable: the first key of each data block (fence pointers) and, above the bottom level, a filter of
 //! the addresses that have rows.
 //!
-//! Keys are delta-encoded, at about two bytes per block. The filter is exact: it stores the gaps between addresses in
-//! Golomb-Rice code. If a run has one address in g, that takes about 1.5 + log2 g bits per entry. Because volume
-//! addresses are dense, this is less than a Bloom filter with a useful error rate, and it has no false positives. A
-//! lookup therefore reads only the runs that do have the block.
+//! Keys are delta-encoded, at about two bytes per block. The [filter](super::filter) is exact, so a lookup reads only the
+//! runs that do have the block.
 
 use std::ops::Range;
 
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::VolumeId;
 
-use super::super::bits::{self, BitWriter};
-use super::record::{Key, Row, after};
+use super::filter::Filter;
+use super::record::{Key, Row, after, ordinal};
 
 /// Finds the data blocks of a table that have rows for a volume's block.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,11 +18,7 @@ pub(super) struct Index {
     fences: Vec<u8>,
     restarts: Vec<Restart>,
     count: u32,
-    /// The offset of each block's part of `gaps`, and the end. Empty in tables without a filter.
-    offsets: Vec<u32>,
-    gaps: Vec<u8>,
-    /// For each block.
-    marks: Vec<Marks>,
+    filter: Filter,
 }
 
 /// A restart point, one per [`RESTART_BLOCKS`] blocks: the previous key, and the offset at which the fences continue.
@@ -54,13 +48,7 @@ impl Index {
         };
         self.put_fence(before, Fence { key, reach });
         if has_presence {
-            if self.offsets.is_empty() {
-                self.offsets.push(0);
-            }
-            let start = self.gaps.len();
-            encode_gaps(rows, &mut self.gaps);
-            self.offsets.push(self.gaps.len() as u32);
-            self.marks.push(Marks::of(&self.gaps[start..]));
+            self.filter.push(rows);
         }
     }
 
@@ -140,11 +128,12 @@ impl Index {
 
     /// The result of [`Self::blocks_of`], and the first key of the last of these blocks.
     fn search(&self, key: Key) -> (Range<u32>, Key) {
-        let mut restart = self.restarts.partition_point(|restart| restart.first < key).saturating_sub(1);
+        let mut restart =
+            self.restarts.partition_point(|restart| ordinal(restart.first) < ordinal(key)).saturating_sub(1);
         loop {
             let (mut start, mut end, mut last) = (None, 0, NO_KEY);
             self.walk(restart as u32 * RESTART_BLOCKS, |block, fence| {
-                if fence.key > key {
+                if ordinal(fence.key) > ordinal(key) {
                     return false;
                 }
                 let is_reached = fence.reach == 2 || fence.reach == 1 && fence.key == key;
@@ -162,17 +151,12 @@ impl Index {
 
     /// Whether a block may have rows for any of these addresses. `first` is its first key, if that is known.
     fn may_have(&self, block: u32, first: Option<Key>, volume: VolumeId, addresses: &Range<u64>) -> bool {
-        let (Some(gaps), Some(marks)) = (self.gaps_of(block as usize), self.marks.get(block as usize)) else {
+        if self.filter.is_empty() {
             return true;
-        };
+        }
         let first = first.unwrap_or_else(|| self.fence(block));
         let distances = addresses.start.saturating_sub(first.1)..addresses.end.saturating_sub(first.1);
-        first.0 == volume && !distances.is_empty() && gaps_have(gaps, marks, distances)
-    }
-
-    fn gaps_of(&self, block: usize) -> Option<&[u8]> {
-        let (start, end) = (self.offsets.get(block)?, self.offsets.get(block + 1)?);
-        Some(&self.gaps[*start as usize..*end as usize])
+        first.0 == volume && !distances.is_empty() && self.filter.has(block, distances)
     }
 
     /// The first key of a block.
@@ -195,18 +179,14 @@ impl Index {
         size_of::<Self>()
             + self.fences.len()
             + self.restarts.len() * size_of::<Restart>()
-            + self.offsets.len() * size_of::<u32>()
-            + self.gaps.len()
-            + self.marks.len() * size_of::<Marks>()
+            + self.filter.memory()
     }
 
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.put_u32(self.count);
         bytes.put_u32(self.fences.len() as u32);
         bytes.put(&self.fences);
-        bytes.put_u32(self.offsets.len() as u32);
-        self.offsets.iter().for_each(|offset| bytes.put_u32(*offset));
-        bytes.put(&self.gaps);
+        self.filter.encode(bytes);
     }
 
     /// Decodes what [`Self::encode`] wrote; `None` if it is invalid.
@@ -220,28 +200,17 @@ impl Index {
             index.put_fence(before, fence);
             (before, rest) = (fence.key, behind);
         }
-        let offsets = reader.u32()?;
-        if offsets != 0 && offsets != count + 1 {
-            return Ok(None);
-        }
-        for _ in 0..offsets {
-            index.offsets.push(reader.u32()?);
-        }
-        index.gaps = reader.bytes(index.offsets.last().map_or(0, |end| *end as usize))?.to_vec();
         index.fences.shrink_to_fit();
         index.restarts.shrink_to_fit();
-        if !index.offsets.is_sorted() {
-            return Ok(None);
-        }
-        index.marks = (0..).map_while(|block| index.gaps_of(block)).map(Marks::of).collect();
-        Ok(Some(index))
+        Ok(Filter::decode(reader, count)?.map(|filter| Self { filter, ..index }))
     }
 }
 
-#[inline]
+#[inline(always)]
 fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
-    // Most fences are in the same volume as the previous one, and take two or three bytes.
+    // Most fences are in the same volume as the previous one, and take up to three bytes.
     let (value, rest) = match bytes {
+        [only @ 0..0x80, rest @ ..] => (u64::from(*only), rest),
         [low @ 0x80..=0xff, high @ 0..0x80, rest @ ..] => {
             (u64::from(low & 0x7f) | u64::from(*high) << 7, rest)
         }
@@ -254,6 +223,7 @@ fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
     if value & 1 == 0 { Ok((fence, rest)) } else { read_any_fence(before, bytes) }
 }
 
+#[cold]
 fn read_any_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
     let mut reader = Reader::new(bytes);
     let value = read_varint(&mut reader)?;
@@ -264,85 +234,6 @@ fn read_any_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort>
         _ => (VolumeId(reader.u32()?), number),
     };
     Ok((Fence { key, reach }, &bytes[bytes.len() - reader.remaining()..]))
-}
-
-/// Encodes the Rice parameter, the number of addresses and the gaps between them. A block with range rows gets only a
-/// marker that it may hold any address.
-fn encode_gaps(rows: &[Row], bytes: &mut Vec<u8>) {
-    if rows.iter().any(|row| row.end != row.start + 1) {
-        bytes.put_u8(MAYBE);
-        return;
-    }
-    let mut addresses: Vec<u64> = rows.iter().map(|row| row.start).collect();
-    addresses.dedup();
-    let span = addresses[addresses.len() - 1] - addresses[0];
-    let mean = span / addresses.len() as u64;
-    let parameter = bits::width_of(mean).saturating_sub(1).min(MAX_RICE_PARAMETER.into());
-    bytes.put_u8(parameter as u8);
-    bytes.put_u16(addresses.len() as u16);
-    let mut writer = BitWriter::default();
-    for pair in addresses.windows(2) {
-        let gap = pair[1] - pair[0] - 1;
-        writer.put_unary(gap >> parameter);
-        writer.put(gap & ((1 << parameter) - 1), parameter);
-    }
-    bytes.extend(writer.finish());
-}
-
-/// Skip pointers, spread evenly over a block's gaps, so that a search need not decode from the start. Each has an
-/// address as its distance from the first, and the bit offset after its gap. Both are 0 if they do not fit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Marks {
-    distances: [u32; MARKS],
-    bits: [u16; MARKS],
-}
-
-impl Marks {
-    /// The skip pointers for the output of [`encode_gaps`].
-    fn of(bytes: &[u8]) -> Self {
-        let mut marks = Self::default();
-        let Some((parameter, count, gaps)) = split_gaps(bytes) else { return marks };
-        let (step, mut distance, mut at) = (mark_step(count), 0, 0);
-        for index in 1..=MARKS * step {
-            let Some((gap, length)) = bits::get_rice(gaps, at, parameter) else { break };
-            (distance, at) = (gap.saturating_add(distance).saturating_add(1), at + length);
-            if index % step == 0
-                && let (Ok(distance), Ok(at)) = (distance.try_into(), at.try_into())
-            {
-                (marks.distances[index / step - 1], marks.bits[index / step - 1]) = (distance, at);
-            }
-        }
-        marks
-    }
-}
-
-/// How many gaps there are from one mark to the next.
-fn mark_step(count: usize) -> usize {
-    count / (MARKS + 1)
-}
-
-/// The Rice parameter, the number of addresses and the gaps; `None` if the addresses are unknown.
-fn split_gaps(bytes: &[u8]) -> Option<(u32, usize, &[u8])> {
-    let [parameter @ 0..=MAX_RICE_PARAMETER, low, high, gaps @ ..] = bytes else { return None };
-    Some((u32::from(*parameter), usize::from(u16::from_le_bytes([*low, *high])), gaps))
-}
-
-/// Whether there is an address at one of these distances from the first.
-fn gaps_have(bytes: &[u8], marks: &Marks, wanted: Range<u64>) -> bool {
-    let Some((parameter, count, gaps)) = split_gaps(bytes) else { return true };
-    let passed = (0..MARKS).rev().find(|mark| u64::from(marks.distances[*mark]) <= wanted.start);
-    let (mut distance, at, mut index) = match passed {
-        Some(mark) if marks.bits[mark] > 0 => {
-            (u64::from(marks.distances[mark]), usize::from(marks.bits[mark]), (mark + 1) * mark_step(count))
-        }
-        _ => (0, 0, 0),
-    };
-    let mut gaps = bits::RiceCodes::new(gaps, at, parameter);
-    while distance < wanted.start && index + 1 < count {
-        let Some(gap) = gaps.next() else { return true };
-        (distance, index) = (gap.saturating_add(distance).saturating_add(1), index + 1);
-    }
-    wanted.contains(&distance)
 }
 
 fn put_varint(bytes: &mut Vec<u8>, mut value: u128) {
@@ -366,10 +257,6 @@ fn read_varint(reader: &mut Reader<'_>) -> Result<u128, CutShort> {
 }
 
 const RESTART_BLOCKS: u32 = 16;
-/// Skip pointers per block. A few are enough to shorten the search, and each costs a sixth of a bit per row.
-const MARKS: usize = 4;
-const MAX_RICE_PARAMETER: u8 = 56;
-const MAYBE: u8 = 0xff;
 const NO_KEY: Key = (VolumeId(0), 0);
 
 #[cfg(test)]

@@ -258,8 +258,10 @@ impl Merger {
             if takes {
                 let record = row.record.alone(limits.is_all);
                 counted += i64::from(record.counts) - i64::from(row.record.counts);
-                savings +=
-                    record.savings() - if limits.kind == Kind::Flush { 0 } else { row.record.savings() };
+                if record.place().is_some_and(Location::is_packed) {
+                    savings +=
+                        record.savings() - if limits.kind == Kind::Flush { 0 } else { row.record.savings() };
+                }
                 builder.push(Row { order: 0, record, ..*row }, false);
                 taken += 1;
             }

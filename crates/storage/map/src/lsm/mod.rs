@@ -18,6 +18,7 @@ mod cache;
 mod collector;
 mod damage;
 mod extents;
+mod filter;
 mod import;
 mod index;
 mod invariants;

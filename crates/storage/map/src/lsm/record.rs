@@ -88,6 +88,12 @@ impl Row {
 /// A block's key.
 pub type Key = (VolumeId, u64);
 
+/// A key as one number, which compares without branches.
+#[inline(always)]
+pub(super) fn ordinal((volume, address): Key) -> u128 {
+    u128::from(volume.0) << 64 | u128::from(address)
+}
+
 /// The key that follows another in its volume.
 pub(super) fn after((volume, address): Key) -> Key {
     (volume, address.saturating_add(1))

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::record::{END_OF_KEYS, Key};
+use super::record::{END_OF_KEYS, Key, ordinal};
 use super::table::Table;
 use gemel_base::units::VolumeId;
 
@@ -55,8 +55,13 @@ impl Run {
     /// The positions of the tables that overlap `keys`.
     #[inline]
     pub(super) fn overlapping(&self, keys: &Range<Key>) -> Range<usize> {
-        let first = self.tables.partition_point(|table| table.meta.last < keys.start);
-        first..first + self.tables[first..].iter().take_while(|table| table.meta.first < keys.end).count()
+        let first = self.tables.partition_point(|table| ordinal(table.meta.last) < ordinal(keys.start));
+        first
+            ..first
+                + self.tables[first..]
+                    .iter()
+                    .take_while(|table| ordinal(table.meta.first) < ordinal(keys.end))
+                    .count()
     }
 
     /// The parts of `keys` in which its rows are in force.

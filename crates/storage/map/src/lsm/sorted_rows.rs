@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::record::{END_OF_KEYS, Key, Row};
+use super::record::{END_OF_KEYS, Key, Row, ordinal};
 use gemel_base::units::VolumeId;
 
 /// The single-block rows of a memtable.
@@ -41,7 +41,7 @@ impl SortedRows {
     pub(super) fn from(&self, key: Key) -> impl Iterator<Item = &Row> {
         let first = &self.chunks[self.chunk_of(key)];
         let later = std::iter::once(first.keys.end).flat_map(|end| self.order.range(end..));
-        let here = &first.rows[first.rows.partition_point(|row| row.key() < key)..];
+        let here = &first.rows[first.rows.partition_point(|row| ordinal(row.key()) < ordinal(key))..];
         here.iter().chain(later.flat_map(|(_, chunk)| &self.chunks[*chunk].rows))
     }
 
@@ -64,7 +64,7 @@ impl SortedRows {
         if rows.last().is_none_or(|last| last.key() < key) {
             return rows.push(row);
         }
-        let end = rows.partition_point(|other| other.key() <= key) + 1;
+        let end = rows.partition_point(|other| ordinal(other.key()) <= ordinal(key)) + 1;
         rows.insert(end - 1, row);
         let same = rows[..end].iter().rev().take(max_rows).take_while(|other| other.key() == key).count();
         if same > 1 {

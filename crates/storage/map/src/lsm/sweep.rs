@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::index::Index;
 use super::memtable::Memtable;
-use super::record::{END_OF_KEYS, Key, LogRecord, Row};
+use super::record::{END_OF_KEYS, Key, LogRecord, Row, ordinal};
 use super::table::{Table, TableMeta};
 use crate::mutant::{self, Mutant};
 use gemel_base::units::VolumeId;
@@ -113,9 +113,10 @@ impl<T: TableHandle> Source<T> {
     fn settle(&mut self, blocks: &impl Blocks<T>) -> Result<Key, Missing<T>> {
         loop {
             // Skip rows that end before the range.
-            while let Some(row) = self.rows.get(self.position).filter(|row| row.key() < self.keys.end) {
-                if (row.volume, row.end) > self.keys.start {
-                    return Ok(row.key().max(self.keys.start));
+            let (start, end) = (ordinal(self.keys.start), ordinal(self.keys.end));
+            while let Some(row) = self.rows.get(self.position).filter(|row| ordinal(row.key()) < end) {
+                if ordinal((row.volume, row.end)) > start {
+                    return Ok(if ordinal(row.key()) > start { row.key() } else { self.keys.start });
                 }
                 self.position += 1;
             }
@@ -241,7 +242,7 @@ impl<T: TableHandle> Sweep<T> {
     /// The smallest key among the sources' next rows.
     fn next(&mut self, blocks: &impl Blocks<T>) -> Result<Key, Missing<T>> {
         self.settle(blocks)?;
-        Ok(self.heads.iter().copied().min().unwrap_or(END_OF_KEYS))
+        Ok(self.heads.iter().copied().min_by_key(|key| ordinal(*key)).unwrap_or(END_OF_KEYS))
     }
 
     /// The key at which the next group begins. No records remain for earlier blocks.
@@ -266,25 +267,35 @@ impl<T: TableHandle> Sweep<T> {
         if self.taking || !self.active.is_empty() || !self.unsettled.is_empty() {
             return;
         }
-        while let Some(rank) = (0..self.heads.len()).min_by_key(|rank| self.heads[*rank]) {
-            let others = self.heads[..rank].iter().chain(&self.heads[rank + 1..]);
-            let others = others.copied().min().unwrap_or(END_OF_KEYS);
-            let source = &mut self.sources[rank];
-            let first = source.position;
-            // The last buffered row is left out, because its successor is unknown.
-            for pair in source.rows[first..].windows(2).take_while(|pair| pair[0].key() < others) {
-                let (row, next) = (&pair[0], pair[1].key());
-                let is_plain = row.key() < next
-                    && next < source.keys.end
-                    && row.record.is_mapped()
-                    && !row.record.is_move;
-                if !is_plain || !each(row) {
-                    return;
+        while !self.heads.is_empty() {
+            // The source with the smallest key, and the smallest key of the others.
+            let (mut rank, mut smallest, mut others) = (0, u128::MAX, u128::MAX);
+            for (index, head) in self.heads.iter().map(|head| ordinal(*head)).enumerate() {
+                if head < smallest {
+                    (rank, smallest, others) = (index, head, smallest);
+                } else {
+                    others = others.min(head);
                 }
-                source.position += 1;
-                self.heads[rank] = next;
             }
-            if source.position == first {
+            let source = &mut self.sources[rank];
+            let (rows, end) = (&source.rows[source.position..], ordinal(source.keys.end));
+            let (mut taken, mut is_stopped) = (0, false);
+            // The last buffered row is left out, because its successor is unknown.
+            for pair in rows.windows(2).take_while(|pair| ordinal(pair[0].key()) < others) {
+                let (row, next) = (&pair[0], ordinal(pair[1].key()));
+                let is_plain =
+                    ordinal(row.key()) < next && next < end && row.record.is_mapped() && !row.record.is_move;
+                is_stopped = !is_plain || !each(row);
+                if is_stopped {
+                    break;
+                }
+                taken += 1;
+            }
+            if taken > 0 {
+                self.heads[rank] = rows[taken].key();
+                source.position += taken;
+            }
+            if is_stopped || taken == 0 {
                 return;
             }
         }

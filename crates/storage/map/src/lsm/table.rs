@@ -16,7 +16,7 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
 use super::block::{self, BlockBuilder};
 use super::index::Index;
-use super::record::{Key, Row, after, keys_of};
+use super::record::{Key, Row, after, keys_of, ordinal};
 use super::storage::TableId;
 
 /// A summary of a table's rows for one volume.
@@ -182,7 +182,6 @@ pub(super) struct TableBuilder {
     pub(super) ready: Vec<u8>,
     rows: u64,
     first: Option<Key>,
-    last: Key,
     volumes: Vec<Summary>,
 }
 
@@ -201,7 +200,6 @@ impl TableBuilder {
             ready: Vec::new(),
             rows: 0,
             first: None,
-            last: none,
             volumes: Vec::new(),
         }
     }
@@ -219,10 +217,8 @@ impl TableBuilder {
     pub(super) fn push(&mut self, row: Row, is_older: bool) {
         self.sum_up(&row, is_older);
         self.first.get_or_insert((row.volume, row.start));
-        self.last = self.last.max((row.volume, row.end - 1));
         if !row.record.is_mapped() && self.extend(&row) {
-            self.end = self.end.max((row.volume, row.end));
-            return;
+            return self.reach(&row);
         }
         self.rows += 1;
         if !self.block.push(row) {
@@ -233,7 +229,14 @@ impl TableBuilder {
         if !row.record.is_mapped() {
             self.open.push(self.block.rows().len() - 1);
         }
-        self.end = self.end.max((row.volume, row.end));
+        self.reach(&row);
+    }
+
+    #[inline(always)]
+    fn reach(&mut self, row: &Row) {
+        if ordinal((row.volume, row.end)) > ordinal(self.end) {
+            self.end = (row.volume, row.end);
+        }
     }
 
     /// Keeps later rows from extending the holes so far.
@@ -264,8 +267,12 @@ impl TableBuilder {
             });
         }
         if let Some(summary) = self.volumes.last_mut() {
-            summary.smallest = summary.smallest.min(version);
-            summary.greatest = summary.greatest.max(version);
+            let rank = |version: Version| u128::from(version.epoch) << 64 | u128::from(version.sequence);
+            if rank(version) < rank(summary.smallest) {
+                summary.smallest = version;
+            } else if rank(version) > rank(summary.greatest) {
+                summary.greatest = version;
+            }
             summary.greatest_sequence = summary.greatest_sequence.max(version.sequence);
             summary.counted += u64::from(row.record.counts);
             summary.older += u64::from(is_older);
@@ -294,14 +301,16 @@ impl TableBuilder {
             footer_blocks: 0,
             rows: self.rows,
             first,
-            last: self.last,
+            last: (self.end.0, self.end.1 - 1),
             volumes: std::mem::take(&mut self.volumes),
         };
         let index = std::mem::take(&mut self.index);
+        let mut encoded_index = Vec::new();
+        index.encode(&mut encoded_index);
         let encode = |meta: &TableMeta| {
             let mut footer = Vec::new();
             meta.encode(&mut footer);
-            index.encode(&mut footer);
+            footer.put(&encoded_index);
             footer
         };
         meta.footer_blocks = encode(&meta).len().div_ceil(BLOCK_SIZE - FOOTER_HEAD) as u32;
