@@ -23,12 +23,17 @@ struct Waiters {
 impl Signal {
     /// Wakes all current waiters.
     pub fn notify(&self) {
-        let wakers = {
+        let mut wakers = {
             let mut waiters = self.waiters.borrow_mut();
             waiters.round += 1;
             std::mem::take(&mut waiters.wakers)
         };
-        wakers.into_iter().for_each(|(_, waker)| waker.wake());
+        wakers.drain().for_each(Waker::wake);
+        // The list's memory serves the next round, unless a waker has begun that.
+        let next = &mut self.waiters.borrow_mut().wakers;
+        if next.is_empty() {
+            *next = wakers;
+        }
     }
 
     /// Completes at the first [`Signal::notify`] after this call (not after its first poll).

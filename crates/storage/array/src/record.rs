@@ -96,8 +96,8 @@ impl PoolRecord {
     /// The slots whose disks are members.
     #[must_use]
     pub fn members(&self) -> MemberSet {
-        let slots = self.geometry.all_slots().iter();
-        slots.filter(|slot| self.disks[slot.index()].member).fold(MemberSet::EMPTY, MemberSet::with)
+        let disks = self.disks[..self.geometry.disk_count].iter().rev();
+        MemberSet(disks.fold(0, |bits, disk| bits << 1 | u32::from(disk.member)))
     }
 
     /// Whether the capacity disks among `slots` have enough parity to run the pool without the others.

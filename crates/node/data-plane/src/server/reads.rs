@@ -1,10 +1,10 @@
 //! A connection's plain reads, on the ordering thread: plans each one, and leaves its transfer and its response to the
 //! transport half (`transfers`). A read whose transfer fails is executed like any command.
 
-use std::collections::HashMap;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -40,7 +40,7 @@ enum Step<D, R: Responder> {
 
 impl<D: BlockDevice + 'static, R: Responder> Reads<D, R> {
     pub fn new() -> Self {
-        Self { waiting: FuturesUnordered::new(), transferring: HashMap::new(), answered: Vec::new() }
+        Self { waiting: FuturesUnordered::new(), transferring: HashMap::default(), answered: Vec::new() }
     }
 
     pub fn is_empty(&self) -> bool {

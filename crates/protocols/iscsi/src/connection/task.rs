@@ -182,7 +182,8 @@ impl Tasks {
 
     /// The slot of the command with this tag, ignoring aborted ones.
     pub(super) fn find(&self, tag: InitiatorTaskTag) -> Option<u32> {
-        if tag == InitiatorTaskTag::RESERVED {
+        // Nearly every search is for a new tag, and `contains` compares many at a time.
+        if tag == InitiatorTaskTag::RESERVED || !self.tags.contains(&tag.0) {
             return None;
         }
         self.tags.iter().position(|used| *used == tag.0).map(|slot| slot as u32)
