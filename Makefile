@@ -9,7 +9,7 @@ CLONES ?= 2000
 # `--workspace` selects the features that `make test` builds with, so that nothing is compiled twice.
 SYSTEM_TEST = cargo test --locked --workspace --test system --
 
-.PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench bench-map failovers clones soak upgrade deb try-deb
+.PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench cost bench-map failovers clones soak upgrade deb try-deb
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
 demo: export RUSTFLAGS += --cfg programs_only
@@ -88,6 +88,12 @@ ifneq ($(FULL),)
 	cargo bench -p gemel-benchmarks --bench parts -- parity
 	for part in 64 16 8; do cargo bench -p gemel-benchmarks --bench map -- $$part || exit 1; done
 endif
+
+# Instructions, cache misses, allocations, clock reads and copies for each command, by crate. Fails if one has grown by 5 %.
+# CASES="read mirrored/iscsi" selects cases, and UPDATE=1 records their counts.
+cost:
+	scripts/prerequisites.sh cost
+	scripts/cost.sh $(CASES)
 
 # The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory and open time (docs/internals/map.md).
 # Fills sequentially and at random, or in one ORDER; `scaled` has the levels of 512 TiB.

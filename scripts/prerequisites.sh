@@ -1,6 +1,6 @@
 #!/bin/sh
 # Lists and installs the missing Debian packages that a make target needs.
-# Usage: prerequisites.sh demo|site|test|full|bench|deb|deny|api|python
+# Usage: prerequisites.sh demo|site|test|full|bench|cost|deb|deny|api|python
 #
 # No installed package is removed. Where QEMU's iSCSI module cannot be added to the installed QEMU, Debian's qemu-utils
 # and the module are unpacked below target/tools/ and used from there.
@@ -47,6 +47,8 @@ need cc gcc
 [ -e /usr/include/stdlib.h ] || missing="$missing libc6-dev"
 if [ "$1" = api ] || [ "$1" = python ]; then
     python3 -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"
+elif [ "$1" = cost ]; then
+    need valgrind valgrind
 elif [ "$1" = deb ]; then
     # For a clean test system, its network, an initiator, an HTTP client, and a mail server with a certificate.
     need mmdebstrap mmdebstrap
@@ -141,7 +143,7 @@ if [ "$1" = python ] && [ ! -x target/tools/python-lint/bin/mypy ]; then
     target/tools/python-lint/bin/pip install --quiet ruff==0.17.8 mypy==2.5.0
 fi
 
-case "$1" in demo | site | deb | api | python) exit 0 ;; esac
+case "$1" in demo | site | cost | deb | api | python) exit 0 ;; esac
 
 [ "$1" != test ] || cargo_tool cargo-nextest
 

@@ -51,6 +51,7 @@ step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" 
     cargo doc --locked --workspace --lib --no-deps --document-private-items --keep-going \
     --exclude gemel-cluster-sim --exclude gemel-protocol-model
 step python lint_python
+step cost $make cost
 step compat scripts/compat.sh
 # Includes libiscsi's Sanitize suite and schemathesis. The steps `soak` and `upgrade` run the excluded tests.
 step long-system-tests $nextest --run-ignored only -E 'binary(system) & not test(/is_only_slow|^pair_soak::|older_release/)'

@@ -10,7 +10,8 @@ use crate::{Controller, InitiatorError};
 /// A workload on a logical unit. Its sessions share one sequence of accesses.
 pub struct Load {
     workload: Workload,
-
+    /// The range that it was opened with.
+    max_range_bytes: u64,
     range_bytes: u64,
     sector_bytes: u32,
     accesses: Accesses,
@@ -69,7 +70,7 @@ impl Load {
         let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64);
         Ok(Self {
             workload,
-
+            max_range_bytes: range_bytes,
             range_bytes,
             sector_bytes,
             accesses: Accesses::new(workload, range_bytes, seed),
@@ -77,6 +78,16 @@ impl Load {
             queues: sessions.iter().map(|_| Queue::default()).collect(),
             sessions,
         })
+    }
+
+    /// Continues in the same sessions with another workload, whose accesses and data depend only on `seed`.
+    ///
+    /// # Panics
+    /// If the range is smaller than a block.
+    pub fn restart(&mut self, workload: Workload, limit_bytes: u64, seed: u64) {
+        (self.workload, self.range_bytes) = (workload, self.max_range_bytes.min(limit_bytes));
+        self.accesses = Accesses::new(workload, self.range_bytes, seed);
+        self.contents = Contents::new(workload.block_bytes, !seed);
     }
 
     /// The size of the address range: the limit, or the logical unit's size if that is smaller.
@@ -111,7 +122,15 @@ impl Load {
     /// # Errors
     /// [`LoadError`].
     pub fn run_once(&mut self) -> Result<Measurement, LoadError> {
-        self.run(self.range_bytes.div_ceil(self.workload.block_bytes.into()), Duration::MAX)
+        self.run_commands(self.range_bytes.div_ceil(self.workload.block_bytes.into()))
+    }
+
+    /// Runs this many commands, and waits for them.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    pub fn run_commands(&mut self, commands: u64) -> Result<Measurement, LoadError> {
+        self.run(commands, Duration::MAX)
     }
 
     /// Waits for the commands in flight.
@@ -119,7 +138,7 @@ impl Load {
     /// # Errors
     /// [`LoadError`].
     pub fn drain(&mut self) -> Result<Measurement, LoadError> {
-        self.run(0, Duration::MAX)
+        self.run_commands(0)
     }
 
     /// Waits for the commands in flight, and logs out.

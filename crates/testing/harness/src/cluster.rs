@@ -48,6 +48,8 @@ pub struct ClusterSettings {
     pub pool: String,
     /// The listen address of the nodes' portals, if it differs from the address that hosts use.
     pub portal: Option<SocketAddr>,
+    /// Whether the nodes have an NVMe/TCP portal.
+    pub has_nvme: bool,
     /// Sections added to the nodes' configurations.
     pub sections: String,
     /// Initial format of the control state.
@@ -88,6 +90,7 @@ impl Default for ClusterSettings {
             io_threads: None,
             pool: String::new(),
             portal: None,
+            has_nvme: false,
             sections: String::new(),
             format: NEWEST_FORMAT,
             release: Release::Present,
@@ -288,9 +291,13 @@ impl Cluster {
                     Release::Programs(_) => ("", String::new()),
                     _ => ("wait_for_disks_s = 0", self.io_threads_line()),
                 };
+                let nvme = match self.settings.has_nvme {
+                    true => format!("[nvme]\nportals = [\"{}\"]\n", self.nvme_portal(member)),
+                    false => String::new(),
+                };
                 format!(
                     "{threads}node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\n{wait}\n{}\n\
-                     [iscsi]\nportals = [\"{}\"]\n[management]\nsocket = {:?}\n[console]\nlisten = []\n{}",
+                     {nvme}[iscsi]\nportals = [\"{}\"]\n[management]\nsocket = {:?}\n[console]\nlisten = []\n{}",
                     Setup {
                         has_small_cache: self.settings.setup.has_small_cache && !wait.is_empty(),
                         ..self.settings.setup
@@ -553,6 +560,10 @@ impl Cluster {
 
     pub fn portal(&self, node: &str) -> SocketAddr {
         self.network.portal(node)
+    }
+
+    pub fn nvme_portal(&self, node: &str) -> SocketAddr {
+        SocketAddr::new(self.portal(node).ip(), 4420)
     }
 
     pub fn log(&self, member: &str) -> String {

@@ -31,7 +31,7 @@ const LAYERS: &[&[&str]] = &[
     &["console", "rescue"],
     &["daemon", "setup", "rescue-sim", "project-checks"],
     &["library"],
-    &["gemel", "benchmarks", "e2e-bench"],
+    &["gemel", "benchmarks", "e2e-bench", "cost"],
 ];
 
 /// Crates, and what each must not depend on, directly or through others.

@@ -74,6 +74,7 @@ const FOR_TESTS: &[&str] = &[
     "harness",
     "site",
     "e2e-bench",
+    "cost",
 ];
 
 /// Lines above which a file has to say why it is not split, in a line that starts with this marker.

@@ -1,0 +1,14 @@
+#!/bin/sh
+# Counts the work for each command under callgrind, and fails if a count has grown by 5 % (docs/benchmarks.md).
+# Arguments select the cases whose names contain them. UPDATE=1 records the counts instead.
+set -eu
+cd "$(dirname "$0")/.."
+
+# With this feature rustix reads clocks through libc, where the program replaces them.
+cargo build --locked --profile cost -p gemel-cost --features rustix/use-libc
+
+# The test harness looks for the programs one folder above its own.
+place=target/counts
+mkdir -p $place/bin
+for name in bin/gemel-cost gemel gemeld gemel-witness; do ln -f target/cost/gemel-cost $place/$name; done
+exec $place/bin/gemel-cost $place/dumps crates/testing/cost/counts.txt "$@"
