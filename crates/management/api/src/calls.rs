@@ -57,10 +57,13 @@ use gemel_rpc::management::*;
 /// The declaration of a call, implemented by its request message.
 pub(crate) trait Call: Rpc + Sized {
     /// Its routes in the REST API. A call without one cannot be made with JSON.
-    const ROUTES: &[Route];
+    const ROUTES: &[Route] = &[];
 
     /// The lowest role that can make it.
     const ROLE: Role;
+
+    /// Whether a token with a scope can make any such request. [`Self::filter`] still applies to the answer.
+    const IS_OPEN_TO_SCOPES: bool = false;
 
     /// The role that this caller needs for this request. Some options need more than [`Self::ROLE`].
     fn role(&self, _: &Actor) -> Role {
@@ -74,7 +77,7 @@ pub(crate) trait Call: Rpc + Sized {
 
     /// Allows the request for a token with a scope, after changing it if necessary.
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.denied(message!("scope-call"))
+        if Self::IS_OPEN_TO_SCOPES { Ok(None) } else { tenant.denied(message!("scope-call")) }
     }
 
     /// Fills in the omitted settings of a JSON request that its message cannot tell from zero.

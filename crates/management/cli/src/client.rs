@@ -43,9 +43,7 @@ impl Endpoints<'_> {
 pub async fn require_format(client: &mut Client, needed: Option<u32>) -> Result<(), CliError> {
     match needed {
         Some(needed) if client.get_cluster(GetClusterRequest {}).await?.get_ref().format < needed => {
-            Err(CliError::Refused(
-                "this command needs a newer release: upgrade both nodes and the witness".to_owned(),
-            ))
+            Err(CliError::refused("this command needs a newer release: upgrade both nodes and the witness"))
         }
         _ => Ok(()),
     }

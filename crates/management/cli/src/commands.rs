@@ -13,7 +13,7 @@ use super::client::{Client, Endpoints, require_format};
 use super::cluster::args::{AdministratorVerb, ClusterVerb};
 use super::cluster::init::Created;
 use super::cluster::join::JoinResult;
-use super::error::{CliError, REFUSED};
+use super::error::{CliError, Context, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
 use super::{
@@ -367,8 +367,7 @@ impl Output {
 }
 
 fn to_json<T: Serialize>(item: &T) -> Result<String, CliError> {
-    terminal::json(item)
-        .map_err(|error| CliError::Local(format!("cannot encode the result as JSON: {error}")))
+    terminal::json(item).or_cannot("encode the result as JSON")
 }
 
 pub(super) fn print(text: &str) -> Result<(), CliError> {

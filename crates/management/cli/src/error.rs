@@ -11,18 +11,15 @@ pub const LOCAL: u8 = 74;
 
 /// Why a command failed. The message ends with what to do.
 #[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub enum CliError {
     /// The arguments are invalid.
-    #[error("{0}")]
     Usage(String),
     /// A node refused.
-    #[error("{0}")]
     Refused(String),
     /// No node responded.
-    #[error("{0}")]
     Unreachable(String),
     /// A local operation failed.
-    #[error("{0}")]
     Local(String),
     /// Writing to standard output failed.
     #[error("cannot write to standard output: {0}")]
@@ -30,6 +27,14 @@ pub enum CliError {
 }
 
 impl CliError {
+    pub(crate) fn usage(text: &str) -> Self {
+        Self::Usage(text.to_owned())
+    }
+
+    pub(crate) fn refused(text: &str) -> Self {
+        Self::Refused(text.to_owned())
+    }
+
     /// The code that the process exits with.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
@@ -73,5 +78,20 @@ impl From<tonic::Status> for CliError {
             ),
             _ => Self::Refused(message),
         }
+    }
+}
+
+/// Turns a failure on this machine into a [`CliError::Local`] that says what could not be done.
+pub(crate) trait Context<T>: Sized {
+    fn or_cannot(self, action: &str) -> Result<T, CliError>;
+
+    fn or_cannot_use(self, verb: &str, path: &std::path::Path) -> Result<T, CliError> {
+        self.or_cannot(&format!("{verb} {}", path.display()))
+    }
+}
+
+impl<T, E: std::fmt::Display> Context<T> for Result<T, E> {
+    fn or_cannot(self, action: &str) -> Result<T, CliError> {
+        self.map_err(|error| CliError::Local(format!("cannot {action}: {error}")))
     }
 }

@@ -90,8 +90,8 @@ pub async fn run(client: &mut Client, output: Output, verb: EventVerb) -> Result
             )));
         }
         version if is_filtered && version.is_none_or(|version| version == "1") => {
-            return Err(CliError::Refused(
-                "the connected node runs an older release, which cannot search its events".to_owned(),
+            return Err(CliError::refused(
+                "the connected node runs an older release, which cannot search its events",
             ));
         }
         _ => {}

@@ -31,7 +31,7 @@ pub(super) async fn members(
     target: Target<'_>,
 ) -> Result<Vec<String>, CliError> {
     if typed.is_empty() == labels.is_empty() {
-        return Err(CliError::Usage("select the volumes either by name or with --label".to_owned()));
+        return Err(CliError::usage("select the volumes either by name or with --label"));
     }
     require_format(client, Some(INTEGRITY_FORMAT)).await?;
     if typed.is_empty() {
@@ -54,7 +54,7 @@ async fn labelled(
     target: Target<'_>,
 ) -> Result<Vec<String>, CliError> {
     if labels.iter().any(|(_, value)| value.trim().is_empty()) {
-        return Err(CliError::Usage("write a label as KEY=VALUE".to_owned()));
+        return Err(CliError::usage("write a label as KEY=VALUE"));
     }
     let mut volumes: Vec<Volume> = Vec::new();
     for deleted in [false, true] {

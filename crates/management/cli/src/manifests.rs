@@ -33,7 +33,7 @@ pub(super) async fn run(
     options: ManifestOptions,
 ) -> Result<(), CliError> {
     if !is_name(&options.storage_class) {
-        return Err(CliError::Usage("--storage-class must be a Kubernetes name, such as gemel".to_owned()));
+        return Err(CliError::usage("--storage-class must be a Kubernetes name, such as gemel"));
     }
     let request = ListVolumesRequest { labels: [options.label.clone()].into(), ..Default::default() };
     let volumes = client.list_volumes(request).await?.into_inner().volumes;
@@ -43,9 +43,12 @@ pub(super) async fn run(
         terminal::notice(&format!("warning: {warning}"));
     }
     match (problems.is_empty(), objects.is_empty()) {
-        (false, _) => Err(CliError::Refused(format!("volumes were left out; correct their labels:\n{}", problems.join("\n")))),
-        (true, true) => Err(CliError::Refused(
-            "no writable volume with this label has such a claim: run `gemel replication promote` or `rehearse` first".to_owned(),
+        (false, _) => Err(CliError::Refused(format!(
+            "volumes were left out; correct their labels:\n{}",
+            problems.join("\n")
+        ))),
+        (true, true) => Err(CliError::refused(
+            "no writable volume with this label has such a claim: run `gemel replication promote` or `rehearse` first",
         )),
         (true, false) => Ok(()),
     }

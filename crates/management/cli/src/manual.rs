@@ -6,13 +6,13 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 use super::args::Arguments;
-use super::error::CliError;
+use super::error::{CliError, Context};
 
 /// Writes a page for each command to `directory`: `gemel.1`, `gemel-volume.1` and so on.
 pub fn pages(directory: &Path) -> Result<(), CliError> {
     let written = std::fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
-    written.map_err(|error| CliError::Local(format!("cannot write {}: {error}", directory.display())))
+    written.or_cannot_use("write", directory)
 }
 
 /// The completions for a shell.

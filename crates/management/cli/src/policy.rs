@@ -109,7 +109,7 @@ pub async fn run(client: &mut Client, output: Output, verb: PolicyVerb) -> Resul
     let policy = match verb {
         PolicyVerb::Add(rules) => {
             if rules.keep.is_none() && rules.has_schedule() {
-                return Err(CliError::Usage("a schedule needs --keep".to_owned()));
+                return Err(CliError::usage("a schedule needs --keep"));
             }
             client.set_policy(SetPolicyRequest { create: true, ..rules.request(false)? }).await?
         }
@@ -141,7 +141,7 @@ impl Rules {
     fn request(self, off: bool) -> Result<SetPolicyRequest, CliError> {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
         if self.keep == Some(0) {
-            return Err(CliError::Refused("--keep must be at least 1".to_owned()));
+            return Err(CliError::refused("--keep must be at least 1"));
         }
         let sets_schedule = !off && self.has_schedule();
         let schedule = PolicySchedule {

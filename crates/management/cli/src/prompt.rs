@@ -1,7 +1,7 @@
 //! Confirmation prompts. They go to standard error, so that they are visible even if the output is redirected.
 #![allow(clippy::print_stderr)] // the questions are escaped here
 
-use super::error::CliError;
+use super::error::{CliError, Context};
 use gemel_service::{small_file, terminal};
 
 /// Asks a question that must be answered with yes.
@@ -9,7 +9,7 @@ pub fn confirm(question: &str) -> Result<(), CliError> {
     eprint!("{} [y/N] ", terminal::page(question, &()));
     match read_line()?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(CliError::Usage("not confirmed: nothing was done".to_owned())),
+        _ => Err(CliError::usage("not confirmed: nothing was done")),
     }
 }
 
@@ -60,6 +60,6 @@ pub fn is_interactive() -> bool {
 fn read_line() -> Result<String, CliError> {
     let mut line = String::new();
     let read = small_file::read_line(std::io::stdin().lock(), &mut line);
-    read.map_err(|error| CliError::Local(format!("cannot read from standard input: {error}")))?;
+    read.or_cannot("read from standard input")?;
     Ok(line.trim().to_owned())
 }

@@ -74,9 +74,8 @@ pub(super) async fn promote(
     }
     if planned.missing_disks > 0 && !partial {
         output.one(&planned, show)?;
-        return Err(CliError::Refused(
-            "disks are missing, so nothing was promoted. Rename any volume that is in the way, or promote the rest with --partial"
-                .to_owned(),
+        return Err(CliError::refused(
+            "disks are missing, so nothing was promoted. Rename any volume that is in the way, or promote the rest with --partial",
         ));
     }
     prompt::confirm_by_name(&label, confirm, || {
@@ -152,7 +151,7 @@ pub(super) async fn prune(
     }
     output.list(&replicas, show_orphans)?;
     if replicas.iter().any(|own| own.state == "refused") {
-        return Err(CliError::Refused("some replicas could not be deleted".to_owned()));
+        return Err(CliError::refused("some replicas could not be deleted"));
     }
     Ok(())
 }
@@ -173,8 +172,8 @@ async fn wait_for_transfers(client: &mut Client, started: &[Replication]) -> Res
         listed.get_mut().replications.retain(|own| requests.contains_key(&own.volume));
         let all = &listed.get_ref().replications;
         if all.len() < requests.len() || all.iter().any(|own| own.role != "source" || own.paused) {
-            return Err(CliError::Refused(
-                "a volume was deleted, renamed, paused or reversed meanwhile: repeat the command".to_owned(),
+            return Err(CliError::refused(
+                "a volume was deleted, renamed, paused or reversed meanwhile: repeat the command",
             ));
         }
         let left = Vec::from_iter(all.iter().filter(|own| own.completed_requests < requests[&own.volume]));

@@ -56,9 +56,8 @@ pub(super) async fn run(
     if report.passed {
         return Ok(());
     }
-    Err(CliError::Refused(
-        "the rehearsal has failed. Fix what the report names, end it with --end, and start another"
-            .to_owned(),
+    Err(CliError::refused(
+        "the rehearsal has failed. Fix what the report names, end it with --end, and start another",
     ))
 }
 

@@ -179,7 +179,7 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
             schedule: Schedule { every: every_seconds, objective: objective_seconds },
         } => {
             if every_seconds.or(objective_seconds).is_none() {
-                return Err(CliError::Usage("specify --every or --objective".to_owned()));
+                return Err(CliError::usage("specify --every or --objective"));
             }
             client
                 .set_replication(SetReplicationRequest {

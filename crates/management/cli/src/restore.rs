@@ -93,7 +93,7 @@ impl CloneArguments {
     /// The request for one clone.
     pub(super) fn request(self) -> Result<CloneVolumeRequest, CliError> {
         let wrong = || {
-            usage(
+            CliError::usage(
                 "give one source and the name of its clone, or name the clones of a group with --suffix, --prefix, --names or --proxmox-guest",
             )
         };
@@ -153,9 +153,11 @@ pub(super) async fn roll_back(
     let RollbackArguments { source, label, at, confirm, force, discard, abandon } = arguments;
     let ((typed, snapshot), at_ms) = (split_snapshot(&source)?, at.map(unix_ms));
     match (snapshot.is_empty(), at_ms) {
-        (false, Some(_)) => return Err(usage("with --at, specify only the volume, without a snapshot")),
+        (false, Some(_)) => {
+            return Err(CliError::usage("with --at, specify only the volume, without a snapshot"));
+        }
         (true, None) if !abandon => {
-            return Err(usage("specify a snapshot as VOLUME@NAME, or as @NAME with --label"));
+            return Err(CliError::usage("specify a snapshot as VOLUME@NAME, or as @NAME with --label"));
         }
         _ => {}
     }
@@ -165,7 +167,7 @@ pub(super) async fn roll_back(
         && !abandon
     {
         if confirm != *volume {
-            return Err(usage(&format!("--confirm must be {volume}: nothing was done")));
+            return Err(CliError::Usage(format!("--confirm must be {volume}: nothing was done")));
         }
         let request = RollBackSnapshotRequest { volume: confirm, name: snapshot, force, at_ms, discard };
         return roll_back_one(client, output, request).await;
@@ -177,7 +179,7 @@ pub(super) async fn roll_back(
     let (selection, count, names) =
         (selection.join(",").replace("label:", ""), volumes.len().to_string(), volumes.join(","));
     if ![&selection, &count, &names].contains(&&confirm.replace("label:", "")) {
-        return Err(usage(&format!(
+        return Err(CliError::Usage(format!(
             "--confirm must be {selection}, or {count} for the volumes {names}: nothing was done"
         )));
     }
@@ -221,7 +223,9 @@ fn split_snapshot(words: &[String]) -> Result<(Vec<String>, String), CliError> {
     let mut snapshots = words.iter().filter_map(|word| Some(word.rsplit_once('@')?.1));
     let snapshot = snapshots.next();
     if snapshot == Some("") || snapshots.any(|other| Some(other) != snapshot) {
-        return Err(usage("specify a snapshot as VOLUME@NAME; the volumes of a group share one name"));
+        return Err(CliError::usage(
+            "specify a snapshot as VOLUME@NAME; the volumes of a group share one name",
+        ));
     }
     let volumes = words.iter().map(|word| word.rsplit_once('@').map_or(word.as_str(), |(volume, _)| volume));
     Ok((
@@ -232,8 +236,4 @@ fn split_snapshot(words: &[String]) -> Result<(Vec<String>, String), CliError> {
 
 fn is_one_volume(word: &str) -> bool {
     !word.contains(',') && !word.starts_with("label:")
-}
-
-fn usage(text: &str) -> CliError {
-    CliError::Usage(text.to_owned())
 }

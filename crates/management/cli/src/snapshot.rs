@@ -139,9 +139,8 @@ pub(super) async fn run(client: &mut Client, output: Output, verb: SnapshotVerb)
             let protected_until_ms = protect_until.map(unix_ms);
             let (volume, name) = (volume.to_owned(), name.to_owned());
             if snapshots.iter().any(|volume| volume.contains('@')) {
-                return Err(CliError::Usage(
-                    "snapshots of several volumes share one name; give it with the last volume: VOLUME VOLUME@NAME"
-                        .to_owned(),
+                return Err(CliError::usage(
+                    "snapshots of several volumes share one name; give it with the last volume: VOLUME VOLUME@NAME",
                 ));
             }
             snapshots.push(volume.clone());

@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::process::Command;
 
 use super::client::Client;
-use super::error::CliError;
+use super::error::{CliError, Context};
 use gemel_cluster::state::alert::without_credentials;
 use gemel_rpc::management::{
     GetClusterRequest, GetPoolRequest, GetStatusRequest, ListAccessRequest, ListAlertsRequest,
@@ -72,17 +72,12 @@ pub async fn run(connected: Result<Client, CliError>, file: Option<PathBuf>) -> 
     let file = file.unwrap_or_else(|| format!("{name}.tar.gz").into());
     let place = std::env::temp_dir().join(format!("{name}-{}", std::process::id()));
     let folder = place.join(&name);
-    let failed =
-        |what: &str, error: &dyn std::error::Error| CliError::Local(format!("cannot {what}: {error}"));
+
     let mut builder = fs::DirBuilder::new();
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder
-        .recursive(true)
-        .create(&folder)
-        .map_err(|error| failed("create a temporary directory", &error))?;
+    builder.recursive(true).create(&folder).or_cannot("create a temporary directory")?;
     let mut bundle = Bundle { folder, parts: Vec::new(), missing: Vec::new() };
-    let gathered = bundle.gather(connected).await;
-    let packed = match gathered {
+    let packed = match bundle.gather(connected).await {
         Ok(()) => pack(&place, &name, &file).await,
         Err(error) => Err(error),
     };
@@ -116,28 +111,20 @@ impl Bundle {
     }
 
     async fn add_cluster(&mut self, client: &mut Client) -> Result<(), CliError> {
-        let status = client.get_status(GetStatusRequest {}).await.map(tonic::Response::into_inner);
+        let status = client.get_status(GetStatusRequest {}).await;
         let nodes: Vec<String> =
-            status.iter().flat_map(|status| &status.nodes).map(|node| node.name.clone()).collect();
+            status.iter().flat_map(|status| &status.get_ref().nodes).map(|node| node.name.clone()).collect();
         self.add_answer("status.json", status)?;
-        let cluster = client.get_cluster(GetClusterRequest {}).await;
-        self.add_answer("cluster.json", cluster.map(tonic::Response::into_inner))?;
-        let disks = client.list_disks(ListDisksRequest {}).await;
-        self.add_answer("disks.json", disks.map(tonic::Response::into_inner))?;
+        self.add_answer("cluster.json", client.get_cluster(GetClusterRequest {}).await)?;
+        self.add_answer("disks.json", client.list_disks(ListDisksRequest {}).await)?;
         for node in nodes {
-            let pool = client.get_pool(GetPoolRequest { node: node.clone() }).await;
-            self.add_answer(&format!("pool-{node}.json"), pool.map(tonic::Response::into_inner))?;
+            self.add_answer(&format!("pool-{node}.json"), client.get_pool(GetPoolRequest { node }).await)?;
         }
-        let snapshots = client.list_snapshots(ListSnapshotsRequest::default()).await;
-        self.add_answer("snapshots.json", snapshots.map(tonic::Response::into_inner))?;
-        let access = client.list_access(ListAccessRequest::default()).await;
-        self.add_answer("access.json", access.map(tonic::Response::into_inner))?;
-        let alerts = client.list_alerts(ListAlertsRequest {}).await;
-        self.add_answer("alerts.json", alerts.map(tonic::Response::into_inner))?;
-        let users = client.list_users(ListUsersRequest {}).await;
-        self.add_answer("users.json", users.map(tonic::Response::into_inner))?;
-        let events = events(client).await;
-        match events {
+        self.add_answer("snapshots.json", client.list_snapshots(ListSnapshotsRequest::default()).await)?;
+        self.add_answer("access.json", client.list_access(ListAccessRequest::default()).await)?;
+        self.add_answer("alerts.json", client.list_alerts(ListAlertsRequest {}).await)?;
+        self.add_answer("users.json", client.list_users(ListUsersRequest {}).await)?;
+        match events(client).await {
             Ok(events) => self.add("events.txt", &events),
             Err(status) => self.add_missing("events.txt", status.message()),
         }
@@ -146,11 +133,12 @@ impl Bundle {
     fn add_answer<T: Serialize>(
         &mut self,
         name: &str,
-        answer: Result<T, tonic::Status>,
+        answer: Result<tonic::Response<T>, tonic::Status>,
     ) -> Result<(), CliError> {
         match answer {
             Ok(answer) => {
-                let text = serde_json::to_string_pretty(&answer).unwrap_or_else(|error| error.to_string());
+                let text =
+                    serde_json::to_string_pretty(answer.get_ref()).unwrap_or_else(|error| error.to_string());
                 self.add(name, &text)
             }
             Err(status) => self.add_missing(name, status.message()),
@@ -164,8 +152,7 @@ impl Bundle {
 
     fn add(&mut self, name: &str, text: &str) -> Result<(), CliError> {
         let path = self.folder.join(name);
-        fs::write(&path, without_secrets(text))
-            .map_err(|error| CliError::Local(format!("cannot write {}: {error}", path.display())))?;
+        fs::write(&path, without_secrets(text)).or_cannot_use("write", &path)?;
         self.parts.push(name.to_owned());
         Ok(())
     }

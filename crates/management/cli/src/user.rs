@@ -9,7 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::args::word;
 use super::client::Client;
 use super::commands::{Output, read_secret};
-use super::error::CliError;
+use super::error::{CliError, Context};
 use super::show::table;
 use gemel_rpc::management::{
     AddUserRequest, ApiToken, ApiTokenFacts, CreateApiTokenRequest, ListScopesRequest, ListUsersRequest,
@@ -201,7 +201,7 @@ async fn token(client: &mut Client, output: Output, verb: TokenVerb) -> Result<(
             )
             .await?;
             if scope.as_ref().is_some_and(|scope| scope.is_empty()) {
-                return Err(CliError::Usage("--scope is empty: write it as KEY=VALUE".to_owned()));
+                return Err(CliError::usage("--scope is empty: write it as KEY=VALUE"));
             }
             let role = role.as_ref().map(word).unwrap_or_default();
             let valid_seconds = valid.map_or(0, |valid| valid.as_secs().max(1));
@@ -248,16 +248,13 @@ impl PasswordSource {
 }
 
 fn typed() -> Result<String, CliError> {
-    let ask = |prompt: &str| {
-        rpassword::prompt_password(prompt)
-            .map_err(|error| CliError::Local(format!("cannot read the password: {error}")))
-    };
+    let ask = |prompt: &str| rpassword::prompt_password(prompt).or_cannot("read the password");
     let password = ask("Password (at least 10 characters): ")?;
     if password != ask("Repeat password: ")? {
-        return Err(CliError::Usage("the passwords do not match: nothing was done".to_owned()));
+        return Err(CliError::usage("the passwords do not match: nothing was done"));
     }
     if password.is_empty() {
-        return Err(CliError::Usage("the password is empty; use --link to let the user set one".to_owned()));
+        return Err(CliError::usage("the password is empty; use --link to let the user set one"));
     }
     Ok(password)
 }

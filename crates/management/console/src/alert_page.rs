@@ -21,7 +21,7 @@ const MAX_ALERTS: usize = 200;
 /// `GET /alerts`
 pub async fn alerts(page: Page) -> Result<Response, Unavailable> {
     let recipients =
-        page.require(page.console.calls.look().list_alerts(Request::new(ListAlertsRequest {})).await)?.alerts;
+        page.require(page.service().list_alerts(Request::new(ListAlertsRequest {})).await)?.alerts;
     let rows: Vec<_> = recipients.iter().map(|alert| recipient_row(&page, alert)).collect();
     let head =
         ["console-name", "console-destination", "console-minimum-severity", "console-last-delivery", ""];
@@ -39,12 +39,7 @@ pub async fn alerts(page: Page) -> Result<Response, Unavailable> {
         (card(words.attention, "", active_alerts(&page.status.attention, MAX_ALERTS, words)))
         (card(page.label("console-alert-recipients"), buttons, page.table(&head, rows)))
     };
-    Ok(page.respond(Content {
-        title: page.label("console-alerts"),
-        main,
-        is_live: true,
-        ..Content::default()
-    }))
+    Ok(page.respond(Content::live(page.label("console-alerts"), main)))
 }
 
 /// The first `most` alerts, each with its cause, what is safe, and what to do.
@@ -129,7 +124,7 @@ fn recipient_row(page: &Page, alert: &Alert) -> Vec<Markup> {
     };
     let buttons = row_actions(html! {
         (page.button("test_alerts", "console-send-test").hidden("name", name))
-        (page.dialog("remove_alert", "console-remove-title", "console-remove").for_administrators().about(name).hidden("name", name))
+        (page.dialog("remove_alert", "console-remove-title", "console-remove").for_administrators().acting_on("name", name))
     });
     vec![
         cell(name),

@@ -123,6 +123,11 @@ impl Dialog<'_> {
         Self { subject: subject.to_owned(), ..self }
     }
 
+    /// Names the subject, and submits it as `field`.
+    pub fn acting_on(self, field: &'static str, subject: &str) -> Self {
+        self.about(subject).hidden(field, subject)
+    }
+
     /// The page to show after a refusal, and after success.
     pub fn back(self, refused: &str, done: &str) -> Self {
         Self { back: format!("{refused}#{done}"), ..self }

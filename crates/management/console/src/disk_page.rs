@@ -33,12 +33,7 @@ pub async fn disks(page: Page) -> Result<Response, Unavailable> {
             }
         }
     };
-    Ok(page.respond(Content {
-        title: page.label("console-disks"),
-        main,
-        is_live: true,
-        ..Content::default()
-    }))
+    Ok(page.respond(Content::live(page.label("console-disks"), main)))
 }
 
 /// The name of a node's pool, with its state, or with that of the node if the pool is unknown.
@@ -58,7 +53,7 @@ pub fn unknown_pool(language: Language) -> Markup {
 
 /// The pool use, in percent, from which an alert is raised.
 pub fn warning_percent(console: &Console) -> u8 {
-    console.control.core.look(|state| state.settings().space_warning_percent)
+    console.control.core.state().settings().space_warning_percent
 }
 
 /// The pool with its node's unused disks, if that node responds in time.

@@ -129,8 +129,7 @@ const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn events(Query(mut query): Query<EventQuery>, page: Page) -> Response {
     query.all = query.node.is_empty();
     let (console, view, language) = (&page.console, page.view(), page.language);
-    let nodes: Vec<String> =
-        console.control.core.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
+    let nodes: Vec<String> = console.control.core.state().nodes().map(|(name, _)| name.to_string()).collect();
     let all = std::iter::once(("", view.label("console-all-nodes")));
     let (nodes, node) = (
         Vec::from_iter(all.chain(nodes.iter().map(|node| (node.as_str(), node.as_str())))),

@@ -9,7 +9,7 @@ use tonic::Request;
 use super::dialog::{Dialog, Field};
 use super::html::{cell, time};
 use super::layout::{Content, Page, Unavailable};
-use super::list::{Column, Key, Row, list, matches, search};
+use super::list::{Column, Row, list, matches, search};
 use super::present;
 use super::top_page::{latency, missing_nodes, throughput};
 use super::widgets::{badge, card, row_actions, tabs, volume_link};
@@ -34,7 +34,7 @@ fn respond(page: &Page, actions: Markup, body: Markup) -> Response {
     let views = views.map(|(path, label)| (path.to_owned(), page.label(label), path == page.path()));
     let actions = html! { (present::dialog(page).primary()) (actions) };
     let main = html! { (tabs(title, views)) (body) };
-    page.respond(Content { title, actions, main, is_live: true, ..Content::default() })
+    page.respond(Content { actions, ..Content::live(title, main) })
 }
 
 /// A card with a search field above a list.
@@ -73,7 +73,10 @@ fn known_hosts(page: &Page) -> Vec<(String, String)> {
     page.console
         .control
         .core
-        .look(|state| state.hosts().map(|(name, _)| (format!("host:{name}"), String::new())).collect())
+        .state()
+        .hosts()
+        .map(|(name, _)| (format!("host:{name}"), String::new()))
+        .collect()
 }
 
 /// Links to the events about rejected logins. Each node logs only its own rejections.
@@ -101,8 +104,7 @@ fn volume_links(page: &Page, volumes: &[String]) -> Markup {
 
 /// `GET /hosts`
 pub async fn connected(page: Page) -> Result<Response, Unavailable> {
-    let listed =
-        page.require(page.console.calls.look().list_hosts(Request::new(ListHostsRequest::default())).await)?;
+    let listed = page.require(page.service().list_hosts(Request::new(ListHostsRequest::default())).await)?;
     let text = |host: &Host| {
         format!("{} {} {} {}", host.name, host.initiator, host.addresses.join(" "), host.volumes.join(" "))
     };
@@ -129,14 +131,13 @@ pub async fn connected(page: Page) -> Result<Response, Unavailable> {
 /// The table of connected hosts.
 pub fn connected_part(page: &Page, hosts: Vec<&Host>) -> Markup {
     let columns: [Column<Host>; 6] = [
-        Column::sorted(page.label("console-initiator"), "initiator", |host| Key::text(&host.initiator)),
+        Column::by_text(page.label("console-initiator"), "initiator", |host| &host.initiator),
         Column::plain(page.label("console-paths")),
         Column::plain(page.label("console-volumes")),
-        Column::sorted(page.label("console-connected-since"), "since", |host| Key::Number(host.since_ms)),
-        Column::<Host>::sorted(page.label("console-load"), "load", |host| {
-            Key::Number(host.load.as_ref().map_or(0, |load| load.iops()))
-        })
-        .largest_first(),
+        Column::by_smallest(page.label("console-connected-since"), "since", |host| host.since_ms),
+        Column::by_largest(page.label("console-load"), "load", |host| {
+            host.load.as_ref().map_or(0, |load| load.iops())
+        }),
         Column::plain(""),
     ];
     list(page, page.label("console-connected-hosts"), hosts, &columns, |host| host_row(page, host))
@@ -158,8 +159,7 @@ fn host_row(page: &Page, host: &Host) -> Row {
         }
     };
     let acknowledge = page.dialog("acknowledge_host", "console-acknowledge-title", "console-acknowledge");
-    let acknowledge =
-        acknowledge.about(initiator).hidden("initiator", initiator).help("console-acknowledge-help");
+    let acknowledge = acknowledge.acting_on("initiator", initiator).help("console-acknowledge-help");
     let address: String = form_urlencoded::byte_serialize(initiator.as_bytes()).collect();
     let cells = vec![
         html! { @if !host.name.is_empty() { strong { (host.name) } " " } (initiator) small { (host.addresses.join(", ")) " · " (page.label(if host.chap { "console-chap" } else { "console-no-chap" })) } },
@@ -194,12 +194,11 @@ pub fn revoke_dialog<'a>(page: &'a Page, entry: &AccessEntry) -> Dialog<'a> {
 
 /// `GET /hosts/access`
 pub async fn access(page: Page) -> Result<Response, Unavailable> {
-    let entries = page
-        .require(page.console.calls.look().list_access(Request::new(ListAccessRequest::default())).await)?
-        .entries;
+    let entries =
+        page.require(page.service().list_access(Request::new(ListAccessRequest::default())).await)?.entries;
     let columns: [Column<AccessEntry>; 4] = [
-        Column::sorted(page.label("console-initiator"), "initiator", |entry| Key::text(&entry.initiator)),
-        Column::sorted(page.label("console-volume"), "volume", |entry| Key::text(&entry.volume)),
+        Column::by_text(page.label("console-initiator"), "initiator", |entry| &entry.initiator),
+        Column::by_text(page.label("console-volume"), "volume", |entry| &entry.volume),
         Column::plain(page.label("console-access")),
         Column::plain(""),
     ];
@@ -217,14 +216,12 @@ pub async fn access(page: Page) -> Result<Response, Unavailable> {
 
 /// `GET /hosts/groups`
 pub async fn groups(page: Page) -> Result<Response, Unavailable> {
-    let credentials = page
-        .require(page.console.calls.look().list_chap(Request::new(ListChapRequest {})).await)?
-        .credentials;
+    let credentials =
+        page.require(page.service().list_chap(Request::new(ListChapRequest {})).await)?.credentials;
     let groups = page.console.control.hosts.host_groups();
     let known = known_initiators(&page, &groups);
-    let hosts = page
-        .require(page.console.calls.look().list_named_hosts(Request::new(ListNamedHostsRequest {})).await)?
-        .hosts;
+    let hosts =
+        page.require(page.service().list_named_hosts(Request::new(ListNamedHostsRequest {})).await)?.hosts;
     let members = known_hosts(&page).into_iter().chain(known.clone()).collect();
     let body = html! {
         (named_part(&page, &hosts, known))
@@ -237,18 +234,14 @@ pub async fn groups(page: Page) -> Result<Response, Unavailable> {
 fn named_part(page: &Page, hosts: &[NamedHost], known: Vec<(String, String)>) -> Markup {
     let rows = hosts.iter().map(|host| {
         let name = &host.name;
-        let edit = page
-            .dialog("change_host", "console-edit-host-title", "console-save")
-            .about(name)
-            .hidden("name", name);
+        let edit =
+            page.dialog("change_host", "console-edit-host-title", "console-save").acting_on("name", name);
         let edit =
             edit.field(Field::text("initiators", "console-initiators").value(host.initiators.join(", ")));
         let is_used = !host.volumes.is_empty() || !host.groups.is_empty();
         let edit = if is_used { edit.danger(name, "console-remove-hosts-warning") } else { edit };
-        let remove = page
-            .dialog("remove_host", "console-remove-title", "console-remove")
-            .about(name)
-            .hidden("name", name);
+        let remove =
+            page.dialog("remove_host", "console-remove-title", "console-remove").acting_on("name", name);
         vec![
             name_and_target(name, &host.target),
             html! { @for initiator in &host.initiators { div { (initiator) } } },
@@ -289,8 +282,7 @@ fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -
         };
         let remove = page
             .dialog("remove_host_group", "console-remove-title", "console-remove")
-            .about(name)
-            .hidden("name", name);
+            .acting_on("name", name);
         vec![
             name_and_target(name, &group.target),
             html! { @for member in names { div { (member) } } },
@@ -312,7 +304,7 @@ fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -
 fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) -> Markup {
     let rows = credentials.iter().map(|chap| {
         let remove = page.dialog("clear_chap", "console-remove-chap-title", "console-remove");
-        let remove = remove.about(&chap.initiator).hidden("initiator", &chap.initiator);
+        let remove = remove.acting_on("initiator", &chap.initiator);
         let [incoming, outgoing] =
             [&chap.incoming, &chap.outgoing].map(|user| cell(user.as_ref().map_or("", |user| &user.user)));
         vec![cell(&chap.initiator), incoming, outgoing, row_actions(remove)]
@@ -331,9 +323,9 @@ fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) ->
 /// `GET /hosts/reservations`
 pub async fn reservations(page: Page) -> Result<Response, Unavailable> {
     let wanted = Request::new(ListReservationsRequest::default());
-    let reservations = page.require(page.console.calls.look().list_reservations(wanted).await)?.reservations;
+    let reservations = page.require(page.service().list_reservations(wanted).await)?.reservations;
     let columns: [Column<Reservation>; 5] = [
-        Column::sorted(page.label("console-volume"), "volume", |reservation| Key::text(&reservation.volume)),
+        Column::by_text(page.label("console-volume"), "volume", |reservation| &reservation.volume),
         Column::plain(page.label("console-type")),
         Column::plain(page.label("console-holders")),
         Column::plain(page.label("console-registrations")),
@@ -363,10 +355,7 @@ pub async fn reservations(page: Page) -> Result<Response, Unavailable> {
                 }
             },
             row_actions(
-                clear
-                    .about(volume)
-                    .hidden("volume", volume)
-                    .danger(volume, "console-clear-reservations-warning"),
+                clear.acting_on("volume", volume).danger(volume, "console-clear-reservations-warning"),
             ),
         ];
         (volume.clone(), cells)

@@ -13,6 +13,7 @@ use super::html::{View, head, hidden};
 use super::visitor::{FORM_KEY, Fields, SignedInUser};
 use super::widgets::{icon, logo};
 use super::words::Language;
+use gemel_api::management::ManagementService;
 use gemel_cluster::state::user::Role;
 use gemel_control::accounts::{RefusedForm, Session};
 use gemel_message::{Message, message};
@@ -46,6 +47,13 @@ pub struct Content<'a> {
     pub is_live: bool,
     /// Whether it needs the script that draws charts.
     pub has_charts: bool,
+}
+
+impl<'a> Content<'a> {
+    /// A page that refreshes its main part.
+    pub(crate) fn live(title: &'a str, main: Markup) -> Self {
+        Self { title, main, is_live: true, ..Self::default() }
+    }
 }
 
 /// Query parameters that apply to one request, and are not carried over to links and forms.
@@ -89,6 +97,11 @@ impl Page {
         View { console: &self.console, session: &self.session, language: self.language }
     }
 
+    /// The management service, for calls that only read.
+    pub fn service(&self) -> &ManagementService {
+        self.console.calls.look()
+    }
+
     /// The label with this identifier, in the user's language.
     pub fn label(&self, id: &'static str) -> &'static str {
         self.language.label(id)
@@ -103,6 +116,11 @@ impl Page {
     pub fn table(&self, labels: &[&'static str], rows: impl IntoIterator<Item = Vec<Markup>>) -> Markup {
         let head = Vec::from_iter(labels.iter().map(|id| if id.is_empty() { "" } else { self.label(id) }));
         super::html::table(self.view(), &head, &Vec::from_iter(rows))
+    }
+
+    /// The choices yes and no, in this order.
+    pub fn switch(&self, order: [bool; 2]) -> [(&'static str, &'static str); 2] {
+        order.map(|on| (if on { "true" } else { "false" }, self.language.words().yes_or_no(Some(on))))
     }
 
     pub fn may(&self, least: Role) -> bool {

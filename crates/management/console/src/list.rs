@@ -11,14 +11,14 @@ const PAGE_SIZES: [usize; 2] = [50, 200];
 
 /// What a column sorts by.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+enum Key {
     Number(u64),
     /// Runs of text, each with the number that follows it, so that `vm-2` comes before `vm-10`.
     Text(Vec<(String, u128)>),
 }
 
 impl Key {
-    pub fn text(text: &str) -> Self {
+    fn text(text: &str) -> Self {
         let mut runs = Vec::new();
         let mut rest = text;
         while !rest.is_empty() {
@@ -34,7 +34,7 @@ impl Key {
 }
 
 /// The name of a sort order in the query, and an item's key in that order.
-type Order<T> = (&'static str, fn(&T) -> Key);
+type Order<T> = (&'static str, Box<dyn Fn(&T) -> Key>);
 
 pub struct Column<T> {
     title: Markup,
@@ -42,18 +42,22 @@ pub struct Column<T> {
     is_largest_first: bool,
 }
 
-impl<T> Column<T> {
+impl<T: 'static> Column<T> {
     pub fn plain(title: impl maud::Render) -> Self {
         Self { title: title.render(), order: None, is_largest_first: false }
     }
 
-    pub fn sorted(title: &str, name: &'static str, key: fn(&T) -> Key) -> Self {
-        Self { order: Some((name, key)), ..Self::plain(title) }
+    pub fn by_text(title: &str, name: &'static str, text: fn(&T) -> &str) -> Self {
+        Self { order: Some((name, Box::new(move |item| Key::text(text(item))))), ..Self::plain(title) }
+    }
+
+    pub fn by_smallest(title: &str, name: &'static str, number: fn(&T) -> u64) -> Self {
+        Self { order: Some((name, Box::new(move |item| Key::Number(number(item))))), ..Self::plain(title) }
     }
 
     /// Sorts in descending order, until the user reverses that.
-    pub fn largest_first(self) -> Self {
-        Self { is_largest_first: true, ..self }
+    pub fn by_largest(title: &str, name: &'static str, number: fn(&T) -> u64) -> Self {
+        Self { is_largest_first: true, ..Self::by_smallest(title, name, number) }
     }
 }
 
@@ -93,7 +97,8 @@ pub fn list<T>(
         return html! { p.empty { (page.label(if is_searched { "console-no-match" } else { "console-none" })) } };
     }
     let wanted = page.query.get("sort");
-    let mut sortable = columns.iter().filter_map(|column| Some((column.order?, column.is_largest_first)));
+    let mut sortable =
+        columns.iter().filter_map(|column| Some((column.order.as_ref()?, column.is_largest_first)));
     let chosen = sortable.clone().find(|((name, _), _)| *name == wanted.trim_start_matches('-'));
     let current = chosen.map(|(order, _)| (order, wanted.starts_with('-'))).or_else(|| sortable.next());
     let (order, is_descending) =
@@ -107,7 +112,7 @@ pub fn list<T>(
     let window = Window::new(items.len(), page.query.get("rows"), page.query.get("page"));
     let heading = |column: &Column<T>| {
         let Some((name, _)) = column.order else { return html! { th scope="col" { (column.title) } } };
-        let is_current = order.is_some_and(|(current, _)| current == name);
+        let is_current = order.is_some_and(|(current, _)| *current == name);
         let is_next_descending = if is_current { !is_descending } else { column.is_largest_first };
         let next = if is_next_descending { format!("-{name}") } else { name.to_owned() };
         let direction = is_current.then_some(if is_descending { "descending" } else { "ascending" });

@@ -36,9 +36,9 @@ pub async fn nodes(page: Page) -> Result<Response, Unavailable> {
     let shut_down = shut_down.field(Field::check("force", "console-force-shut-down"));
     let download =
         |opener, path| page.dialog("", opener, "console-download").for_administrators().posting_to(path);
-    let switch = [true, false]
-        .map(|is_on| (if is_on { "true" } else { "false" }, page.language.words().yes_or_no(Some(is_on))));
-    let automatic = Field::choice("rebalance", "console-rebalance-field", switch).value(cluster.rebalance());
+
+    let automatic = Field::choice("rebalance", "console-rebalance-field", page.switch([true, false]))
+        .value(cluster.rebalance());
     let actions = html! {
         @if status.nodes.len() > 1 {
             (page.dialog("rebalance_volumes", "console-rebalance-title", "console-move").help("console-rebalance-help"))
@@ -50,13 +50,7 @@ pub async fn nodes(page: Page) -> Result<Response, Unavailable> {
         (download("console-bundle-title", "/download/support").help("console-bundle-help"))
         (shut_down.danger(&status.cluster, "console-shut-down-cluster-warning"))
     };
-    Ok(page.respond(Content {
-        title: page.label("console-nodes"),
-        actions,
-        main,
-        is_live: true,
-        ..Content::default()
-    }))
+    Ok(page.respond(Content { actions, ..Content::live(page.label("console-nodes"), main) }))
 }
 
 /// What is known of any member, node or witness.
@@ -98,14 +92,14 @@ fn node_part(page: &Page, node: &Node, cluster: &Cluster) -> Markup {
         ))
     });
     let enter = page.dialog("set_maintenance", "console-maintenance-title", "console-enter-maintenance");
-    let enter = enter.about(name).hidden("node", name).hidden("on", true).help("console-maintenance-help");
+    let enter = enter.acting_on("node", name).hidden("on", true).help("console-maintenance-help");
     let enter = match &warning {
         Some(warning) => enter.warning(warning).field(Field::confirmation("console-type-to-confirm", name)),
         None => enter,
     };
     let stop =
         page.dialog("shutdown_node", "console-stop-service-title", "console-stop").for_administrators();
-    let stop = stop.about(name).hidden("node", name).field(Field::check("force", "console-force-stop"));
+    let stop = stop.acting_on("node", name).field(Field::check("force", "console-force-stop"));
     let stop = warning.iter().fold(stop.danger(name, "console-stop-service-warning"), Dialog::warning);
     let body = html! {
         (facts(all))
@@ -123,9 +117,6 @@ fn node_part(page: &Page, node: &Node, cluster: &Cluster) -> Markup {
 }
 
 fn room_dialog<'a>(page: &'a Page, member: &str, room: &str) -> Dialog<'a> {
-    let dialog = page
-        .dialog("set_room", "console-set-room-title", "console-save")
-        .about(member)
-        .hidden("name", member);
+    let dialog = page.dialog("set_room", "console-set-room-title", "console-save").acting_on("name", member);
     dialog.field(Field::text("room", "console-room-field").optional().value(room))
 }

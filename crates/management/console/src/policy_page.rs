@@ -15,9 +15,8 @@ use gemel_rpc::time::show_duration;
 
 /// `GET /policies`
 pub async fn policies(page: Page) -> Result<Response, Unavailable> {
-    let policies = page
-        .require(page.console.calls.look().list_policies(Request::new(ListPoliciesRequest {})).await)?
-        .policies;
+    let policies =
+        page.require(page.service().list_policies(Request::new(ListPoliciesRequest {})).await)?.policies;
     let count = page.status.volumes.iter().filter(|volume| volume.protected == Some(false)).count();
     let main = html! {
         @if count > 0 { p.notice { a href="/volumes?view=unprotected" { (page.text(&message!("console-unprotected-count", count))) } } }
@@ -30,13 +29,8 @@ pub async fn policies(page: Page) -> Result<Response, Unavailable> {
         .primary();
     let add = add.hidden("create", true).field(Field::text("name", "console-name"));
     let add = add.fields(schedule_fields()).fields(rule_fields(&page, &Policy::default()));
-    Ok(page.respond(Content {
-        title: page.label("console-policies"),
-        actions: html! { (add) },
-        main,
-        is_live: true,
-        ..Content::default()
-    }))
+    Ok(page
+        .respond(Content { actions: html! { (add) }, ..Content::live(page.label("console-policies"), main) }))
 }
 
 fn schedule_fields() -> [Field; 5] {
@@ -51,10 +45,8 @@ fn schedule_fields() -> [Field; 5] {
 
 fn rule_fields(page: &Page, policy: &Policy) -> [Field; 6] {
     let words = page.language.words();
-    let switch =
-        [false, true].map(|is_on| (if is_on { "true" } else { "false" }, words.yes_or_no(Some(is_on))));
     let remotes: Vec<String> =
-        page.console.control.core.look(|state| state.remotes().map(|(name, _)| name.to_string()).collect());
+        page.console.control.core.state().remotes().map(|(name, _)| name.to_string()).collect();
     let remotes = [("none", words.yes_or_no(Some(false)))]
         .into_iter()
         .chain(remotes.iter().map(|name| (name.as_str(), name.as_str())));
@@ -62,7 +54,8 @@ fn rule_fields(page: &Page, policy: &Policy) -> [Field; 6] {
         |seconds: u64| humantime::format_duration(std::time::Duration::from_secs(seconds)).to_string();
     [
         Field::text("time_zone", "console-time-zone-field").optional().value(&policy.time_zone),
-        Field::choice("consistent", "console-policy-consistent", switch).value(policy.consistent),
+        Field::choice("consistent", "console-policy-consistent", page.switch([false, true]))
+            .value(policy.consistent),
         Field::text("group_by", "console-policy-group-field").optional().value(&policy.group_by),
         Field::text("retention_seconds", "console-retention-field")
             .optional()
@@ -79,12 +72,11 @@ fn policy_part(page: &Page, policy: &Policy) -> Markup {
     let change = |opener, submit| -> Dialog<'_> {
         page.dialog("set_policy", opener, submit)
             .for_administrators()
-            .about(name)
-            .hidden("name", name)
+            .acting_on("name", name)
             .hidden("existing", true)
     };
     let attachment = |opener, submit| {
-        page.dialog("attach_policy", opener, submit).about(name).hidden("name", name).fields([
+        page.dialog("attach_policy", opener, submit).acting_on("name", name).fields([
             Field::text("attached_labels", "console-labels-field").optional(),
             Field::text("volumes", "console-volumes").optional(),
         ])

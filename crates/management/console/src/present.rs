@@ -31,7 +31,7 @@ pub fn dialog(page: &Page) -> Dialog<'_> {
 pub fn allow_dialog<'a>(page: &'a Page, volume: Option<&str>) -> Dialog<'a> {
     let dialog = page.dialog("", "console-allow-host-title", "console-allow").posting_to("/present");
     let dialog = match volume {
-        Some(name) => dialog.about(name).hidden("volume", name),
+        Some(name) => dialog.acting_on("volume", name),
         None => dialog.field(Field::text("volume", "console-volume")),
     };
     dialog.fields([
@@ -120,7 +120,7 @@ async fn access_request(
     mut entry: AllowedInitiator,
 ) -> Result<(AllowedInitiator, Map<String, Value>), Refusal> {
     let (control, is_set) = (&form.console.control, |name| !form.fields.get(name).is_empty());
-    let has_luns = control.core.look(ControlState::format) >= SITE_FORMAT;
+    let has_luns = control.core.state().format() >= SITE_FORMAT;
     let lun = match form.fields.get("lun").trim() {
         "" if !has_luns || entry == AllowedInitiator::Everyone => "",
         "" if is_set("own_target") => "none",

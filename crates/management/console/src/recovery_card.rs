@@ -27,7 +27,7 @@ pub async fn recovery(page: &Page, remotes: &[Remote]) -> Markup {
         return card(title, "", form);
     }
     let request = GetRecoveryPlanRequest { label: label.to_owned(), ..Default::default() };
-    match page.console.calls.look().get_recovery_plan(Request::new(request)).await {
+    match page.service().get_recovery_plan(Request::new(request)).await {
         Ok(plan) => {
             let (rehearsed, plan) = (rehearsal(page, label).await, plan.into_inner());
             let planned =
@@ -43,15 +43,14 @@ pub async fn recovery(page: &Page, remotes: &[Remote]) -> Markup {
 /// The report of the label's rehearsal, while it has clones.
 async fn rehearsal(page: &Page, label: &str) -> Markup {
     let request = GetRehearsalRequest { label: label.to_owned(), ..Default::default() };
-    let report = match page.console.calls.look().get_rehearsal(Request::new(request)).await {
+    let report = match page.service().get_rehearsal(Request::new(request)).await {
         Ok(report) if report.get_ref().clones > 0 => report.into_inner(),
         _ => return html! {},
     };
     let end = page
         .dialog("end_rehearsal", "console-end-rehearsal", "console-end-rehearsal")
         .for_administrators()
-        .about(label)
-        .hidden("label", label)
+        .acting_on("label", label)
         .field(Field::check("force", "console-force-delete"))
         .danger(label, "console-end-rehearsal-warning");
     let verdict = if report.passed { "console-rehearsal-passed" } else { "console-rehearsal-failed" };
@@ -69,7 +68,7 @@ async fn rehearsal(page: &Page, label: &str) -> Markup {
 fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote]) -> Markup {
     let label = &plan.label;
     let dialog = |call, opener, submit| {
-        page.dialog(call, opener, submit).for_administrators().about(label).hidden("label", label)
+        page.dialog(call, opener, submit).for_administrators().acting_on("label", label)
     };
     let remote =
         || remote_choice(remotes).value(plan.machines.first().map_or("", |machine| machine.remote.as_str()));

@@ -15,9 +15,8 @@ use gemel_rpc::time::show_duration;
 
 /// `GET /replication`
 pub async fn replication(page: Page) -> Result<Response, Unavailable> {
-    let remotes = page
-        .require(page.console.calls.look().list_remotes(Request::new(ListRemotesRequest {})).await)?
-        .remotes;
+    let remotes =
+        page.require(page.service().list_remotes(Request::new(ListRemotesRequest {})).await)?.remotes;
     let mut all: Vec<_> =
         page.status.volumes.iter().filter_map(|volume| volume.replication.as_ref()).collect();
     all.sort_by_key(|own| (["ok", "transferring"].contains(&own.state.as_str()), &own.volume));
@@ -63,13 +62,7 @@ pub async fn replication(page: Page) -> Result<Response, Unavailable> {
                 .fields([Field::text("volumes", "console-volumes"), remote_choice(&remotes)]).fields(schedule(None)))
         }
     };
-    Ok(page.respond(Content {
-        title: page.label("console-replication"),
-        actions,
-        main,
-        is_live: true,
-        ..Content::default()
-    }))
+    Ok(page.respond(Content { actions, ..Content::live(page.label("console-replication"), main) }))
 }
 
 /// A replication's state, with its progress or its problem.
@@ -102,7 +95,7 @@ pub fn direction(page: &Page, own: &Replication) -> Markup {
 fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Markup> {
     let volume = &own.volume;
     let dialog = |call, opener, submit| {
-        page.dialog(call, opener, submit).for_administrators().about(volume).hidden("volume", volume)
+        page.dialog(call, opener, submit).for_administrators().acting_on("volume", volume)
     };
     let pause = if own.paused { "console-resume-replication" } else { "console-pause-replication" };
     let remove = dialog("remove_replication", "console-remove-title", "console-remove")
@@ -160,9 +153,8 @@ fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Markup> {
 
 fn remote_row(page: &Page, remote: &Remote) -> Vec<Markup> {
     let (name, words) = (&remote.name, page.language.words());
-    let dialog = |call, opener, submit| {
-        page.dialog(call, opener, submit).for_administrators().about(name).hidden("name", name)
-    };
+    let dialog =
+        |call, opener, submit| page.dialog(call, opener, submit).for_administrators().acting_on("name", name);
     let bandwidth = if remote.bandwidth.is_empty() { "none" } else { &remote.bandwidth };
     let buttons = row_actions(html! {
         (dialog("set_remote", "console-remote-limits-title", "console-save").help("console-remote-limits-help")

@@ -9,7 +9,7 @@ use super::Console;
 use super::dialog::{Dialog, Field};
 use super::html::{cell, time};
 use super::layout::Page;
-use super::list::{Column, Key, Row, list};
+use super::list::{Column, Row, list};
 use super::widgets::{card, row_actions, volume_link};
 use gemel_api::management::PEER_QUERY_TIMEOUT;
 use gemel_message::message;
@@ -27,16 +27,10 @@ pub async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapsho
 
 pub fn snapshot_parts(page: &Page, volume: &Volume, snapshots: &[Snapshot]) -> Markup {
     let columns: [Column<Snapshot>; 7] = [
-        Column::<Snapshot>::sorted(page.label("console-created"), "created", |snapshot| {
-            Key::Number(snapshot.taken_ms)
-        })
-        .largest_first(),
-        Column::sorted(page.label("console-name"), "name", |snapshot| Key::text(&snapshot.name)),
+        Column::by_largest(page.label("console-created"), "created", |snapshot| snapshot.taken_ms),
+        Column::by_text(page.label("console-name"), "name", |snapshot| &snapshot.name),
         Column::plain(page.label("console-type")),
-        Column::<Snapshot>::sorted(page.label("console-frees"), "frees", |snapshot| {
-            Key::Number(snapshot.unique_bytes())
-        })
-        .largest_first(),
+        Column::by_largest(page.label("console-frees"), "frees", |snapshot| snapshot.unique_bytes()),
         Column::plain(page.label("console-protected-until")),
         Column::plain(page.label("console-clones")),
         Column::plain(""),
@@ -52,8 +46,7 @@ pub fn snapshot_parts(page: &Page, volume: &Volume, snapshots: &[Snapshot]) -> M
 
 pub fn create_dialog<'a>(page: &'a Page, volume: &str) -> Dialog<'a> {
     page.dialog("create_snapshot", "console-create-snapshot-title", "console-create")
-        .about(volume)
-        .hidden("volume", volume)
+        .acting_on("volume", volume)
         .fields([
             Field::text("name", "console-snapshot-name").optional(),
             Field::date("protected_until_ms", "console-protect-until").optional(),
@@ -63,7 +56,7 @@ pub fn create_dialog<'a>(page: &'a Page, volume: &str) -> Dialog<'a> {
 
 /// Clones the volume's current state, unless the caller adds a snapshot or a time.
 pub fn clone_dialog<'a>(page: &'a Page, volume: &str, opener: &'static str) -> Dialog<'a> {
-    let dialog = page.dialog("clone_volume", opener, "console-clone").about(volume).hidden("volume", volume);
+    let dialog = page.dialog("clone_volume", opener, "console-clone").acting_on("volume", volume);
     dialog.fields([
         Field::text("name", "console-clone-name"),
         Field::text("size_bytes", "console-clone-size").optional(),
@@ -78,7 +71,7 @@ fn roll_back_dialog<'a>(
     select: impl FnOnce(Dialog<'a>) -> Dialog<'a>,
 ) -> Dialog<'a> {
     let dialog = page.dialog("roll_back_snapshot", opener, "console-roll-back").for_administrators();
-    select(dialog.about(volume).hidden("volume", volume))
+    select(dialog.acting_on("volume", volume))
         .field(Field::check("force", "console-force-roll-back"))
         .field(Field::check("discard", "console-discard-contents"))
         .danger(volume, "console-roll-back-warning")
@@ -89,8 +82,7 @@ fn row(page: &Page, volume: &str, snapshot: &Snapshot) -> Row {
     let buttons = match snapshot.only_on.as_str() {
         "" => row_actions(html! {
             (clone_dialog(page, volume, "console-clone-title").about(&whole).hidden("snapshot", name))
-            (page.dialog("allow_access", "console-export-title", "console-allow").about(&whole)
-                .hidden("volume", &whole).hidden("read_only", true).help("console-export-help")
+            (page.dialog("allow_access", "console-export-title", "console-allow").acting_on("volume", &whole).hidden("read_only", true).help("console-export-help")
                 .field(Field::text("initiator", "console-initiator-or-group")))
             (roll_back_dialog(page, volume, "console-roll-back-title", |dialog| dialog.about(&whole).hidden("name", name)))
             (page.dialog("delete_snapshot", "console-delete-title", "console-delete").for_administrators().about(&whole)
@@ -136,7 +128,7 @@ fn schedule_part(page: &Page, volume: &Volume) -> Markup {
     let head = ["console-schedule-interval", "console-schedule-keep", "console-schedule-protection", ""];
     let set =
         page.dialog("set_snapshot_schedule", "console-schedule-title", "console-save").for_administrators();
-    let set = set.about(name).hidden("volume", name).fields([
+    let set = set.acting_on("volume", name).fields([
         Field::text("schedule.every_seconds", "console-schedule-interval-field"),
         Field::text("schedule.keep", "console-schedule-keep"),
         Field::text("schedule.protect_seconds", "console-schedule-protection-field").optional(),
@@ -152,10 +144,8 @@ fn window_part(page: &Page, volume: &Volume) -> Markup {
     let window = if is_on { length(volume.retention_seconds) } else { String::new() };
     let set =
         page.dialog("set_retention_window", "console-retention-title", "console-save").for_administrators();
-    let set = set
-        .about(name)
-        .hidden("volume", name)
-        .field(Field::text("seconds", "console-retention-field").value(window));
+    let set =
+        set.acting_on("volume", name).field(Field::text("seconds", "console-retention-field").value(window));
     let set = set.fields(is_on.then(|| Field::confirmation("console-retention-warning", name).optional()));
     let when = || Field::time("at_ms", "console-point-in-time");
     let body = html! {

@@ -40,7 +40,7 @@ pub type Answer = (Grade, String);
 pub async fn status(page: Page) -> Result<Response, Unavailable> {
     page.require_status()?;
     let (status, words) = (&page.status, page.language.words());
-    let activities = page.console.calls.look().activities().await;
+    let activities = page.service().activities().await;
     let chosen = page.query.get("days").parse().ok();
     let days = PERIODS.map(|(days, _)| days).into_iter().find(|days| Some(*days) == chosen).unwrap_or(0);
     let periods =
@@ -49,13 +49,7 @@ pub async fn status(page: Page) -> Result<Response, Unavailable> {
         (overview(status, words, warning_percent(&page.console)))
         (card(page.label("console-performance"), tabs(page.label("console-period"), periods), activity(status, words, &activities, days)))
     };
-    Ok(page.respond(Content {
-        title: page.label("console-status"),
-        main,
-        is_live: true,
-        has_charts: true,
-        ..Content::default()
-    }))
+    Ok(page.respond(Content { has_charts: true, ..Content::live(page.label("console-status"), main) }))
 }
 
 /// Everything above the charts.

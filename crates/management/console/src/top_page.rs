@@ -34,7 +34,7 @@ pub async fn top(page: Page) -> Response {
     let (volume, initiator) = (page.query.get("volume"), page.query.get("initiator"));
     let load = |seconds| {
         let request = GetLoadRequest { seconds, volume: volume.to_owned(), initiator: initiator.to_owned() };
-        page.console.calls.look().get_load(Request::new(request))
+        page.service().get_load(Request::new(request))
     };
     let now = async { if seconds == PERIODS[0].0 { load(0).await.ok() } else { None } };
     let main = match tokio::join!(load(seconds), now) {
@@ -56,13 +56,7 @@ pub async fn top(page: Page) -> Response {
         }
         (tabs(page.label("console-period"), periods))
     };
-    page.respond(Content {
-        title: page.label("console-load"),
-        actions,
-        main,
-        is_live: true,
-        has_charts: true,
-    })
+    page.respond(Content { actions, has_charts: true, ..Content::live(page.label("console-load"), main) })
 }
 
 /// Says which nodes a page's figures leave out.

@@ -29,7 +29,7 @@ pub async fn users(page: Page) -> Response {
     }
     let rows: Vec<_> = page.console.control.users.users().iter().map(|user| user_row(&page, user)).collect();
     let head = ["console-name", "console-role", "console-password", "console-api-tokens", ""];
-    let scopes = page.console.calls.look().list_scopes(tonic::Request::new(ListScopesRequest {})).await;
+    let scopes = page.service().list_scopes(tonic::Request::new(ListScopesRequest {})).await;
     let scopes = scopes.map(|listed| listed.into_inner().scopes).unwrap_or_default();
     let main = html! {
         section.card { p.muted { (page.label("console-roles-help")) } (page.table(&head, rows)) }
@@ -74,11 +74,11 @@ fn user_row(page: &Page, user: &User) -> Vec<Markup> {
     };
     let tokens: Vec<&str> = user.tokens.iter().map(|token| token.name.as_str()).collect();
     let buttons = row_actions(html! {
-        (page.dialog("set_user_role", "console-change-role-title", "console-save").about(name).hidden("name", name)
+        (page.dialog("set_user_role", "console-change-role-title", "console-save").acting_on("name", name)
             .field(role_field(page, Role::Administrator).value(&user.role)))
         (page.button("set_password", "console-reset-password").hidden("name", name))
         @if user.second_factor { (page.button("remove_second_factor", "console-reset-second-factor").hidden("name", name)) }
-        (page.dialog("remove_user", "console-remove-title", "console-remove").about(name).hidden("name", name)
+        (page.dialog("remove_user", "console-remove-title", "console-remove").acting_on("name", name)
             .danger(name, "console-remove-user-warning"))
     });
     vec![cell(name), cell(page.language.words().term(&user.role)), password, cell(tokens.join(", ")), buttons]

@@ -8,7 +8,7 @@ use super::dialog::{Dialog, Field};
 use super::host_pages::initiator_field;
 use super::html::{cell, hidden, time};
 use super::layout::{Content, Page, Unavailable};
-use super::list::{Column, Key, Row, list, search};
+use super::list::{Column, Row, list, search};
 use super::visitor::{EACH, EACH_FIELD};
 use super::volume_page::{labels, node_choices, state, tier_field};
 use super::widgets::{meter, node_name, row_actions, tabs, volume_link};
@@ -31,7 +31,7 @@ pub async fn volumes(page: Page) -> Result<Response, Unavailable> {
         ..Default::default()
     };
     let table = if is_deleted {
-        let listed = page.require(page.console.calls.look().list_volumes(Request::new(wanted)).await)?;
+        let listed = page.require(page.service().list_volumes(Request::new(wanted)).await)?;
         deleted_table(&page, &listed.volumes)
     } else {
         live_table(&page, page.status.volumes.iter().filter(|volume| wanted.matches(volume)).collect())
@@ -53,7 +53,7 @@ pub async fn volumes(page: Page) -> Result<Response, Unavailable> {
         }
     };
     let actions = html! { (present::dialog(&page).primary()) (create_dialog(&page)) (bulk_dialog(&page)) };
-    Ok(page.respond(Content { title, actions, main, is_live: true, ..Content::default() }))
+    Ok(page.respond(Content { actions, ..Content::live(title, main) }))
 }
 
 fn create_dialog(page: &Page) -> Dialog<'_> {
@@ -78,23 +78,13 @@ fn live_table(page: &Page, volumes: Vec<&Volume>) -> Markup {
     let select_all =
         html! { input type="checkbox" hidden data-select-all aria-label=(page.label("console-select-all")); };
     let mut columns: Vec<Column<Volume>> = vec![
-        Column::<Volume>::sorted(page.label("console-name"), "name", |volume| Key::text(&volume.name)),
+        Column::by_text(page.label("console-name"), "name", |volume| &volume.name),
         // The states are numbered from best to worst.
-        Column::<Volume>::sorted(page.label("console-state"), "state", |volume| {
-            Key::Number(volume.state.unsigned_abs().into())
-        })
-        .largest_first(),
-        Column::<Volume>::sorted(page.label("console-primary-node"), "node", |volume| {
-            Key::text(&volume.primary)
-        }),
-        Column::<Volume>::sorted(page.label("console-size"), "size", |volume| Key::Number(volume.size_bytes))
-            .largest_first(),
-        Column::<Volume>::sorted(page.label("console-used"), "used", |volume| Key::Number(volume.used_bytes))
-            .largest_first(),
-        Column::<Volume>::sorted(page.label("console-sessions"), "sessions", |volume| {
-            Key::Number(volume.sessions.into())
-        })
-        .largest_first(),
+        Column::by_largest(page.label("console-state"), "state", |volume| volume.state.unsigned_abs().into()),
+        Column::by_text(page.label("console-primary-node"), "node", |volume| &volume.primary),
+        Column::by_largest(page.label("console-size"), "size", |volume| volume.size_bytes),
+        Column::by_largest(page.label("console-used"), "used", |volume| volume.used_bytes),
+        Column::by_largest(page.label("console-sessions"), "sessions", |volume| volume.sessions.into()),
         Column::plain(page.label("console-labels")),
     ];
     if can_select {
@@ -119,13 +109,9 @@ fn live_table(page: &Page, volumes: Vec<&Volume>) -> Markup {
 
 fn deleted_table(page: &Page, volumes: &[Volume]) -> Markup {
     let columns: [Column<Volume>; 5] = [
-        Column::<Volume>::sorted(page.label("console-name"), "name", |volume| Key::text(&volume.name)),
-        Column::<Volume>::sorted(page.label("console-size"), "size", |volume| Key::Number(volume.size_bytes))
-            .largest_first(),
-        Column::<Volume>::sorted(page.label("console-deleted-at"), "deleted", |volume| {
-            Key::Number(volume.deleted_ms())
-        })
-        .largest_first(),
+        Column::by_text(page.label("console-name"), "name", |volume| &volume.name),
+        Column::by_largest(page.label("console-size"), "size", |volume| volume.size_bytes),
+        Column::by_largest(page.label("console-deleted-at"), "deleted", |volume| volume.deleted_ms()),
         Column::plain(page.label("console-kept-until")),
         Column::plain(""),
     ];
@@ -134,7 +120,7 @@ fn deleted_table(page: &Page, volumes: &[Volume]) -> Markup {
         let undelete =
             page.button("undelete_volume", "console-undelete").hidden("name", name).then("/volumes");
         let purge = page.dialog("purge_volume", "console-purge-title", "console-purge").for_administrators();
-        let purge = purge.about(name).hidden("name", name).danger(name, "console-purge-warning");
+        let purge = purge.acting_on("name", name).danger(name, "console-purge-warning");
         let until = volume
             .purge_ms
             .map_or_else(|| page.text(&message!("console-needed-by", clone = volume.needed_by)), time);
@@ -203,11 +189,8 @@ fn bulk_dialog(page: &Page) -> Markup {
             (dialog.field(Field::text("labels", "console-add-labels-field")), "name")
         }
         "protect" => {
-            let names: Vec<String> = page
-                .console
-                .control
-                .core
-                .look(|state| state.policies().keys().map(ToString::to_string).collect());
+            let names: Vec<String> =
+                page.console.control.core.state().policies().keys().map(ToString::to_string).collect();
             let dialog = page
                 .dialog("attach_policy", "console-protect-title", "console-save")
                 .hidden("volumes", selected.join(","));

@@ -26,7 +26,7 @@ use gemel_rpc::time::show_duration;
 
 /// `GET /volumes/NAME`
 pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
-    let calls = page.console.calls.look();
+    let calls = page.service();
     let volume = match calls.get_volume(Request::new(GetVolumeRequest { name: name.clone() })).await {
         Ok(volume) => volume.into_inner(),
         Err(refusal) => {
@@ -64,13 +64,13 @@ pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
     };
     let actions = html! {
         (create_dialog(&page, name).primary())
-        (resize_dialog(&page, &volume, "console-expand-title", "console-expand")
+        (dialog(&page, &volume, "resize_volume", "console-expand-title", "console-expand")
             .field(Field::text("size_bytes", "console-new-size-or-growth").value(exact(volume.size_bytes))))
         (clone_dialog(&page, name, "console-clone-title"))
         a.button href={ "/top?volume=" (name) } { (page.label("console-load")) }
         (host_commands::dialog(&page, &volume, &access, &hosts))
     };
-    page.respond(Content { title: name, actions, main, is_live: true, ..Content::default() })
+    page.respond(Content { actions, ..Content::live(name, main) })
 }
 
 /// A volume's state, with the progress of a resync.
@@ -153,9 +153,7 @@ fn compression(page: &Page, volume: &Volume) -> Markup {
 
 /// The choice between compression and none.
 pub fn compression_field(page: &Page, label: &'static str, is_on: bool) -> Field {
-    let choice =
-        |is_on: bool| (if is_on { "true" } else { "false" }, page.language.words().yes_or_no(Some(is_on)));
-    Field::choice("compress", label, [true, false].map(choice)).value(is_on)
+    Field::choice("compress", label, page.switch([true, false])).value(is_on)
 }
 
 /// What a host needs to find the volume.
@@ -251,16 +249,7 @@ fn dialog<'a>(
     opener: &'static str,
     submit: &'static str,
 ) -> Dialog<'a> {
-    page.dialog(call, opener, submit).about(&volume.name).hidden("name", &volume.name)
-}
-
-fn resize_dialog<'a>(
-    page: &'a Page,
-    volume: &Volume,
-    opener: &'static str,
-    submit: &'static str,
-) -> Dialog<'a> {
-    dialog(page, volume, "resize_volume", opener, submit)
+    page.dialog(call, opener, submit).acting_on("name", &volume.name)
 }
 
 fn describe_dialogs(page: &Page, volume: &Volume) -> Markup {
@@ -298,7 +287,7 @@ fn settings(page: &Page, volume: &Volume) -> Markup {
         } @else if !volume.origin.is_empty() && !volume.snapshot_export {
             (dialog(page, volume, "detach_clone", "console-detach-title", "console-detach").help("console-detach-help"))
         }
-        (resize_dialog(page, volume, "console-shrink-title", "console-shrink").for_administrators().hidden("shrink", true)
+        (dialog(page, volume, "resize_volume", "console-shrink-title", "console-shrink").for_administrators().hidden("shrink", true)
             .field(Field::text("size_bytes", "console-new-size").value(exact(volume.size_bytes)))
             .danger(name, "console-shrink-warning"))
         (dialog(page, volume, "delete_volume", "console-delete-title", "console-delete").for_administrators().then("/volumes")

@@ -277,10 +277,8 @@ impl Alerts {
     }
 
     fn sender(&self) -> Sender {
-        let cluster = self
-            .control
-            .core
-            .look(|state| state.cluster().map_or_else(String::new, |cluster| cluster.name.to_string()));
+        let cluster =
+            self.control.core.state().cluster().map_or_else(String::new, |cluster| cluster.name.to_string());
         let (node, console) = (self.control.core.node().to_string(), self.console.clone());
         Sender { cluster, node, console, now_ms: now_ms() }
     }

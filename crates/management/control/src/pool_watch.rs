@@ -63,7 +63,7 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
                 tracing::warn!(error, "cannot save the pool usage samples");
             }
             control.disks.set_forecast(growth.forecast(now_ms, used, capacity));
-            let thresholds = control.core.look(|state| state.settings().space_thresholds_percent());
+            let thresholds = control.core.state().settings().space_thresholds_percent();
             let next = level.after(used, capacity, thresholds);
             report_level(&events, control.core.node().as_str(), (level, next), (used, capacity));
             level = next;

@@ -7,10 +7,7 @@ impl Call for messages::GetStatusRequest {
     const ROUTES: &[Route] =
         &[get("/status"), get("/nodes/{node}").item("get_node", &[("nodes", &[("node", "name")])])];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
         answer.volumes.retain(|volume| tenant.shows(volume));
@@ -49,10 +46,7 @@ impl Call for messages::GetClusterRequest {
     const ROUTES: &[Route] =
         &[get("/cluster"), get("/members/{name}").item("get_member", &[("members", BY_NAME)])];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(service.cluster()))
@@ -170,7 +164,6 @@ impl Call for messages::ShutdownClusterRequest {
 }
 
 impl Call for messages::StopVolumesRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
@@ -184,7 +177,6 @@ impl Call for messages::StopVolumesRequest {
 }
 
 impl Call for messages::GetBackupRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
@@ -197,7 +189,6 @@ impl Call for messages::GetBackupRequest {
 }
 
 impl Call for messages::CreateAdministratorRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
@@ -237,7 +228,6 @@ impl Call for messages::CreateJoinTokenRequest {
 }
 
 impl Call for messages::GetActivityRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {

@@ -4,7 +4,6 @@ use super::*;
 use gemel_control::control::now_ms;
 
 impl Call for messages::GetConfigurationRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {

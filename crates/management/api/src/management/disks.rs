@@ -137,10 +137,7 @@ impl Call for messages::ExpandPoolRequest {
 impl Call for messages::GetPoolRequest {
     const ROUTES: &[Route] = &[get("/pool")];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     fn filter(answer: &mut Self::Response, _: &Tenant) {
         (answer.disks, answer.unused_disks, answer.scrub) = Default::default();

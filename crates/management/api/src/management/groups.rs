@@ -95,7 +95,6 @@ impl Call for messages::CloneGroupRequest {
 }
 
 impl Call for messages::GetGroupSourcesRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Administrator;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
@@ -104,7 +103,6 @@ impl Call for messages::GetGroupSourcesRequest {
 }
 
 impl Call for messages::JoinCutRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Administrator;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {

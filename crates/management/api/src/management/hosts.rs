@@ -30,10 +30,7 @@ impl Call for messages::ListNamedHostsRequest {
         get("/named-hosts/{name}").item("get_named_host", &[("hosts", BY_NAME)]),
     ];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
         answer.hosts.retain(|host| tenant.may_map_to(&format!("host:{}", host.name)));
@@ -108,7 +105,6 @@ impl Call for messages::RemoveHostRequest {
 }
 
 impl Call for messages::CatchUpRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
@@ -132,7 +128,6 @@ impl Call for messages::AcknowledgeHostRequest {
 }
 
 impl Call for messages::GetSessionsRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
@@ -335,10 +330,7 @@ impl Call for messages::ListHostGroupsRequest {
         get("/host-groups/{name}").item("get_host_group", &[("groups", BY_NAME)]),
     ];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
         answer.groups.retain(|group| tenant.may_map_to(&format!("group:{}", group.name)));

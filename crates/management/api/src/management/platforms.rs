@@ -11,10 +11,7 @@ use gemel_control::control::scopes::PeerUsage;
 impl Call for messages::GetCallerRequest {
     const ROUTES: &[Route] = &[get("/caller")];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(Ok(messages::Caller {
@@ -29,10 +26,7 @@ impl Call for messages::GetCallerRequest {
 impl Call for messages::GetCapacityRequest {
     const ROUTES: &[Route] = &[get("/capacity")];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let theirs = service.ask_other(messages::GetPoolRequest::default());
@@ -141,10 +135,7 @@ impl Call for messages::ReleaseLunsRequest {
 impl Call for messages::ListScopesRequest {
     const ROUTES: &[Route] = &[get("/scopes").list("scopes", &["label"])];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (mut scopes, own) = (service.control.scopes.list(), request.extensions().get::<Scope>());

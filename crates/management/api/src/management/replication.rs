@@ -27,10 +27,7 @@ impl Call for messages::CreateRemoteTokenRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let create = async {
-            let (needed, present) = (REPLICATION_FORMAT, service.control.core.look(ControlState::format));
-            if present < needed {
-                return Err(Rejection::NewerFormat { needed, present }.into());
-            }
+            service.control.core.check_format(REPLICATION_FORMAT)?;
             let listening = service.replication.listen().await?;
             let port = listening
                 .first()
@@ -69,8 +66,7 @@ impl Call for messages::AddRemoteRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let cluster =
-            service.control.core.look(|state| state.cluster().map(|cluster| cluster.name.to_string()));
+        let cluster = service.control.core.state().cluster().map(|cluster| cluster.name.to_string());
         let pair = |identity, token| links::pair(identity, token, cluster.unwrap_or_default());
         service.control.remotes.add_remote(request.get_ref(), pair).await.map_err(status)?;
         // It has just responded.

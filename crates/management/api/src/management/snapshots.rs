@@ -273,8 +273,7 @@ async fn existing(
     volume: &str,
     name: &str,
 ) -> Result<Option<messages::Snapshot>, Status> {
-    let wanted =
-        messages::ListSnapshotsRequest { volume: volume.to_owned(), only_here: false, ..Default::default() };
+    let wanted = messages::ListSnapshotsRequest { volume: volume.to_owned(), ..Default::default() };
     let listed = messages::ListSnapshotsRequest::run(service, Request::new(wanted)).await?.into_inner();
     Ok(listed.snapshots.into_iter().find(|snapshot| snapshot.name == name && snapshot.volume == volume))
 }

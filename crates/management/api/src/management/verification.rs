@@ -42,7 +42,6 @@ impl Call for messages::GetVerificationRequest {
 }
 
 impl Call for messages::VerifyPartRequest {
-    const ROUTES: &[Route] = &[];
     const ROLE: Role = Role::Administrator;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {

@@ -141,10 +141,7 @@ impl Call for messages::CloneVolumeRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        let origin = match tenant.retained(&self.volume) {
-            Some(record) => record,
-            None => tenant.volume(&self.volume)?,
-        };
+        let origin = tenant.retained(&self.volume).map_or_else(|| tenant.volume(&self.volume), Ok)?;
         if self.size_bytes == 0 {
             self.size_bytes = origin.size_bytes;
         }

@@ -75,10 +75,7 @@ impl Call for messages::CreateVolumeRequest {
 impl Call for messages::ListVolumesRequest {
     const ROUTES: &[Route] = &[get("/volumes").list("volumes", &["name"])];
     const ROLE: Role = Role::Viewer;
-
-    fn restrict(&mut self, _: &Tenant) -> Allowed {
-        Ok(None)
-    }
+    const IS_OPEN_TO_SCOPES: bool = true;
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
         answer.volumes.retain(|volume| tenant.shows(volume));

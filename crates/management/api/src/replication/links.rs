@@ -125,7 +125,7 @@ impl Links {
                 let control = self.control.clone();
                 let incoming = limit_guests(incoming, move |certificates| {
                     let key = certificates.first().and_then(gemel_peer::tls::fingerprint);
-                    key.is_some_and(|key| control.core.look(|state| state.remote_with_key(&key).is_some()))
+                    key.is_some_and(|key| control.core.state().remote_with_key(&key).is_some())
                 });
                 let routes = Service { control: self.control.clone(), jobs: self.jobs.clone() }.into_routes();
                 listeners.push(spawn_local(async move {
@@ -144,19 +144,18 @@ impl Links {
     pub(super) fn connected(&self) -> Vec<RemoteName> {
         let (reached, standby) = (self.reached.borrow(), self.standby.borrow());
         let callers = standby.iter().filter(|(_, (outgoing, _))| !outgoing.is_closed());
-        let callers = callers
-            .filter_map(|((key, _), _)| self.control.core.look(|state| state.remote_with_key(key).cloned()));
+        let callers =
+            callers.filter_map(|((key, _), _)| self.control.core.state().remote_with_key(key).cloned());
         reached.iter().map(|(remote, ..)| remote.clone()).chain(callers).collect()
     }
 
     pub(super) fn routes(&self, remote: &RemoteName) -> usize {
-        let addresses =
-            self.control.core.look(|state| state.remote(remote).map_or(0, |remote| remote.addresses.len()));
+        let addresses = self.control.core.state().remote(remote).map_or(0, |remote| remote.addresses.len());
         if addresses == 0 { CALLER_ROUTES } else { addresses }
     }
 
     pub(super) async fn connect(&self, name: &RemoteName, route: usize) -> Result<Link, Failure> {
-        let remote = self.control.core.look(|state| state.remote(name).cloned())?;
+        let remote = self.control.core.state().remote(name).cloned()?;
         let Some(address) = remote.addresses.get(route) else {
             // The remote opens a new standby stream as soon as one is used.
             for _ in 0..STANDBY_WAIT.as_millis() / 20 {
@@ -255,8 +254,7 @@ impl Service {
     ) -> Result<Response<Answers<ReplicationFrame>>, Status> {
         let unknown = || gemel_rpc::error::status(Code::PermissionDenied, message!("remote-not-paired"));
         let key = key_of(&request).ok_or_else(unknown)?;
-        let remote =
-            self.control.core.look(|state| state.remote_with_key(&key).cloned()).ok_or_else(unknown)?;
+        let remote = self.control.core.state().remote_with_key(&key).cloned().ok_or_else(unknown)?;
         let ((outgoing, frames), incoming) = (channel(), request.into_inner());
         if let Some(jobs) = self.jobs.upgrade() {
             // Without the replicator, the stream just ends.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
-use crate::error::CliError;
+use crate::error::{CliError, Context};
 use crate::image::progress::Progress;
 use crate::test_host::POLL_INTERVAL;
 use gemel_load::{Endpoint, Load, LoadError, Measurement, Status, WHOLE_VOLUME, Workload};
@@ -74,16 +74,15 @@ async fn with_load<T: Send + 'static>(
         // The receiver is gone after an interruption.
         let _ = sender.send(result);
     });
-    thread.map_err(|error| CliError::Local(format!("cannot start the load generator: {error}")))?;
+    thread.or_cannot("start the load generator")?;
     let result = receiver.await.map_err(|_| CliError::Local("the load generator failed".to_owned()))?;
     result.map_err(|error| match error {
         LoadError::Connection(_) => CliError::Unreachable(format!(
             "{error}; this machine must be able to reach {portal}, or use --portal to choose another portal"
         )),
         LoadError::Command { status: RESERVATION_CONFLICT, .. }
-        | LoadError::Status(Status::RESERVATION_CONFLICT) => CliError::Refused(
-            "a host has reserved the volume for exclusive access; measure a clone or a temporary volume"
-                .to_owned(),
+        | LoadError::Status(Status::RESERVATION_CONFLICT) => CliError::refused(
+            "a host has reserved the volume for exclusive access; measure a clone or a temporary volume",
         ),
         _ => CliError::Refused(format!("{portal}: {error}; see `gemel event list`")),
     })

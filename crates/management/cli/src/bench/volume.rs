@@ -59,7 +59,7 @@ impl Bench<'_> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(CliError::Refused("the temporary volume is not in sync; see `gemel status`".to_owned()))
+        Err(CliError::refused("the temporary volume is not in sync; see `gemel status`"))
     }
 
     /// The share of the first `range_bytes` that holds data, estimated from a hundred blocks.

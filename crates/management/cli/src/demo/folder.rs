@@ -6,7 +6,6 @@
 //! `DIR/demo.begun` marks the subdirectories as belonging to a demo.
 
 use std::fs::{self, File};
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
@@ -15,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::args::{InitArguments, JoinArguments, LocalArguments, MemberAddress, MemberArgument};
 use crate::cluster::configuration::{MembersConfiguration, NodeConfiguration, member, witness_text};
 use crate::cluster::paths::MemberPaths;
-use crate::error::CliError;
+use crate::error::{CliError, Context};
 use crate::local_socket;
 use gemel_cluster::name::{ClusterName, NameError, NodeName};
 use gemel_cluster::quorum::SeatKind;
@@ -112,9 +111,9 @@ impl DemoDirectory {
     /// Creates or opens the directory at `path`, and locks it against other demos.
     pub fn prepare(path: &Path) -> Result<Self, CliError> {
         let path = absolute(path)?;
-        fs::create_dir_all(&path).map_err(|error| local("create the directory", &path, &error))?;
+        fs::create_dir_all(&path).or_cannot_use("create the directory", &path)?;
         let lock_path = path.join("demo.lock");
-        let lock = File::create(&lock_path).map_err(|error| local("create", &lock_path, &error))?;
+        let lock = File::create(&lock_path).or_cannot_use("create", &lock_path)?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
             CliError::Refused(format!(
                 "another demo is running in {}; stop it, or choose a different --dir",
@@ -167,11 +166,10 @@ impl DemoDirectory {
 
     /// Saves the settings atomically.
     pub fn write_settings(&self, settings: &Settings) -> Result<(), CliError> {
-        let text = serde_json::to_string(settings)
-            .map_err(|error| CliError::Local(format!("cannot write the demo's settings: {error}")))?;
+        let text = serde_json::to_string(settings).or_cannot("write the demo's settings")?;
         let (new, path) = (self.path.join("demo.json.new"), self.path.join("demo.json"));
-        fs::write(&new, text).map_err(|error| local("write", &new, &error))?;
-        fs::rename(&new, &path).map_err(|error| local("write", &path, &error))
+        fs::write(&new, text).or_cannot_use("write", &new)?;
+        fs::rename(&new, &path).or_cannot_use("write", &path)
     }
 
     /// Creates the members' directories and the nodes' sparse disks, after removing the files of an interrupted
@@ -184,17 +182,17 @@ impl DemoDirectory {
                 format!("{} exists and is not part of a demo: choose a different --dir", home.display());
             return Err(CliError::Refused(reason));
         }
-        File::create(&marker).map_err(|error| local("create", &marker, &error))?;
+        File::create(&marker).or_cannot_use("create", &marker)?;
         for seat in demo_members(nodes) {
             let home = self.path.join(seat.name);
             if home.exists() {
-                fs::remove_dir_all(&home).map_err(|error| local("remove", &home, &error))?;
+                fs::remove_dir_all(&home).or_cannot_use("remove", &home)?;
             }
-            fs::create_dir_all(&home).map_err(|error| local("create the directory", &home, &error))?;
+            fs::create_dir_all(&home).or_cannot_use("create the directory", &home)?;
             for number in (1..=disks).filter(|_| seat.is_node()) {
                 let path = self.file(seat, &format!("disk-{number}.img"));
-                let file = File::create(&path).map_err(|error| local("create the disk", &path, &error))?;
-                file.set_len(size_bytes).map_err(|error| local("resize the disk", &path, &error))?;
+                let file = File::create(&path).or_cannot_use("create the disk", &path)?;
+                file.set_len(size_bytes).or_cannot_use("resize the disk", &path)?;
             }
         }
         Ok(())
@@ -293,7 +291,7 @@ impl DemoDirectory {
                 .text(),
             };
             let path = &places.configuration;
-            fs::write(path, text).map_err(|error| local("write", path, &error))?;
+            fs::write(path, text).or_cannot_use("write", path)?;
             self.configure_replication(seat, *ports, *nodes)?;
         }
         Ok(())
@@ -305,15 +303,14 @@ impl DemoDirectory {
             return Ok(());
         }
         let (path, address) = (self.configuration(seat), address(seat, ports.replication(nodes))?);
-        let text =
-            gemel_service::small_file::read_text(&path).map_err(|error| local("read", &path, &error))?;
+        let text = gemel_service::small_file::read_text(&path).or_cannot_use("read", &path)?;
         let text = format!("{text}\n[replication]\nlisten = [\"{address}\"]\n");
-        fs::write(&path, text).map_err(|error| local("write", &path, &error))
+        fs::write(&path, text).or_cannot_use("write", &path)
     }
 
     /// Deletes the directory and its contents.
     pub fn remove(self) -> Result<(), CliError> {
-        fs::remove_dir_all(&self.path).map_err(|error| local("remove", &self.path, &error))
+        fs::remove_dir_all(&self.path).or_cannot_use("remove", &self.path)
     }
 }
 
@@ -386,11 +383,7 @@ const FIRST_CANDIDATE: u16 = 20_000;
 const CANDIDATES: u32 = 3_000;
 
 fn absolute(path: &Path) -> Result<PathBuf, CliError> {
-    std::path::absolute(path).map_err(|error| local("find", path, &error))
-}
-
-fn local(what: &str, path: &Path, error: &io::Error) -> CliError {
-    CliError::Local(format!("cannot {what} {}: {error}", path.display()))
+    std::path::absolute(path).or_cannot_use("find", path)
 }
 
 #[cfg(test)]

@@ -8,13 +8,11 @@ mod folder;
 mod node;
 mod probe;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-
 use super::args::{DemoArguments, DemoVerb};
-use super::error::CliError;
+use super::error::{CliError, Context};
 use super::{client, cluster};
 use crate::client::Client;
 use folder::{DemoDirectory, DemoMember, Ports, Settings};
@@ -86,8 +84,7 @@ async fn restart(name: &str, dir: &Path) -> Result<(), CliError> {
 
 async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
     // From here on, a signal shuts the demo down cleanly, leaving no processes or temporary files.
-    let mut stop =
-        StopSignals::catch().map_err(|error| CliError::Local(format!("cannot handle signals: {error}")))?;
+    let mut stop = StopSignals::catch().or_cannot("handle signals")?;
     let (dir, temporary) = match &arguments.dir {
         Some(dir) => (dir.clone(), false),
         None => (std::env::temp_dir().join(format!("gemel-demo-{}", std::process::id())), true),
@@ -160,17 +157,13 @@ async fn serve(
         }
         Err(status) => return Err(status.into()),
     };
-    let everyone = AllowAccessRequest {
-        volume: VOLUME.to_owned(),
-        initiator: "*".to_owned(),
-        read_only: false,
-        ..Default::default()
-    };
+    let everyone =
+        AllowAccessRequest { volume: VOLUME.to_owned(), initiator: "*".to_owned(), ..Default::default() };
     client.allow_access(everyone).await?;
     let primary = members.iter().find(|member| member.seat.name == volume.primary).unwrap_or(&members[0]);
     wait_for_login(ports, &volume.target, primary).await?;
     let link = create_first_user(&mut client, primary.seat, ports).await?;
-    print_flushed(&Summary::new(folder, nodes, ports, (primary.seat, &volume), link).text())?;
+    print_flushed(&summary(folder, &settings, primary.seat, &volume, link))?;
     print_flushed("ready\n")?;
     watch(members).await
 }
@@ -184,12 +177,8 @@ async fn create_first_user(
     if !client.list_users(ListUsersRequest {}).await?.into_inner().users.is_empty() {
         return Ok(None);
     }
-    let request = AddUserRequest {
-        name: "admin".to_owned(),
-        role: "administrator".to_owned(),
-        password: String::new(),
-        ..AddUserRequest::default()
-    };
+    let request =
+        AddUserRequest { name: "admin".to_owned(), role: "administrator".to_owned(), ..Default::default() };
     let access = client.add_user(request).await?.into_inner();
     Ok(Some(format!("https://{}:{}{}", seat.address, ports.console(), access.link)))
 }
@@ -332,81 +321,47 @@ async fn wait_before_retry(started: Instant, node: &Node<'_>, reason: &str) -> R
     Ok(())
 }
 
-/// The summary that a running demo prints.
-#[derive(Serialize)]
-struct Summary {
-    nodes: u32,
-    node: &'static str,
-    dir: PathBuf,
-    portal: String,
-    url: String,
-    console: String,
-    /// Where the first user sets a password.
+/// The summary that a running demo prints. `first_visit` is where the first user sets a password.
+fn summary(
+    folder: &DemoDirectory,
+    settings: &Settings,
+    primary: &DemoMember,
+    volume: &Volume,
     first_visit: Option<String>,
-    management: String,
-    target: String,
-    size_bytes: u64,
-}
-
-impl Summary {
-    fn new(
-        folder: &DemoDirectory,
-        nodes: u32,
-        ports: Ports,
-        (primary, volume): (&DemoMember, &Volume),
-        first_visit: Option<String>,
-    ) -> Self {
-        let address = primary.address;
-        let portal = format!("{address}:{}", ports.iscsi());
-        Self {
-            nodes,
-            node: primary.name,
-            dir: folder.path().to_owned(),
-            url: format!("iscsi://{portal}/{}/0", volume.target),
-            portal,
-            console: format!("https://{address}:{}/", ports.console()),
-            first_visit,
-            management: format!("{address}:{}", ports.members()),
-            target: volume.target.clone(),
-            size_bytes: volume.size_bytes,
-        }
-    }
-
-    fn text(&self) -> String {
-        let gemel = format!("gemel --cluster {}", self.management);
-        format!(
-            "gemel demo: {what}\n\
-             \x20 folder    {dir}\n\
-             \x20 portal    {portal}\n\
-             \x20 volume    {VOLUME}, {size}, {target} LUN 0\n\
-             \x20 url       {url}\n\
-             \x20 console   {console}\n\
-             {first_visit}\
-             \n\
-             Try these in another terminal:\n\
-             \x20 iscsi-ls -s iscsi://{portal}\n\
-             \x20 qemu-img convert -n -O raw disk.img {url}\n\
-             \x20 {gemel} status\n\
-             \x20 {gemel} volume create data --size 10G\n\
-             \x20 kill -9 $(cat {dir}/{node}/gemeld.pid); gemel demo restart {node} --dir {dir}\n\
-             Press Ctrl-C to stop the demo.\n",
-            dir = self.dir.display(),
-            portal = self.portal,
-            size = show_size(self.size_bytes),
-            target = self.target,
-            url = self.url,
-            console = self.console,
-            first_visit = match &self.first_visit {
-                Some(link) => format!(
-                    "\x20 sign in   {link}\n\
-                     \x20           one-time link for user admin; the browser will warn about the demo's certificate\n"
-                ),
-                None => String::new(),
-            },
-            node = self.node,
-            what = if self.nodes == 1 { "one node, no mirror" } else { "two nodes and a witness" },
-        )
-    }
+) -> String {
+    let (address, ports, target) = (primary.address, settings.ports, &volume.target);
+    let portal = format!("{address}:{}", ports.iscsi());
+    let url = format!("iscsi://{portal}/{target}/0");
+    let console = format!("https://{address}:{}/", ports.console());
+    let gemel = format!("gemel --cluster {address}:{}", ports.members());
+    format!(
+        "gemel demo: {what}\n\
+         \x20 folder    {dir}\n\
+         \x20 portal    {portal}\n\
+         \x20 volume    {VOLUME}, {size}, {target} LUN 0\n\
+         \x20 url       {url}\n\
+         \x20 console   {console}\n\
+         {first_visit}\
+         \n\
+         Try these in another terminal:\n\
+         \x20 iscsi-ls -s iscsi://{portal}\n\
+         \x20 qemu-img convert -n -O raw disk.img {url}\n\
+         \x20 {gemel} status\n\
+         \x20 {gemel} volume create data --size 10G\n\
+         \x20 kill -9 $(cat {dir}/{node}/gemeld.pid); gemel demo restart {node} --dir {dir}\n\
+         Press Ctrl-C to stop the demo.\n",
+        dir = folder.path().display(),
+        size = show_size(volume.size_bytes),
+        first_visit = match first_visit {
+            Some(link) => format!(
+                "\x20 sign in   {link}\n\
+                 \x20           one-time link for user admin; the browser will warn about the demo's certificate\n"
+            ),
+            None => String::new(),
+        },
+        node = primary.name,
+        what = if settings.nodes == 1 { "one node, no mirror" } else { "two nodes and a witness" },
+    )
 }
 
 fn print_flushed(text: &str) -> Result<(), CliError> {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::folder::{DemoDirectory, DemoMember};
-use crate::error::CliError;
+use crate::error::{CliError, Context};
 use gemel_service::terminal;
 
 /// How long a node may take to stop before it is killed.
@@ -57,10 +57,8 @@ impl<'a> Node<'a> {
     pub fn start(&self) -> Result<u32, CliError> {
         let log_path = self.log_path();
         let log = File::options().create(true).append(true).open(&log_path);
-        let log =
-            log.map_err(|error| CliError::Local(format!("cannot write {}: {error}", log_path.display())))?;
-        let for_errors =
-            log.try_clone().map_err(|error| CliError::Local(format!("cannot open the log: {error}")))?;
+        let log = log.or_cannot_use("write", &log_path)?;
+        let for_errors = log.try_clone().or_cannot("open the log")?;
         let child = Command::new(self.program()?)
             .arg("--config")
             .arg(self.configuration())
@@ -74,8 +72,7 @@ impl<'a> Node<'a> {
         let pid = child.id();
         self.child.replace(Some(child));
         let path = self.pid_file();
-        fs::write(&path, format!("{pid}\n"))
-            .map_err(|error| CliError::Local(format!("cannot write {}: {error}", path.display())))?;
+        fs::write(&path, format!("{pid}\n")).or_cannot_use("write", &path)?;
         Ok(pid)
     }
 
@@ -151,8 +148,7 @@ impl<'a> Node<'a> {
 
     /// The member's program, in the same directory as this one.
     fn program(&self) -> Result<PathBuf, CliError> {
-        let own = std::env::current_exe()
-            .map_err(|error| CliError::Local(format!("cannot determine this program's path: {error}")))?;
+        let own = std::env::current_exe().or_cannot("determine this program's path")?;
         let program = own.with_file_name(self.seat.program);
         if program.is_file() {
             return Ok(program);

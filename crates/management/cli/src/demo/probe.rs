@@ -15,10 +15,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Logs in to `target` at `portal`, then disconnects. The error says which step failed.
 pub async fn login(portal: (&str, u16), target: &str) -> Result<(), String> {
-    match timeout(LOGIN_TIMEOUT, log_in(portal, target)).await {
-        Ok(result) => result,
-        Err(_) => Err("the login timed out".to_owned()),
-    }
+    timeout(LOGIN_TIMEOUT, log_in(portal, target)).await.map_err(|_| "the login timed out")?
 }
 
 async fn log_in(portal: (&str, u16), target: &str) -> Result<(), String> {

@@ -47,8 +47,9 @@ impl Host {
     pub fn start(target: String, initiator: ChapSecret, portals: Vec<SocketAddr>) -> io::Result<Self> {
         let (seen, ends) = (Arc::<Mutex<HostStatistics>>::default(), Arc::<AtomicBool>::default());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (known, end) = (seen.clone(), ends.clone());
-        let work = move || runtime.block_on(Workload::new(target, initiator, portals, known).run(&end));
+        let (paths, stamps, end) = (portals.iter().map(|_| None).collect(), BTreeMap::new(), ends.clone());
+        let workload = Workload { target, initiator, portals, paths, active: 0, seen: seen.clone(), stamps };
+        let work = move || runtime.block_on(workload.run(&end));
         let thread = std::thread::Builder::new().name("drill".to_owned()).spawn(work)?;
         Ok(Self { seen, ends, thread: Some(thread) })
     }
@@ -94,16 +95,6 @@ struct Workload {
 }
 
 impl Workload {
-    fn new(
-        target: String,
-        initiator: ChapSecret,
-        portals: Vec<SocketAddr>,
-        seen: Arc<Mutex<HostStatistics>>,
-    ) -> Self {
-        let paths = portals.iter().map(|_| None).collect();
-        Self { target, initiator, portals, paths, active: 0, seen, stamps: BTreeMap::new() }
-    }
-
     async fn run(mut self, ends: &AtomicBool) {
         let mut turn = 0u64;
         while !ends.load(Ordering::Relaxed) {

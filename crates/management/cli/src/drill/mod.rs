@@ -18,7 +18,7 @@ use clap::Args;
 use self::cleanup::OutOfService;
 use self::host::Host;
 use self::report::{Report, Step};
-use super::error::CliError;
+use super::error::{CliError, Context};
 use super::portals;
 use super::test_host::{self, POLL_INTERVAL, Protocol};
 use crate::client::Endpoints;
@@ -100,7 +100,7 @@ pub async fn run(arguments: &DrillArguments, endpoints: Endpoints<'_>) -> Result
     let report = Report { cluster: status.cluster, time, acts: drill.acts, operations, wrong };
     if let Some(file) = &arguments.report {
         let written = std::fs::write(file, report.text());
-        written.map_err(|error| CliError::Local(format!("cannot write {}: {error}", file.display())))?;
+        written.or_cannot_use("write", file)?;
     }
     Ok(report)
 }
@@ -108,21 +108,19 @@ pub async fn run(arguments: &DrillArguments, endpoints: Endpoints<'_>) -> Result
 impl Drill<'_> {
     fn check(&mut self, status: &Status) -> Result<(), CliError> {
         if !crate::health::allows_failover(status) {
-            return Err(CliError::Refused(
-                "the cluster is not healthy: fix the problems shown by `gemel status` before a drill"
-                    .to_owned(),
+            return Err(CliError::refused(
+                "the cluster is not healthy: fix the problems shown by `gemel status` before a drill",
             ));
         }
         self.nodes = status.nodes.iter().map(|node| node.name.clone()).collect();
         if self.nodes.len() < 2 {
-            return Err(CliError::Refused("a drill requires two nodes".to_owned()));
+            return Err(CliError::refused("a drill requires two nodes"));
         }
         if (self.arguments.stop.is_some() || self.arguments.kill.is_some())
             && self.endpoints.addresses.len() < 2
         {
-            return Err(CliError::Usage(
-                "specify both nodes with --cluster A,B, because the drill stops each of them in turn"
-                    .to_owned(),
+            return Err(CliError::usage(
+                "specify both nodes with --cluster A,B, because the drill stops each of them in turn",
             ));
         }
         Ok(())
@@ -132,8 +130,7 @@ impl Drill<'_> {
     async fn drill(&mut self, portals: Vec<SocketAddr>) -> Result<(u64, u64), CliError> {
         let target = self.make_volume().await?;
         self.wait_in_sync().await?;
-        let host = Host::start(target, self.initiator.clone(), portals)
-            .map_err(|error| CliError::Local(format!("cannot start the test host: {error}")))?;
+        let host = Host::start(target, self.initiator.clone(), portals).or_cannot("start the test host")?;
         self.settle(&host).await?;
         for _ in 0..self.arguments.moves {
             let from = self.volume().await?.primary;
@@ -240,9 +237,8 @@ impl Drill<'_> {
                 return Ok(());
             }
             if began.elapsed() > RECOVERY_TIMEOUT {
-                return Err(CliError::Refused(
-                    "the cluster did not recover in time, so the drill was stopped; see `gemel status`"
-                        .to_owned(),
+                return Err(CliError::refused(
+                    "the cluster did not recover in time, so the drill was stopped; see `gemel status`",
                 ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

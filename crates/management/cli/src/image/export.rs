@@ -72,7 +72,7 @@ struct Exported {
 pub async fn export(client: &mut Client, output: Output, arguments: ExportArguments) -> Result<(), CliError> {
     let (volume, snapshot) = match arguments.source.split_once('@') {
         Some((volume, name)) if !name.is_empty() => (volume.to_owned(), Some(name.to_owned())),
-        Some(_) => return Err(CliError::Usage("specify a snapshot as VOLUME@NAME".to_owned())),
+        Some(_) => return Err(CliError::usage("specify a snapshot as VOLUME@NAME")),
         None => (arguments.source.clone(), None),
     };
     let found = client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner();
@@ -155,7 +155,7 @@ pub async fn diff(
     DiffArguments { older, newer }: DiffArguments,
 ) -> Result<(), CliError> {
     if newer.as_ref().is_some_and(|newer| newer.volume != older.volume) {
-        return Err(CliError::Usage("both snapshots must belong to the same volume".to_owned()));
+        return Err(CliError::usage("both snapshots must belong to the same volume"));
     }
     let request = ReadVolumeRequest {
         volume: older.volume,

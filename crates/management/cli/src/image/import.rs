@@ -170,7 +170,7 @@ async fn attempt(
     };
     let source = arguments.open(existing.as_ref().map(|known| known.size_bytes))?;
     if resumes && source.is_increment {
-        return Err(CliError::Usage("the import of an incremental image cannot be resumed".to_owned()));
+        return Err(CliError::usage("the import of an incremental image cannot be resumed"));
     }
     let (format, is_new_volume) = (source.format.name(), existing.is_none());
     let Volume { size_bytes, sector_bytes, .. } = match existing {

@@ -167,7 +167,7 @@ impl Accounts {
     /// Whether any user could sign in.
     #[must_use]
     pub fn is_anybody(&self) -> bool {
-        self.directory.is_some() || self.control.core.look(|state| state.users().next().is_some())
+        self.directory.is_some() || self.control.core.state().users().next().is_some()
     }
 
     /// Signs a user in and returns the session key. `code` is that of a second factor, or empty.
@@ -271,7 +271,7 @@ impl Accounts {
         self.inner.lock().throttle.refund(&keys);
         let message = message!("password-set-by-link", name, from);
         self.events.log_info("password-set", message, &[]);
-        if self.control.core.look(|state| state.second_factor(&name).is_some()) {
+        if self.control.core.state().second_factor(&name).is_some() {
             return Err(SignInError::Refused(message!("password-set-sign-in")));
         }
         self.begin(Credential::Password(name, hash), from)
@@ -370,7 +370,7 @@ impl Accounts {
     #[must_use]
     pub fn script(&self, token: &str, from: IpAddr) -> Option<Actor> {
         let (user_name, name, key) = key::parse_token(token)?;
-        let user: User = self.control.core.look(|state| state.user(&user_name).cloned())?;
+        let user: User = self.control.core.state().user(&user_name).cloned()?;
         let token = user.tokens.get(&name)?;
         let is_right = key::is_same(&token.key, &key.digest());
         let is_good = is_right && token.until_unix_ms.is_none_or(|until| now_ms() <= until);
@@ -382,7 +382,7 @@ impl Accounts {
     /// The local user with this name.
     fn user(&self, name: &str) -> Option<(UserName, User)> {
         let name: UserName = name.parse().ok()?;
-        self.control.core.look(|state| state.user(&name).cloned()).map(|user| (name, user))
+        self.control.core.state().user(&name).cloned().map(|user| (name, user))
     }
 
     fn begin(&self, proof: Credential, from: IpAddr) -> Result<String, SignInError> {
@@ -395,9 +395,7 @@ impl Accounts {
             oldest.and_then(|oldest| inner.sessions.remove(&oldest));
         }
         let second_factor = match &proof {
-            Credential::Password(name, _) => {
-                self.control.core.look(|state| state.second_factor(name).cloned())
-            }
+            Credential::Password(name, _) => self.control.core.state().second_factor(name).cloned(),
             Credential::Directory(..) => None,
         };
         let kept = StoredSession {

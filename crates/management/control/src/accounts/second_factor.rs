@@ -25,8 +25,7 @@ impl Accounts {
             .get_mut(&session.key)?
             .offered_secret
             .get_or_insert_with(|| Secret::new_stack(bytes).to_base32());
-        let cluster =
-            self.control.core.look(|state| state.cluster().map(|cluster| cluster.name.to_string()))?;
+        let cluster = self.control.core.state().cluster().map(|cluster| cluster.name.to_string())?;
         // Names need no escaping.
         Some((
             secret.clone(),
@@ -62,7 +61,7 @@ impl Accounts {
         self.use_code(&name, &present.or(offered.clone()).unwrap_or_default(), code).await?;
         self.inner.lock().throttle.refund(&keys);
         self.control.users.set_second_factor(name.as_str(), offered).await?;
-        let factor = self.control.core.look(|state| state.second_factor(&name).cloned());
+        let factor = self.control.core.state().second_factor(&name).cloned();
         if let Some(kept) = self.inner.lock().sessions.get_mut(&session.key) {
             (kept.second_factor, kept.offered_secret) = (factor, None);
         }

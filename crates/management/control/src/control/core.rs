@@ -22,6 +22,7 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
+use gemel_rpc::management::Attention;
 
 /// The control state, and what every change of it needs.
 pub struct Core {
@@ -52,7 +53,7 @@ impl Core {
     }
 
     pub(super) fn record_of(&self, name: &VolumeName) -> Result<VolumeRecord, Rejection> {
-        let found = self.look(|state| state.volume(name).cloned());
+        let found = self.state().volume(name).cloned();
         found.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))
     }
 
@@ -155,7 +156,7 @@ impl Core {
 
     /// Whether a node belongs to the cluster.
     pub fn is_member(&self, node: &NodeName) -> bool {
-        self.look(|state| state.nodes().any(|(name, _)| name == node))
+        self.state().nodes().any(|(name, _)| name == node)
     }
 
     /// The portal group of this node.
@@ -194,13 +195,13 @@ impl Core {
 
     /// The same for any format.
     pub fn check_format(&self, needed: u32) -> Result<(), Refusal> {
-        let present = self.look(ControlState::format);
+        let present = self.state().format();
         if present >= needed { Ok(()) } else { Err(Rejection::NewerFormat { needed, present }.into()) }
     }
 
     /// Ends a host's formatting of the volume, because it has finished or something else is about to write.
     pub async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        if self.look(|state| state.is_formatting(volume)) {
+        if self.state().is_formatting(volume) {
             let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
             self.change(Command::Hosts(command)).await?;
         }
@@ -225,6 +226,11 @@ impl Core {
                 Some(None) => Err(Refusal::Impossible(message!("volume-replica-incomplete", volume))),
             }
         })
+    }
+
+    /// Marks an alert as concerning this node.
+    pub(super) fn own_alert(&self, alert: Attention) -> Attention {
+        Attention { node: self.node.to_string(), ..alert }
     }
 
     /// The message that the data plane is not responding.
@@ -257,13 +263,13 @@ impl Core {
     /// The node that serves a volume.
     pub fn primary_of(&self, name: &str) -> Option<NodeName> {
         let name: VolumeName = name.parse().ok()?;
-        self.look(|state| state.volume(&name).map(|record| record.primary.clone()))
+        self.state().volume(&name).map(|record| record.primary.clone())
     }
 
     /// The same, also for a deleted volume that is retained for its snapshots.
     pub fn primary_of_source(&self, name: &str) -> Option<NodeName> {
         let name: VolumeName = name.parse().ok()?;
-        self.look(|state| state.snapshot_source(&name).map(|record| record.primary.clone()))
+        self.state().snapshot_source(&name).map(|record| record.primary.clone())
     }
 
     /// A volume that this node serves, which may be deleted and retained for its snapshots.

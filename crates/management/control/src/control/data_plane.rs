@@ -60,7 +60,7 @@ impl DataPlane {
     /// Counts the space of deleted volumes as free, and removes them from a report.
     fn hide_deleted(&self, report: &mut EngineReport) {
         let deleted: BTreeSet<VolumeId> =
-            self.core.look(|state| state.disposable_volumes().map(|record| record.id).collect());
+            self.core.state().disposable_volumes().map(|record| record.id).collect();
         let hidden = report.volumes.extract_if(.., |volume| deleted.contains(&volume.id));
         report.pool.deleted_bytes = hidden.map(|volume| self.outlook().stored_bytes(&volume)).sum();
         report.pool.used_bytes = report.pool.used_bytes.saturating_sub(report.pool.deleted_bytes);
@@ -68,16 +68,15 @@ impl DataPlane {
 
     /// The access rules with which the data plane starts.
     pub fn access_rules(&self) -> AccessRules {
-        self.core.look(|state| {
-            let mut rules = AccessRules { chap: self.secrets.chap_rules(state), ..AccessRules::default() };
-            for record in state.volumes() {
-                let VolumeAccess { allowed, write_access, pinned } = volume_access(state, record);
-                rules.allowed.push((record.id, allowed));
-                rules.write_access.extend(write_access.map(|rules| (record.id, rules)));
-                rules.pinned.extend(pinned.map(|version| (record.id, version)));
-            }
-            rules
-        })
+        let state = self.core.state();
+        let mut rules = AccessRules { chap: self.secrets.chap_rules(&state), ..AccessRules::default() };
+        for record in state.volumes() {
+            let VolumeAccess { allowed, write_access, pinned } = volume_access(&state, record);
+            rules.allowed.push((record.id, allowed));
+            rules.write_access.extend(write_access.map(|rules| (record.id, rules)));
+            rules.pinned.extend(pinned.map(|version| (record.id, version)));
+        }
+        rules
     }
 
     /// Asks the data plane for its current report, in which deleted volumes do not count.
@@ -174,7 +173,7 @@ impl DataPlane {
     /// The space to free so that the pool is no longer short of space.
     pub(super) async fn excess_bytes(&self) -> u64 {
         let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return 0 };
-        let (_, percent) = self.core.look(|state| state.settings().space_thresholds_percent());
+        let (_, percent) = self.core.state().settings().space_thresholds_percent();
         let least_free = (room.capacity_bytes / 100 * u64::from(100 - percent)).max(nearly_full_bytes(room));
         if room.free_bytes > least_free { 0 } else { self.shortage_bytes(least_free + 1).await }
     }

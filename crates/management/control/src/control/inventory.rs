@@ -94,10 +94,9 @@ impl PoolInventory {
         }
         // This node's copy of the state may be stale. After one round through the log it is current.
         for _ in 0..2 {
-            let report = self.core.look(|state| state.pool_report(&self.core.node, &inventory));
-            let reported: Vec<VolumeId> = self
-                .core
-                .look(|state| state.copies_to_report(&self.core.node, &inventory).into_keys().collect());
+            let report = self.core.state().pool_report(&self.core.node, &inventory);
+            let reported: Vec<VolumeId> =
+                self.core.state().copies_to_report(&self.core.node, &inventory).into_keys().collect();
             let epochs = |state: &ControlState| -> Vec<_> {
                 reported.iter().map(|id| state.volume_by_id(*id).map(|record| record.epoch)).collect()
             };
@@ -108,7 +107,7 @@ impl PoolInventory {
                 self.core.events.log_warning("volumes-recovered", message, &[]);
             }
             inventory.is_rolled_back = false;
-            if self.core.look(|state| state.copies_to_report(&self.core.node, &inventory).is_empty()) {
+            if self.core.state().copies_to_report(&self.core.node, &inventory).is_empty() {
                 break;
             }
         }

@@ -139,9 +139,9 @@ impl Control {
         let core = Arc::new(Core::new(config.node.clone(), machine, records, events));
         let secrets = Arc::new(Secrets::new(&core, config.pair.as_ref()));
         let data_plane = Arc::new(DataPlane::new(&core, &secrets, engine));
-        let members = Arc::new(Members::new(&core));
+        let members = Arc::new(Members { core: core.clone() });
         let users = Arc::new(Users::new(&core, &secrets));
-        let recipients = Arc::new(Recipients::new(&core, &secrets));
+        let recipients = Arc::new(Recipients { core: core.clone(), secrets: secrets.clone() });
         let hosts = Arc::new(Hosts::new(&core, &data_plane, &secrets));
         let disks = Arc::new(Disks::new(&core, &data_plane));
         let verifications = Arc::new(Verifications::new(&core, &data_plane));
@@ -153,16 +153,16 @@ impl Control {
         let imports = Arc::new(Imports::new(&core, &data_plane, &snapshots, &volumes));
         let retention = Arc::new(Retention::new(&core, &data_plane, &snapshots, &volumes, &imports));
         let policies = Arc::new(Policies::new(&core, &snapshots));
-        let scopes = Scopes::new(&core, &data_plane);
-        let remotes = Arc::new(Remotes::new(
-            &core,
-            &data_plane,
-            &secrets,
-            &inventory,
-            &snapshots,
-            &volumes,
-            activities,
-        ));
+        let scopes = Scopes { core: core.clone(), data_plane: data_plane.clone() };
+        let remotes = Arc::new(Remotes {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            secrets: secrets.clone(),
+            inventory: inventory.clone(),
+            snapshots: snapshots.clone(),
+            volumes: volumes.clone(),
+            replication_activities: activities,
+        });
         let monitor = Arc::new(Monitor {
             core: core.clone(),
             data_plane: data_plane.clone(),

@@ -15,15 +15,11 @@ use gemel_rpc::management as messages;
 
 /// The alert recipients.
 pub struct Recipients {
-    core: Arc<Core>,
-    secrets: Arc<Secrets>,
+    pub(super) core: Arc<Core>,
+    pub(super) secrets: Arc<Secrets>,
 }
 
 impl Recipients {
-    pub(super) fn new(core: &Arc<Core>, secrets: &Arc<Secrets>) -> Self {
-        Self { core: core.clone(), secrets: secrets.clone() }
-    }
-
     /// Adds an alert recipient, replacing any that has the same name.
     pub async fn set_alert(&self, request: messages::SetAlertRequest) -> Result<messages::Alert, Refusal> {
         let alert = request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required")))?;
@@ -62,15 +58,14 @@ impl Recipients {
 
     /// The alert recipients with their secrets opened. A secret that cannot be opened stays sealed.
     pub fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
-        self.core.look(|state| {
-            let targets = state.alerts().map(|(name, target)| {
-                let mut target = target.clone();
-                // The delivery reports a secret that is still sealed.
-                let _ = target.change_secrets(name, state.format(), |placed| self.secrets.open(placed));
-                (name.clone(), target)
-            });
-            targets.collect()
-        })
+        let state = self.core.state();
+        let targets = state.alerts().map(|(name, target)| {
+            let mut target = target.clone();
+            // The delivery reports a secret that is still sealed.
+            let _ = target.change_secrets(name, state.format(), |placed| self.secrets.open(placed));
+            (name.clone(), target)
+        });
+        targets.collect()
     }
 }
 
@@ -166,9 +161,7 @@ fn message(name: &AlertName, target: &AlertTarget) -> messages::Alert {
         severity: severity(target.least).into(),
         repeat_hours: target.repeat_hours,
         summary_at: summary_at.unwrap_or_default(),
-        delivered_ms: 0,
-        trouble: String::new(),
-        trouble_text: None,
+        ..Default::default()
     }
 }
 

@@ -12,33 +12,25 @@ use gemel_volume::device::DeviceError;
 
 /// Why an operation was refused or failed. The text says what to do.
 #[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub enum Refusal {
     /// An argument, such as a name, size or secret, is invalid.
-    #[error("{0}")]
     Invalid(Message),
     /// The object does not exist.
-    #[error("{0}")]
     NotFound(Message),
     /// The object already exists.
-    #[error("{0}")]
     Exists(Message),
     /// The operation is not possible in the current state.
-    #[error("{0}")]
     Impossible(Message),
     /// The outcome is unknown: the operation may have taken effect, or may do so later.
-    #[error("{0}")]
     Unknown(Message),
     /// The state has changed since it was read.
-    #[error("{0}")]
     Stale(Message),
     /// Another node must perform the operation.
-    #[error("{0}")]
     Elsewhere(Message),
     /// The data plane is not responding.
-    #[error("{0}")]
     Silent(Message),
     /// An internal failure of the node.
-    #[error("{0}")]
     Broken(Message),
 }
 

@@ -61,9 +61,8 @@ impl Control {
             };
             tries += 1;
             let Err(refusal) = self.core.apply(vec![save]).await else { return Ok(()) };
-            let is_another_epoch = || {
-                self.core.look(|state| state.volume_by_id(volume).is_some_and(|record| record.epoch != epoch))
-            };
+            let is_another_epoch =
+                || self.core.state().volume_by_id(volume).is_some_and(|record| record.epoch != epoch);
             let may_go_through = matches!(refusal, Refusal::Stale(_)) || is_another_epoch();
             if tries == MAX_SAVE_ATTEMPTS || !may_go_through {
                 return Err(refusal);

@@ -35,15 +35,11 @@ pub enum Need {
 
 /// Provides what calls of scoped tokens need.
 pub struct Scopes {
-    core: Arc<Core>,
-    data_plane: Arc<DataPlane>,
+    pub(super) core: Arc<Core>,
+    pub(super) data_plane: Arc<DataPlane>,
 }
 
 impl Scopes {
-    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
-        Self { core: core.clone(), data_plane: data_plane.clone() }
-    }
-
     /// Provides for a call, or refuses it. Returns the claim to release afterwards, if any.
     pub async fn provide(
         &self,
@@ -69,7 +65,7 @@ impl Scopes {
 
     /// What counts against a scope's quota.
     pub async fn used_bytes(&self, scope: &Scope, peer: PeerUsage) -> Result<u64, Refusal> {
-        Ok(self.extra_bytes(scope, None, peer).await? + self.core.look(|state| state.scope_bytes(scope)))
+        Ok(self.extra_bytes(scope, None, peer).await? + self.core.state().scope_bytes(scope))
     }
 
     /// Ends a claim. If that fails, it expires.
@@ -84,19 +80,18 @@ impl Scopes {
 
     /// The scopes of all tokens, by label.
     pub fn list(&self) -> Vec<messages::TokenScope> {
-        self.core.look(|state| {
-            let scopes = BTreeMap::from_iter(state.scopes().map(|scope| (scope.label(), scope)));
-            let shown = scopes.into_iter().map(|(label, scope)| {
-                let (count, limit) = state.scope_volumes(scope);
-                messages::TokenScope {
-                    volume_count: clamp(count as u64),
-                    max_volumes: clamp(limit as u64),
-                    default_limit: state.volume_limit_of(&label).is_none(),
-                    label,
-                }
-            });
-            shown.collect()
-        })
+        let state = self.core.state();
+        let scopes = BTreeMap::from_iter(state.scopes().map(|scope| (scope.label(), scope)));
+        let shown = scopes.into_iter().map(|(label, scope)| {
+            let (count, limit) = state.scope_volumes(scope);
+            messages::TokenScope {
+                volume_count: clamp(count as u64),
+                max_volumes: clamp(limit as u64),
+                default_limit: state.volume_limit_of(&label).is_none(),
+                label,
+            }
+        });
+        shown.collect()
     }
 
     /// Sets how many volumes a scope may have.
@@ -153,6 +148,6 @@ impl Scopes {
             Some(own) => Usage { used_bytes: own.used_bytes, snapshot_bytes: own.snapshot_bytes },
             None => Usage::default(),
         };
-        Ok(self.core.look(|state| state.scope_extra_bytes(scope, heir, usage)))
+        Ok(self.core.state().scope_extra_bytes(scope, heir, usage))
     }
 }

@@ -91,7 +91,7 @@ impl Secrets {
             Some(first) => Command::Batch(vec![first, command]),
             None => command,
         };
-        let format = self.core.look(ControlState::format);
+        let format = self.core.state().format();
         if self.core.quorum().is_some() && format >= SEALING_FORMAT {
             // Sealed secrets cannot be compared, so validate the command here, on a copy of the state with all secrets
             // opened.
@@ -99,7 +99,7 @@ impl Secrets {
                 // A secret that cannot be opened differs from every other one.
                 let _ = self.open(placed);
             };
-            let mut opened = self.core.look(|state| state.with_secrets(open));
+            let mut opened = self.core.state().with_secrets(open);
             if opened.apply(opened.applied_index() + 1, batch(command.clone()))? == Outcome::Unchanged {
                 return Ok(vec![Outcome::Unchanged]);
             }

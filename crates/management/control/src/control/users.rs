@@ -54,9 +54,7 @@ impl Users {
         };
         let invitation = link.as_ref().map(|link| link.invitation.clone());
         let _change_lock = self.core.change_lock().await;
-        if request.if_not_exists
-            && self.core.look(|state| state.user(&name).is_some_and(|user| user.role == role))
-        {
+        if request.if_not_exists && self.core.state().user(&name).is_some_and(|user| user.role == role) {
             return Ok(access(&name, None));
         }
         let command = Command::AddUser { name: name.clone(), role, password, invitation };
@@ -162,7 +160,7 @@ impl Users {
 
     /// A user's TOTP secret, if they have a second factor.
     pub(crate) fn second_factor(&self, name: &UserName) -> Result<Option<String>, Refusal> {
-        let Some(mut secret) = self.core.look(|state| state.second_factor(name).cloned()) else {
+        let Some(mut secret) = self.core.state().second_factor(name).cloned() else {
             return Ok(None);
         };
         let opened =
@@ -210,7 +208,7 @@ impl Users {
         asking: Role,
     ) -> Result<messages::ApiToken, Refusal> {
         let (user, name): (UserName, TokenName) = (request.user.parse()?, request.name.parse()?);
-        let users = self.core.look(|state| state.user(&user).map(|user| user.role));
+        let users = self.core.state().user(&user).map(|user| user.role);
         let max_role = users.ok_or_else(|| Rejection::NoSuchUser(user.clone()))?.min(asking);
         let role = if request.role.is_empty() { max_role } else { request.role.parse()? };
         if role > max_role {

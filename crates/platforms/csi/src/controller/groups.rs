@@ -9,7 +9,6 @@ use super::snapshots::{GROUP_PREFIX, message, snapshot_name};
 use super::{Controller, parameters};
 use crate::errors::{api, missing, required};
 use crate::proto::{self, Empty};
-use gemel_client::Method;
 use gemel_client::models::Snapshots;
 
 impl Controller {
@@ -34,9 +33,8 @@ impl Controller {
             )));
         }
         let body = json!({ "volumes": names, "name": name, "if_not_exists": true });
-        let taken =
-            self.client.request(Method::POST, "snapshot-groups").body(body).repeatable().send::<Snapshots>();
-        let snapshots = taken.await.map_err(api)?.snapshots.into_iter().filter_map(|own| {
+        let taken: Snapshots = self.post("snapshot-groups", body).send().await.map_err(api)?;
+        let snapshots = taken.snapshots.into_iter().filter_map(|own| {
             volumes.iter().find(|volume| volume.name == own.volume).map(|volume| message(volume, &own))
         });
         Ok(entry(name, snapshots.collect()))

@@ -28,6 +28,11 @@ impl Controller {
         Self { client, operations: Operations::default() }
     }
 
+    /// A POST that the client may repeat.
+    fn post(&self, path: impl Into<String>, body: serde_json::Value) -> gemel_client::Request<'_> {
+        self.client.request(gemel_client::Method::POST, path).body(body).repeatable()
+    }
+
     /// The volume with this ID, even if it is only kept for its snapshots.
     async fn stored_volume(&self, id: &str) -> Result<Option<Volume>, Status> {
         if !is_wwid(required(id, "volume ID")?) {

@@ -31,13 +31,8 @@ impl Controller {
         let taken = match known.into_iter().next() {
             Some(known) => known,
             None => {
-                let request = self.client.request(Method::POST, format!("volumes/{}/snapshots", volume.wwid));
-                request
-                    .body(json!({ "name": name, "if_not_exists": true }))
-                    .repeatable()
-                    .send()
-                    .await
-                    .map_err(api)?
+                let body = json!({ "name": name, "if_not_exists": true });
+                self.post(format!("volumes/{}/snapshots", volume.wwid), body).send().await.map_err(api)?
             }
         };
         Ok(proto::SnapshotEntry { snapshot: Some(message(&volume, &taken)) })

@@ -58,13 +58,7 @@ impl Controller {
                 (body["name"], body["size_bytes"], body["if_not_exists"]) =
                     (name.into(), size_bytes.into(), true.into());
                 body["mirrored"] = json!(parameters.mirrored);
-                self.client
-                    .request(Method::POST, "volumes")
-                    .body(body)
-                    .repeatable()
-                    .send()
-                    .await
-                    .map_err(api)?
+                self.post("volumes", body).send().await.map_err(api)?
             }
             None => self.create_clone(&name, source, range, &parameters).await?,
         };
@@ -210,13 +204,8 @@ impl Controller {
         if !is_deleted(&found) {
             return Ok(Some(found));
         }
-        let rename = self.client.request(Method::POST, format!("volumes/{}/rename", found.wwid)).repeatable();
-        rename
-            .body(json!({ "new_name": format!("{name}.{}", found.id) }))
-            .run()
-            .await
-            .map(|()| None)
-            .map_err(api)
+        let body = json!({ "new_name": format!("{name}.{}", found.id) });
+        self.post(format!("volumes/{}/rename", found.wwid), body).run().await.map(|()| None).map_err(api)
     }
 
     async fn create_clone(
@@ -242,8 +231,7 @@ impl Controller {
             "labels": parameters.labels,
             "if_not_exists": true,
         });
-        let request = self.client.request(Method::POST, format!("volumes/{}/clone", origin.wwid));
-        request.body(body).repeatable().send().await.map_err(api)
+        self.post(format!("volumes/{}/clone", origin.wwid), body).send().await.map_err(api)
     }
 
     /// Gives a volume its settings and at least this size. A policy that does not take effect leaves the old one in place.
@@ -272,8 +260,8 @@ impl Controller {
     }
 
     async fn resize(&self, volume: &Volume, size_bytes: u64) -> Result<Volume, Status> {
-        let request = self.client.request(Method::POST, format!("volumes/{}/resize", volume.wwid));
-        request.body(json!({ "size_bytes": size_bytes })).repeatable().send().await.map_err(api)
+        let body = json!({ "size_bytes": size_bytes });
+        self.post(format!("volumes/{}/resize", volume.wwid), body).send().await.map_err(api)
     }
 }
 

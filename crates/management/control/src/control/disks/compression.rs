@@ -14,7 +14,7 @@ use gemel_rpc::size::show as show_size;
 impl Disks {
     /// Starts a sweep over all data that waits for compression.
     pub async fn compress(&self) -> Result<Pool, Refusal> {
-        if !self.core.look(|state| state.compressed_volumes().values().any(|is_on| *is_on)) {
+        if !self.core.state().compressed_volumes().values().any(|is_on| *is_on) {
             return Err(Refusal::Impossible(message!("compression-not-chosen")));
         }
         self.data_plane.catch_up().await?;
@@ -40,9 +40,12 @@ impl Disks {
         (saved_bytes / 4 > free_bytes && !is_filling && !pool.offline).then(|| {
             let (saved, free) = (show_size(saved_bytes), show_size(free_bytes));
             let message = message!("status-savings-exceed-free-space", node, saved, free);
-            let item =
-                Kind::PoolFilling.item(Severity::Warning, "", message, message!("action-free-space-soon"));
-            Attention { node: node.to_string(), ..item }
+            self.core.own_alert(Kind::PoolFilling.item(
+                Severity::Warning,
+                "",
+                message,
+                message!("action-free-space-soon"),
+            ))
         })
     }
 }

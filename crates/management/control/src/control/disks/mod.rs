@@ -234,8 +234,7 @@ impl Disks {
                 }
                 _ => message!("action-fail-and-replace-disk", disk = id),
             };
-            let item = Kind::DiskFailing.item(messages::Severity::Warning, id, message, action);
-            messages::Attention { node: self.core.node.to_string(), ..item }
+            self.core.own_alert(Kind::DiskFailing.item(messages::Severity::Warning, id, message, action))
         };
         failing.map(alert).collect()
     }
@@ -251,8 +250,7 @@ impl Disks {
         }
         let message = message!("status-disks-unencrypted", node = self.core.node, disks = plain.join(", "));
         let action = message!("action-encrypt-disks");
-        let item = Kind::DiskNotEncrypted.item(messages::Severity::Info, "", message, action);
-        Some(messages::Attention { node: self.core.node.to_string(), ..item })
+        Some(self.core.own_alert(Kind::DiskNotEncrypted.item(messages::Severity::Info, "", message, action)))
     }
 
     /// The health that a disk last reported, unless it is failed or missing.

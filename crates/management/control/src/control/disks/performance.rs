@@ -13,7 +13,7 @@ impl Disks {
     /// This node's counters, with the reads and writes of `volume`, or of all volumes if it is empty.
     pub async fn performance(&self, volume: &str) -> Result<Performance, Refusal> {
         let only: Option<VolumeName> = if volume.is_empty() { None } else { Some(volume.parse()?) };
-        if let Some(name) = only.filter(|name| self.core.look(|state| state.volume(name).is_none())) {
+        if let Some(name) = only.filter(|name| self.core.state().volume(name).is_none()) {
             return Err(Rejection::NoSuchVolume(name).into());
         }
         let report = self.data_plane.current_report().await?;

@@ -37,8 +37,7 @@ impl Disks {
         };
         let action = message!("action-make-room-for-resync", node);
         let action = if is_on { message!("action-or-lift-resync-reserve", action) } else { action };
-        let item = Kind::PoolFilling.item(severity, node.as_str(), message, action);
-        Some(Attention { node: self.core.node.to_string(), ..item })
+        Some(self.core.own_alert(Kind::PoolFilling.item(severity, node.as_str(), message, action)))
     }
 
     /// Whether the mirrored volumes on this node exceed what the other node's pool can hold.

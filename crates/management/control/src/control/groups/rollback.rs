@@ -65,7 +65,7 @@ impl Groups {
     async fn wait_for_end(&self, id: u64) -> Result<(), Refusal> {
         let began = Instant::now();
         while began.elapsed() < MAX_WAIT {
-            match self.core.look(|state| state.ending_of(id).cloned()) {
+            match self.core.state().ending_of(id).cloned() {
                 Some(Ending::Done) => return Ok(()),
                 Some(Ending::Cancelled(reason)) => {
                     return Err(Refusal::Impossible(message!("group-rollback-cancelled", reason)));

@@ -86,8 +86,7 @@ impl Hosts {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _change_lock = self.core.change_lock().await;
         // Linux keeps a namespace, with its queued writes, while one of its paths is down. Only the host can tell that it is gone.
-        let has_nvme =
-            self.core.look(|state| state.members(&initiator).iter().any(|name| is_nqn(name.as_str())));
+        let has_nvme = self.core.state().members(&initiator).iter().any(|name| is_nqn(name.as_str()));
         let command = match request.release_lun && !has_nvme {
             true => Command::Hosts(HostCommand::Release { volume: volume.clone(), owner: initiator.clone() }),
             false => Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() },
@@ -105,31 +104,29 @@ impl Hosts {
     /// The entries of a volume's access list that admit an initiator which `initiator` stands for.
     pub fn entries_covering(&self, volume: &str, initiator: &str) -> Vec<String> {
         let Ok((volume, denied)) = entry(volume, initiator) else { return Vec::new() };
-        self.core.look(|state| {
-            let members = state.members(&denied);
-            let covers = |own: &&AllowedInitiator| {
-                **own == AllowedInitiator::Everyone || !state.members(own).is_disjoint(&members)
-            };
-            state
-                .volume(&volume)
-                .into_iter()
-                .flat_map(|record| &record.access)
-                .filter(covers)
-                .map(ToString::to_string)
-                .collect()
-        })
+        let state = self.core.state();
+        let members = state.members(&denied);
+        let covers = |own: &&AllowedInitiator| {
+            **own == AllowedInitiator::Everyone || !state.members(own).is_disjoint(&members)
+        };
+        state
+            .volume(&volume)
+            .into_iter()
+            .flat_map(|record| &record.access)
+            .filter(covers)
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// The access lists of all volumes, or of one.
     pub async fn access(&self, volume: &str) -> Result<Vec<messages::AccessEntry>, Refusal> {
         let only: Option<VolumeName> = if volume.is_empty() { None } else { Some(volume.parse()?) };
-        self.core.look(|state| {
-            let records: Vec<&VolumeRecord> = match only {
-                Some(name) => vec![state.volume(&name).ok_or(Rejection::NoSuchVolume(name))?],
-                None => state.live_volumes().collect(),
-            };
-            Ok(entries(state, &records))
-        })
+        let state = self.core.state();
+        let records: Vec<&VolumeRecord> = match only {
+            Some(name) => vec![state.volume(&name).ok_or(Rejection::NoSuchVolume(name))?],
+            None => state.live_volumes().collect(),
+        };
+        Ok(entries(&state, &records))
     }
 
     /// One entry of an access list.

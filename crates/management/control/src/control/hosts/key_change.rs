@@ -81,7 +81,7 @@ impl Hosts {
             let step = FormerChapCommand::Await { initiator: initiator.clone(), since_index, node, sessions };
             self.core.change(command(step)).await?;
             self.data_plane.catch_up().await?;
-            if !self.core.look(|state| state.former_chap().contains_key(initiator)) {
+            if !self.core.state().former_chap().contains_key(initiator) {
                 self.core.events.log_info("chap-cleared", message!("chap-former-revoked", initiator), &[]);
             }
         }
@@ -110,8 +110,7 @@ impl Hosts {
                     message!("action-host-key-revoke", initiator),
                 ),
             };
-            let item = Kind::HostKey.item(severity, initiator, message, action);
-            Attention { node: node.to_string(), ..item }
+            self.core.own_alert(Kind::HostKey.item(severity, initiator, message, action))
         };
         let connected = outdated.iter().map(|(initiator, validity)| (initiator.as_str(), *validity));
         connected.chain(awaited).take(MAX_HOST_ALERTS).map(alert).collect()

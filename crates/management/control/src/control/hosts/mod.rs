@@ -177,8 +177,7 @@ impl Hosts {
             let host = shown_name(state, initiator);
             let (message, action) =
                 (message!("status-host-limit", host, node), message!("action-host-limit"));
-            let item = Kind::HostLimit.item(Severity::Warning, initiator, message, action);
-            Attention { node: node.to_string(), ..item }
+            self.core.own_alert(Kind::HostLimit.item(Severity::Warning, initiator, message, action))
         };
         self.known_hosts.lock().turned_away.iter().take(MAX_HOST_ALERTS).map(alert).collect()
     }

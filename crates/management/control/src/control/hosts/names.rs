@@ -19,20 +19,19 @@ use gemel_rpc::management as messages;
 impl Hosts {
     /// The hosts that have a name.
     pub fn named_hosts(&self) -> Vec<messages::NamedHost> {
-        self.core.look(|state| {
-            let mut volumes = volumes_by_entry(state);
-            let message = |(name, initiators): (&HostName, &BTreeSet<InitiatorName>)| {
-                let entry = AllowedInitiator::Host(name.clone());
-                messages::NamedHost {
-                    name: name.to_string(),
-                    initiators: texts(initiators),
-                    target: state.shared_name(&entry).unwrap_or_default(),
-                    volumes: volumes.remove(&entry).unwrap_or_default(),
-                    groups: texts(state.groups_of_host(name)),
-                }
-            };
-            state.hosts().map(message).collect()
-        })
+        let state = self.core.state();
+        let mut volumes = volumes_by_entry(&state);
+        let message = |(name, initiators): (&HostName, &BTreeSet<InitiatorName>)| {
+            let entry = AllowedInitiator::Host(name.clone());
+            messages::NamedHost {
+                name: name.to_string(),
+                initiators: texts(initiators),
+                target: state.shared_name(&entry).unwrap_or_default(),
+                volumes: volumes.remove(&entry).unwrap_or_default(),
+                groups: texts(state.groups_of_host(name)),
+            }
+        };
+        state.hosts().map(message).collect()
     }
 
     /// Names a host, or changes its initiators.
@@ -43,7 +42,7 @@ impl Hosts {
         let host = host_name(&request.name)?;
         let (mut added, mut removed) = (parsed(&request.added)?, parsed(&request.removed)?);
         let _change_lock = self.core.change_lock().await;
-        let before = self.core.look(|state| state.host(&host).cloned());
+        let before = self.core.state().host(&host).cloned();
         if !request.initiators.is_empty() {
             replace(
                 &before.clone().unwrap_or_default(),
@@ -86,20 +85,19 @@ impl Hosts {
 
     /// The host groups.
     pub fn host_groups(&self) -> Vec<messages::HostGroup> {
-        self.core.look(|state| {
-            let mut volumes = volumes_by_entry(state);
-            let message = |(name, initiators): (&HostGroupName, &BTreeSet<InitiatorName>)| {
-                let entry = AllowedInitiator::Group(name.clone());
-                messages::HostGroup {
-                    name: name.to_string(),
-                    initiators: texts(initiators),
-                    volumes: volumes.remove(&entry).unwrap_or_default(),
-                    hosts: texts(state.hosts_of_group(name)),
-                    target: state.shared_name(&entry).unwrap_or_default(),
-                }
-            };
-            state.host_groups().map(message).collect()
-        })
+        let state = self.core.state();
+        let mut volumes = volumes_by_entry(&state);
+        let message = |(name, initiators): (&HostGroupName, &BTreeSet<InitiatorName>)| {
+            let entry = AllowedInitiator::Group(name.clone());
+            messages::HostGroup {
+                name: name.to_string(),
+                initiators: texts(initiators),
+                volumes: volumes.remove(&entry).unwrap_or_default(),
+                hosts: texts(state.hosts_of_group(name)),
+                target: state.shared_name(&entry).unwrap_or_default(),
+            }
+        };
+        state.host_groups().map(message).collect()
     }
 
     /// Changes the members of a host group. Initiators that lose access to a volume have their sessions ended.
@@ -148,7 +146,7 @@ impl Hosts {
     pub async fn set_chap(&self, request: messages::SetChapRequest) -> Result<(), Refusal> {
         let initiator = chap_owner(&request.initiator)?;
         let incoming = request.incoming.ok_or_else(|| Refusal::Invalid(message!("chap-secret-required")))?;
-        let has_only_nvme = self.core.look(|state| state.has_only_nvme(&initiator));
+        let has_only_nvme = self.core.state().has_only_nvme(&initiator);
         let is_key = |given: &messages::ChapCredential| {
             gemel_base::dhchap_key::DhchapKey::parse(given.secret.as_bytes()).is_some()
         };
@@ -178,16 +176,15 @@ impl Hosts {
     /// The initiators, hosts and groups that have CHAP credentials.
     pub fn chap_users(&self) -> Vec<messages::Chap> {
         let user = |credentials: &ChapCredentials| messages::ChapUser { user: credentials.user.clone() };
-        self.core.look(|state| {
-            let own = state.chap_initiators().map(|(initiator, chap)| (initiator.to_string(), chap));
-            let shared = state.shared_chap().map(|(owner, chap)| (owner.to_string(), chap));
-            let all = shared.chain(own).map(|(initiator, chap)| messages::Chap {
-                initiator,
-                incoming: Some(user(&chap.incoming)),
-                outgoing: chap.mutual.as_ref().map(user),
-            });
-            all.collect()
-        })
+        let state = self.core.state();
+        let own = state.chap_initiators().map(|(initiator, chap)| (initiator.to_string(), chap));
+        let shared = state.shared_chap().map(|(owner, chap)| (owner.to_string(), chap));
+        let all = shared.chain(own).map(|(initiator, chap)| messages::Chap {
+            initiator,
+            incoming: Some(user(&chap.incoming)),
+            outgoing: chap.mutual.as_ref().map(user),
+        });
+        all.collect()
     }
 
     /// Removes the CHAP credentials of an initiator, a host or a group.

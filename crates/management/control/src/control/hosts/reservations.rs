@@ -22,25 +22,24 @@ impl Hosts {
             self.core.record_of(&volume.parse()?)?;
         }
         let report = self.data_plane.report_in_time().await?;
-        Ok(self.core.look(|state| {
-            let of = |record: &VolumeRecord| match report
-                .volume(record.id)
-                .and_then(|served| served.reserved_by.clone())
-            {
-                Some(holder) => Some(Reservation {
-                    volume: record.name.to_string(),
-                    kind: "scsi-2".to_owned(),
-                    holders: vec![holder],
-                    ..Reservation::default()
-                }),
-                None => persistent(state, record),
-            };
-            state
-                .live_volumes()
-                .filter(|record| volume.is_empty() || record.name.as_str() == volume)
-                .filter_map(of)
-                .collect()
-        }))
+        let state = self.core.state();
+        let of = |record: &VolumeRecord| match report
+            .volume(record.id)
+            .and_then(|served| served.reserved_by.clone())
+        {
+            Some(holder) => Some(Reservation {
+                volume: record.name.to_string(),
+                kind: "scsi-2".to_owned(),
+                holders: vec![holder],
+                ..Reservation::default()
+            }),
+            None => persistent(&state, record),
+        };
+        Ok(state
+            .live_volumes()
+            .filter(|record| volume.is_empty() || record.name.as_str() == volume)
+            .filter_map(of)
+            .collect())
     }
 
     /// Removes all reservations and registrations of a volume that this node serves.

@@ -71,7 +71,7 @@ impl Transaction {
         first: &WriteVolumeRequest,
     ) -> Result<Option<Self>, Refusal> {
         let is_new_volume = first.is_new_volume;
-        if imports.core.look(ControlState::format) < IDENTITY_FORMAT {
+        if imports.core.state().format() < IDENTITY_FORMAT {
             return if is_new_volume {
                 Ok(None)
             } else {

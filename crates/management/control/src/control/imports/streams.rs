@@ -102,7 +102,7 @@ impl Imports {
     /// Whether a volume that this node serves is safe to format.
     pub async fn allocation(&self, name: &str) -> Result<Allocation, Refusal> {
         let (blank, name) = (self.is_blank(name).await?, name.parse()?);
-        Ok(Allocation { blank, formatting: self.core.look(|state| state.is_formatting(&name)) })
+        Ok(Allocation { blank, formatting: self.core.state().is_formatting(&name) })
     }
 
     /// Records that a host formats a volume that this node serves. Refuses unless that is safe.

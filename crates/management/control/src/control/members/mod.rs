@@ -25,7 +25,7 @@ use gemel_rpc::text::encode;
 
 /// The cluster's members.
 pub struct Members {
-    core: Arc<Core>,
+    pub(super) core: Arc<Core>,
 }
 
 /// The last reported state of another member.
@@ -40,10 +40,6 @@ pub(super) enum ReportedPresence {
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Members {
-    pub(super) fn new(core: &Arc<Core>) -> Self {
-        Self { core: core.clone() }
-    }
-
     /// The cluster and its members.
     pub fn cluster(&self) -> messages::Cluster {
         let state = self.core.state();
@@ -69,11 +65,10 @@ impl Members {
             kind: SeatKind::Node.to_string(),
             votes: view.is_voter(),
             reachable: true,
-            since_ms: 0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             reason,
             reason_text,
-            addresses: Vec::new(),
+            ..Default::default()
         };
         let others = peers.iter().map(|peer| {
             let (reason, reason_text) = encode(&peer.reason);
@@ -104,9 +99,8 @@ impl Members {
     /// Accepts a member's current incarnation in place of the one that was lost.
     pub async fn replace_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
-        let Some(quorum) = self.core.quorum() else {
-            return Err(Refusal::Impossible(message!("single-node-has-no-members")));
-        };
+        let quorum =
+            self.core.quorum().ok_or_else(|| Refusal::Impossible(message!("single-node-has-no-members")))?;
         let status = quorum.status();
         let peer = status.peers.iter().find(|peer| peer.name == name);
         let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name)))?;
@@ -139,7 +133,7 @@ impl Members {
         key: KeyFingerprint,
     ) -> Result<(), Refusal> {
         let node = (kind == SeatKind::Node).then_some(name);
-        if self.core.look(|state| state.key_of(node.as_ref()).is_none()) {
+        if self.core.state().key_of(node.as_ref()).is_none() {
             return Ok(());
         }
         self.core.change(Command::SetKey { node, key, is_first: false }).await.map(drop)
@@ -148,9 +142,8 @@ impl Members {
     /// Removes a node or the witness that is permanently lost. It loses its vote, and its certificate is revoked.
     pub async fn remove_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
-        let Some(quorum) = self.core.quorum() else {
-            return Err(Refusal::Impossible(message!("single-node-has-no-members")));
-        };
+        let quorum =
+            self.core.quorum().ok_or_else(|| Refusal::Impossible(message!("single-node-has-no-members")))?;
         if name == self.core.node {
             return Err(Refusal::Impossible(message!("remove-member-is-self", name)));
         }
@@ -387,16 +380,15 @@ impl Members {
 
     /// Whether this node comes first, by name, among the reachable nodes.
     pub fn is_first_of_the_reachable(&self) -> bool {
-        let nodes: Vec<_> = self.core.look(|state| state.nodes().map(|(name, _)| name.clone()).collect());
+        let nodes: Vec<_> = self.core.state().nodes().map(|(name, _)| name.clone()).collect();
         nodes.iter().find(|name| self.core.is_reachable(name)).is_none_or(|first| *first == self.core.node)
     }
 
     /// The other nodes that are reachable.
     pub fn reachable_others(&self) -> Vec<NodeName> {
-        self.core.look(|state| {
-            let names = state.nodes().map(|(name, _)| name);
-            names.filter(|name| **name != self.core.node && self.core.is_reachable(name)).cloned().collect()
-        })
+        let state = self.core.state();
+        let names = state.nodes().map(|(name, _)| name);
+        names.filter(|name| **name != self.core.node && self.core.is_reachable(name)).cloned().collect()
     }
 
     /// Whether there is a witness and it is reachable.

@@ -82,74 +82,69 @@ impl Monitor {
     /// Like [`Self::status`], from a report that the caller already has.
     pub fn status_by(&self, report: &EngineReport) -> messages::Status {
         let mut items = self.members.member_alerts();
-        self.core.look(|state| {
-            let next_loss = self.next_loss(state, report);
-            let (summary, summary_text) =
-                encode(&next_loss.as_ref().map(NextLoss::to_message).unwrap_or_default());
-            messages::Status {
-                health: {
-                    items.extend(self.hung_data_plane_alert(state, report));
-                    items.extend(self.volume_alerts(state, report));
-                    items.extend(self.inventory.found_volumes_alert(state));
-                    items.extend(self.watchdog_alerts(state, report));
-                    items.extend(self.groups.rollback_alerts(state));
-                    items.extend(self.imports.import_alerts(state));
-                    items.extend(self.remotes.replication_alerts(state));
-                    items.extend(self.remotes.orphan_alerts(state));
-                    items.extend(self.remotes.rehearsal_alerts(state));
-                    items.extend(self.policies.policy_alerts(state));
-                    items.extend(self.retention.schedule_alert());
-                    items.extend(self.snapshots.unquiesced_alert(state));
-                    items.extend(self.volumes.quota_alerts(state, report));
-                    items.extend(self.maintenance_alerts(state));
-                    items.extend(self.hosts.single_path_alerts(state));
-                    items.extend(self.hosts.limit_alerts(state));
-                    items.extend(self.fault_alerts(state, report));
-                    items.extend(self.difference_alerts());
-                    items.extend(self.hosts.key_alerts(state));
-                    items.extend(duplicates::alerts(state));
-                    items.extend(self.power_alert());
-                    items.extend(pool_alerts(
-                        state,
-                        &self.core.node,
-                        (&report.pool, &self.data_plane.outlook().next_failure),
-                        self.rebuild_stall().is_some(),
-                    ));
-                    items.extend(self.verifications.damage_alerts(state));
-                    items.extend(self.disks.resync_reserve_alert(state, &report.pool));
-                    items.extend(self.disks.savings_alert(state, &report.pool));
-                    items.extend(self.disks.failing_disk_alerts(&report.pool));
-                    items.extend(self.disks.unencrypted_disks_alert(&report.pool));
-                    items.extend(self.snapshots.quiesced_hosts_alert());
-                    self.explain(&mut items, &report.pool);
-                    items.sort_by_key(|item| std::cmp::Reverse(item.severity));
-                    self.health(state, report, &items).into()
-                },
-                cluster: state.cluster().map_or_else(String::new, |cluster| cluster.name.to_string()),
-                attention: items,
-                summary,
-                summary_text,
-                next_loss: next_loss.as_ref().map_or("", NextLoss::name).to_owned(),
-                nodes: {
-                    let mut nodes = self.members.other_nodes(state);
-                    nodes.push(self.node_message(state, report));
-                    nodes.iter_mut().for_each(|node| self.add_stop_warning(state, node));
-                    nodes.sort_by(|one, other| one.name.cmp(&other.name));
-                    nodes
-                },
-                volumes: state
-                    .live_volumes()
-                    .map(|record| self.volumes.volume_message(state, record, report))
-                    .collect(),
-                pools: match report.is_silent {
-                    true => Vec::new(),
-                    false => vec![self.disks.pool_message(state, &report.pool)],
-                },
-                witness: self.members.witness(),
-                // Known only once the other node's status has been merged.
-                limiting_node: String::new(),
-            }
-        })
+        let state = &*self.core.state();
+        let next_loss = self.next_loss(state, report);
+        let (summary, summary_text) =
+            encode(&next_loss.as_ref().map(NextLoss::to_message).unwrap_or_default());
+        items.extend(self.hung_data_plane_alert(state, report));
+        items.extend(self.volume_alerts(state, report));
+        items.extend(self.inventory.found_volumes_alert(state));
+        items.extend(self.watchdog_alerts(state, report));
+        items.extend(self.groups.rollback_alerts(state));
+        items.extend(self.imports.import_alerts(state));
+        items.extend(self.remotes.replication_alerts(state));
+        items.extend(self.remotes.orphan_alerts(state));
+        items.extend(self.remotes.rehearsal_alerts(state));
+        items.extend(self.policies.policy_alerts(state));
+        items.extend(self.retention.schedule_alert());
+        items.extend(self.snapshots.unquiesced_alert(state));
+        items.extend(self.volumes.quota_alerts(state, report));
+        items.extend(self.maintenance_alerts(state));
+        items.extend(self.hosts.single_path_alerts(state));
+        items.extend(self.hosts.limit_alerts(state));
+        items.extend(self.fault_alerts(state, report));
+        items.extend(self.difference_alerts());
+        items.extend(self.hosts.key_alerts(state));
+        items.extend(duplicates::alerts(state));
+        items.extend(self.power_alert());
+        items.extend(pool_alerts(
+            state,
+            &self.core.node,
+            (&report.pool, &self.data_plane.outlook().next_failure),
+            self.rebuild_stall().is_some(),
+        ));
+        items.extend(self.verifications.damage_alerts(state));
+        items.extend(self.disks.resync_reserve_alert(state, &report.pool));
+        items.extend(self.disks.savings_alert(state, &report.pool));
+        items.extend(self.disks.failing_disk_alerts(&report.pool));
+        items.extend(self.disks.unencrypted_disks_alert(&report.pool));
+        items.extend(self.snapshots.quiesced_hosts_alert());
+        self.explain(&mut items, &report.pool);
+        items.sort_by_key(|item| std::cmp::Reverse(item.severity));
+        let mut nodes = self.members.other_nodes(state);
+        nodes.push(self.node_message(state, report));
+        nodes.iter_mut().for_each(|node| self.add_stop_warning(state, node));
+        nodes.sort_by(|one, other| one.name.cmp(&other.name));
+        messages::Status {
+            health: self.health(state, report, &items).into(),
+            cluster: state.cluster().map_or_else(String::new, |cluster| cluster.name.to_string()),
+            attention: items,
+            summary,
+            summary_text,
+            next_loss: next_loss.as_ref().map_or("", NextLoss::name).to_owned(),
+            nodes,
+            volumes: state
+                .live_volumes()
+                .map(|record| self.volumes.volume_message(state, record, report))
+                .collect(),
+            pools: match report.is_silent {
+                true => Vec::new(),
+                false => vec![self.disks.pool_message(state, &report.pool)],
+            },
+            witness: self.members.witness(),
+            // Known only once the other node's status has been merged.
+            limiting_node: String::new(),
+        }
     }
 
     fn health(
@@ -182,8 +177,7 @@ impl Monitor {
             false => message!("status-data-service-hung", node),
         };
         let action = message!("action-restart-data-service", node);
-        let item = Kind::DataServiceSilent.item(Severity::Error, "", message, action);
-        Some(messages::Attention { node: node.to_string(), ..item })
+        Some(self.core.own_alert(Kind::DataServiceSilent.item(Severity::Error, "", message, action)))
     }
 
     fn maintenance_alerts(&self, state: &ControlState) -> Vec<messages::Attention> {

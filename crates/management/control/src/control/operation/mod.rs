@@ -62,7 +62,7 @@ impl Operation {
         request: messages::ChangeSettingsRequest,
     ) -> Result<messages::Cluster, Refusal> {
         let _change_lock = self.core.change_lock().await;
-        let mut settings = self.core.look(|state| state.settings().clone());
+        let mut settings = self.core.state().settings().clone();
         if let Some(percent) = request.space_warning_percent {
             settings.space_warning_percent = u8::try_from(percent).unwrap_or(u8::MAX);
         }

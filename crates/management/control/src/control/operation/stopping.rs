@@ -62,9 +62,12 @@ impl Operation {
         if force {
             return Ok(());
         }
-        let gone = self.core.look(|state| {
-            state.nodes().map(|(name, _)| name.clone()).find(|name| !self.core.is_reachable(name))
-        });
+        let gone = self
+            .core
+            .state()
+            .nodes()
+            .map(|(name, _)| name.clone())
+            .find(|name| !self.core.is_reachable(name));
         if let Some(gone) = gone {
             return Err(Refusal::Impossible(message!("cluster-shutdown-node-unreachable", node = gone)));
         }
@@ -83,10 +86,9 @@ impl Operation {
 
     /// The progress of the cluster shutdown.
     pub fn stop_progress(&self) -> StopProgress {
-        self.core.look(|state| {
-            let mut progress = StopProgress::default();
-            mirrored(state).for_each(|record| progress.add(record));
-            progress
-        })
+        let state = self.core.state();
+        let mut progress = StopProgress::default();
+        mirrored(&state).for_each(|record| progress.add(record));
+        progress
     }
 }

@@ -40,16 +40,15 @@ impl Policies {
 
     /// All policies.
     pub fn policies(&self) -> Vec<messages::Policy> {
-        self.core.look(|state| {
-            state.policies().iter().map(|(name, policy)| policy_message(state, name, policy)).collect()
-        })
+        let state = self.core.state();
+        state.policies().iter().map(|(name, policy)| policy_message(&state, name, policy)).collect()
     }
 
     /// Creates or changes a policy.
     pub async fn set_policy(&self, request: messages::SetPolicyRequest) -> Result<messages::Policy, Refusal> {
         let name: PolicyName = request.name.parse()?;
         let _change_lock = self.core.change_lock().await;
-        let known = self.core.look(|state| state.policies().get(&name).map(|policy| policy.rules.clone()));
+        let known = self.core.state().policies().get(&name).map(|policy| policy.rules.clone());
         let before = match known {
             Some(_) if request.create => {
                 return Err(Refusal::Exists(message!("policy-exists", policy = name)));
@@ -108,7 +107,7 @@ impl Policies {
             Some("" | "none") => rules.replication = None,
             Some(remote) => {
                 let remote: RemoteName = remote.parse()?;
-                if self.core.look(|state| state.remotes().all(|(known, _)| *known != remote)) {
+                if self.core.state().remotes().all(|(known, _)| *known != remote) {
                     return Err(Rejection::NoSuchRemote(remote).into());
                 }
                 let (every_seconds, objective_seconds) =
@@ -225,13 +224,12 @@ impl Policies {
         let by_policy: BTreeMap<_, _> =
             failures.iter().map(|((policy, _), message)| (policy, message)).collect();
         let alert = |(policy, message): (&PolicyName, &Message)| {
-            let item = Kind::PolicyFailed.item(
+            self.core.own_alert(Kind::PolicyFailed.item(
                 Severity::Warning,
                 policy.as_str(),
                 message.clone(),
                 message!("action-check-policy", policy),
-            );
-            Attention { node: self.core.node.to_string(), ..item }
+            ))
         };
         by_policy.into_iter().map(alert).collect()
     }

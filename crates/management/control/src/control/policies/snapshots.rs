@@ -269,13 +269,12 @@ impl Policies {
 
     /// A job may wait long for the site's commands. The volume may be deleted meanwhile, or the schedule changed.
     fn still_applies(&self, turn: &Turn, id: VolumeId) -> bool {
-        self.core.look(|state| {
-            state.volume_by_id(id).zip(state.policies().get(&turn.policy)).is_some_and(|(record, policy)| {
-                !record.is_deleted()
-                    && !record.is_retired()
-                    && policy.covers(record)
-                    && policy.rules.schedules.contains(&turn.schedule)
-            })
+        let state = self.core.state();
+        state.volume_by_id(id).zip(state.policies().get(&turn.policy)).is_some_and(|(record, policy)| {
+            !record.is_deleted()
+                && !record.is_retired()
+                && policy.covers(record)
+                && policy.rules.schedules.contains(&turn.schedule)
         })
     }
 

@@ -35,48 +35,27 @@ use gemel_rpc::management as messages;
 
 /// Remotes, and replication to and from them.
 pub struct Remotes {
-    core: Arc<Core>,
-    data_plane: Arc<DataPlane>,
-    secrets: Arc<Secrets>,
-    inventory: Arc<PoolInventory>,
-    snapshots: Arc<Snapshots>,
-    volumes: Arc<Volumes>,
-    replication_activities: Activities,
+    pub(super) core: Arc<Core>,
+    pub(super) data_plane: Arc<DataPlane>,
+    pub(super) secrets: Arc<Secrets>,
+    pub(super) inventory: Arc<PoolInventory>,
+    pub(super) snapshots: Arc<Snapshots>,
+    pub(super) volumes: Arc<Volumes>,
+    pub(super) replication_activities: Activities,
 }
 
 impl Remotes {
-    pub(super) fn new(
-        core: &Arc<Core>,
-        data_plane: &Arc<DataPlane>,
-        secrets: &Arc<Secrets>,
-        inventory: &Arc<PoolInventory>,
-        snapshots: &Arc<Snapshots>,
-        volumes: &Arc<Volumes>,
-        replication_activities: Activities,
-    ) -> Self {
-        Self {
-            core: core.clone(),
-            data_plane: data_plane.clone(),
-            secrets: secrets.clone(),
-            inventory: inventory.clone(),
-            snapshots: snapshots.clone(),
-            volumes: volumes.clone(),
-            replication_activities,
-        }
-    }
-
     /// The cluster's replication key. It is created on first use.
     pub async fn remote_identity(&self) -> Result<Identity, Refusal> {
         let broken = Refusal::Broken;
-        if self.core.look(|state| state.remote_identity().is_none()) {
+        if self.core.state().remote_identity().is_none() {
             let mut key = Secret::new(Identity::generate().map_err(broken)?);
             if self.core.quorum().is_some() {
                 self.secrets.seal((SecretContext::remote_identity(), &mut key))?;
             }
             self.apply_replication(ReplicationCommand::SetIdentity(key)).await?;
         }
-        let mut key =
-            self.core.look(|state| state.remote_identity().cloned()).unwrap_or(Secret::new(String::new()));
+        let mut key = self.core.state().remote_identity().cloned().unwrap_or(Secret::new(String::new()));
         let opened = self.secrets.open((SecretContext::remote_identity(), &mut key));
         opened
             .map_err(|_| broken(message!("secrets-cannot-decrypt", reason = self.secrets.missing_key())))?;
@@ -192,19 +171,18 @@ impl Remotes {
     /// All remotes, given those that this node has a connection to.
     pub async fn remotes(&self, connected: &[RemoteName]) -> Result<Vec<messages::Remote>, Refusal> {
         let report = self.data_plane.report_in_time().await?;
-        Ok(self.core.look(|state| {
-            let message = |(name, remote): (&RemoteName, &Remote)| messages::Remote {
-                name: name.to_string(),
-                addresses: remote.addresses.clone(),
-                connected: connected.contains(name),
-                quota_bytes: remote.policy.quota_bytes,
-                used_bytes: used_bytes(state, name, &report),
-                keep_seconds: remote.policy.keep_seconds,
-                bandwidth: bandwidth::show(&remote.policy.bandwidth),
-                volumes: state.replications().filter(|(_, own)| own.remote == *name).count() as u32,
-            };
-            pairing::all_paired(state).map(message).collect()
-        }))
+        let state = self.core.state();
+        let message = |(name, remote): (&RemoteName, &Remote)| messages::Remote {
+            name: name.to_string(),
+            addresses: remote.addresses.clone(),
+            connected: connected.contains(name),
+            quota_bytes: remote.policy.quota_bytes,
+            used_bytes: used_bytes(&state, name, &report),
+            keep_seconds: remote.policy.keep_seconds,
+            bandwidth: bandwidth::show(&remote.policy.bandwidth),
+            volumes: state.replications().filter(|(_, own)| own.remote == *name).count() as u32,
+        };
+        Ok(pairing::all_paired(&state).map(message).collect())
     }
 }
 

@@ -109,8 +109,7 @@ impl Remotes {
             _ if self.data_plane.is_pool_short_of_space().await => Pressure::Short,
             _ => Pressure::None,
         };
-        if self.core.look(|state| state.volume_by_id(id).is_none_or(|record| record.limits.quota_bytes == 0))
-        {
+        if self.core.state().volume_by_id(id).is_none_or(|record| record.limits.quota_bytes == 0) {
             return in_pool;
         }
         let Ok(report) = self.data_plane.report().await else { return in_pool };

@@ -39,10 +39,7 @@ impl Remotes {
                 0 => message,
                 count => message!("status-replication-and-others", message, count),
             };
-            Attention {
-                node: self.core.node.to_string(),
-                ..kind.item(severity, remote.as_str(), message, action)
-            }
+            self.core.own_alert(kind.item(severity, remote.as_str(), message, action))
         });
         alerts.collect()
     }
@@ -68,8 +65,7 @@ impl Remotes {
                     message!("action-prune-replicas", remote),
                 ),
             };
-            let alert = Kind::ReplicasOrphaned.item(severity, remote.as_str(), message, action);
-            Some(Attention { node: self.core.node.to_string(), ..alert })
+            Some(self.core.own_alert(Kind::ReplicasOrphaned.item(severity, remote.as_str(), message, action)))
         });
         alerts.collect()
     }
@@ -86,9 +82,12 @@ impl Remotes {
             let severity = if is_forgotten { Severity::Warning } else { Severity::Info };
             let message =
                 message!("status-rehearsal", label, count, time = show_seconds(oldest.created_unix_ms));
-            let alert =
-                Kind::Rehearsal.item(severity, label, message, message!("action-end-rehearsal", label));
-            Attention { node: self.core.node.to_string(), ..alert }
+            self.core.own_alert(Kind::Rehearsal.item(
+                severity,
+                label,
+                message,
+                message!("action-end-rehearsal", label),
+            ))
         });
         alerts.collect()
     }

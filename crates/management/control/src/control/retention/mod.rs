@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::imports::Imports;
 use super::retention::window::{Due, MAX_RESYNC_POINTS, Progress, WindowUsage};
 use super::snapshots::{Snapshots, refusal};
 use super::volumes::Volumes;
-use super::{Refusal, now_ms};
 use gemel_base::clocks::Clocks;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
@@ -36,7 +36,6 @@ use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_node::engine::{EngineReport, Request};
-use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show_duration, show_seconds};
 use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds};
@@ -135,11 +134,7 @@ impl Retention {
     /// Does the work that is due for one window. Recovery points are thinned and expired only when there is a fresh
     /// `report`.
     async fn keep_window(&self, kept: &VolumeWindow, progress: &mut Progress, report: Option<&EngineReport>) {
-        let clocks = Clocks {
-            unix_ms: now_ms(),
-            steady_ms: self.snapshots.protection_now_ms(),
-            uptime_ms: clock_ms(),
-        };
+        let clocks = self.snapshots.clocks();
         match kept.window_ms {
             0 => progress.ended(),
             _ => {
@@ -246,7 +241,7 @@ impl Retention {
     async fn drop_recovery_points(&self, kept: &VolumeWindow, rule: PruneRule) -> Option<usize> {
         // The lock keeps them from being cloned meanwhile.
         let _change_lock = self.core.change_lock().await;
-        if self.core.look(|state| state.is_being_cloned(kept.id)) {
+        if self.core.state().is_being_cloned(kept.id) {
             return None;
         }
         let needed = self.snapshots.cloned_snapshots(kept.id);
@@ -262,7 +257,7 @@ impl Retention {
         let is_above = |used: u64, all: u64, percent: u64| {
             all > 0 && u128::from(used) * 100 >= u128::from(all) * u128::from(percent)
         };
-        let (_, error) = self.core.look(|state| state.settings().space_thresholds_percent());
+        let (_, error) = self.core.state().settings().space_thresholds_percent();
         let own = report.volume(kept.id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
         is_above(report.pool.used_bytes, report.pool.capacity_bytes, u64::from(error))
             && self.data_plane.is_pool_short_of_space().await

@@ -69,7 +69,7 @@ impl Retention {
         if let ScheduleChange::Set(_) = change {
             self.core.check_not_replica(&volume)?;
         }
-        let command = self.core.look(|state| state.schedule_command(volume.clone(), change));
+        let command = self.core.state().schedule_command(volume.clone(), change);
         if self.core.change(command).await? {
             let message = describe_change(&volume, change);
             self.core.events.log_info("snapshot-schedule", message, &[("volume", volume.to_string())]);
@@ -134,8 +134,7 @@ impl Retention {
     pub(crate) fn schedule_alert(&self) -> Option<messages::Attention> {
         let message = self.schedule_failure.lock().clone()?;
         let action = message!("action-check-schedule");
-        let item = Kind::SnapshotFailed.item(messages::Severity::Warning, "", message, action);
-        Some(messages::Attention { node: self.core.node.to_string(), ..item })
+        Some(self.core.own_alert(Kind::SnapshotFailed.item(messages::Severity::Warning, "", message, action)))
     }
 
     /// Does one volume's work, and notes when more is due.

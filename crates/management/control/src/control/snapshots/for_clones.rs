@@ -59,12 +59,12 @@ impl Snapshots {
         volume: &VolumeName,
     ) -> Result<(), Refusal> {
         // A volume's origin is known only once it has been recovered.
-        if self.core.look(|state| state.volumes_of(VolumeKind::InRecovery).any(|record| record.id > id)) {
+        if self.core.state().volumes_of(VolumeKind::InRecovery).any(|record| record.id > id) {
             self.cloning.lock().checked.remove(&id);
             return Ok(());
         }
         // Before the list, so that a snapshot that the list lacks has been dropped.
-        let mut dropped = self.core.look(|state| state.deleted_snapshots(id));
+        let mut dropped = self.core.state().deleted_snapshots(id);
         for snapshot in self.list_stored(id, volume).await? {
             let is_deleted = dropped.contains(&snapshot.record.id);
             if self.is_cloned(&snapshot) {
@@ -100,14 +100,14 @@ impl Snapshots {
                 && record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
         };
         // Hosts have access to it under its name.
-        if self.core.look(|state| state.clones(snapshot.volume).any(is_export)) {
+        if self.core.state().clones(snapshot.volume).any(is_export) {
             return self.check_not_cloned(volume, snapshot);
         }
         self.hide(snapshot).await
     }
 
     pub(super) async fn hide(&self, snapshot: &VolumeSnapshot) -> Result<(), Refusal> {
-        if self.core.look(|state| state.deleted_snapshots(snapshot.volume).contains(&snapshot.record.id)) {
+        if self.core.state().deleted_snapshots(snapshot.volume).contains(&snapshot.record.id) {
             return Ok(());
         }
         let _change_lock = self.core.change_lock().await;
@@ -163,14 +163,13 @@ impl Snapshots {
 
     /// Whether a clone needs the snapshot, or may come to need it.
     pub(crate) fn is_cloned(&self, snapshot: &VolumeSnapshot) -> bool {
-        let is_known =
-            self.core.look(|state| state.clone_of_snapshot(snapshot.volume, snapshot.version).is_some());
+        let is_known = self.core.state().clone_of_snapshot(snapshot.volume, snapshot.version).is_some();
         is_known || self.is_cloning(snapshot)
     }
 
     /// The snapshots of a volume that clones need, or may come to need. The caller holds the change lock.
     pub(crate) fn cloned_snapshots(&self, volume: VolumeId) -> Vec<Version> {
-        let mut all = self.core.look(|state| state.cloned_snapshots(volume));
+        let mut all = self.core.state().cloned_snapshots(volume);
         all.extend(
             self.cloning.lock().pending.keys().filter(|(of, _)| *of == volume).map(|(_, snapshot)| *snapshot),
         );
@@ -179,22 +178,19 @@ impl Snapshots {
 
     /// Names of the clones of a snapshot.
     pub(crate) fn clones_of(&self, snapshot: &VolumeSnapshot) -> Vec<String> {
-        self.core.look(|state| {
-            let is_of = |record: &&VolumeRecord| {
-                !record.is_deleted()
-                    && record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
-            };
-            state.clones(snapshot.volume).filter(is_of).map(|record| record.name.to_string()).collect()
-        })
+        let state = self.core.state();
+        let is_of = |record: &&VolumeRecord| {
+            !record.is_deleted()
+                && record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
+        };
+        state.clones(snapshot.volume).filter(is_of).map(|record| record.name.to_string()).collect()
     }
 
     fn is_cloning(&self, snapshot: &VolumeSnapshot) -> bool {
         let epoch = self.cloning.lock().pending.get(&(snapshot.volume, snapshot.version)).copied();
-        self.core.look(|state| state.is_being_cloned(snapshot.volume))
+        self.core.state().is_being_cloned(snapshot.volume)
             || epoch.is_some_and(|epoch| {
-                self.core.look(|state| {
-                    state.volume_by_id(snapshot.volume).is_some_and(|record| record.epoch == epoch)
-                })
+                self.core.state().volume_by_id(snapshot.volume).is_some_and(|record| record.epoch == epoch)
             })
     }
 

@@ -292,15 +292,14 @@ impl Snapshots {
             return Err(Refusal::Invalid(message!("group-size-invalid", max = MAX_GROUP_VOLUMES)));
         }
         volumes.iter().try_for_each(|volume| self.core.check_not_replica(volume))?;
-        self.core.look(|state| {
-            let member = |volume: VolumeName| {
-                let record = state.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
-                gemel_node::importing::check_snapshot(state, record.id, &volume, "")
-                    .map_err(Refusal::Impossible)?;
-                Ok(GroupVolume { id: record.id, volume, node: record.primary.clone(), epoch: record.epoch })
-            };
-            volumes.into_iter().map(member).collect()
-        })
+        let state = self.core.state();
+        let member = |volume: VolumeName| {
+            let record = state.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
+            gemel_node::importing::check_snapshot(&state, record.id, &volume, "")
+                .map_err(Refusal::Impossible)?;
+            Ok(GroupVolume { id: record.id, volume, node: record.primary.clone(), epoch: record.epoch })
+        };
+        volumes.into_iter().map(member).collect()
     }
 
     /// A volume may be deleted while its group waits for the site's commands. A schedule also leaves out a retired one.

@@ -244,7 +244,7 @@ impl Snapshots {
         volume: &VolumeName,
     ) -> Result<Vec<VolumeSnapshot>, Refusal> {
         let mut listed = self.list_stored(id, volume).await?;
-        let deleted = self.core.look(|state| state.deleted_snapshots(id));
+        let deleted = self.core.state().deleted_snapshots(id);
         listed.retain(|snapshot| !deleted.contains(&snapshot.record.id));
         Ok(listed)
     }
@@ -325,7 +325,7 @@ impl Snapshots {
 
     fn snapshot_message(&self, volume: &VolumeName, snapshot: &VolumeSnapshot) -> messages::Snapshot {
         let record = &snapshot.record;
-        let schedule = record.group.and_then(|mark| self.core.look(|state| state.policy_schedule(mark)));
+        let schedule = record.group.and_then(|mark| self.core.state().policy_schedule(mark));
         messages::Snapshot {
             volume: volume.to_string(),
             name: record.name.clone(),
@@ -374,7 +374,7 @@ impl Snapshots {
         snapshot: &VolumeSnapshot,
     ) -> Result<(), Refusal> {
         let VolumeSnapshot { volume: id, version, record } = snapshot;
-        match self.core.look(|state| state.replication(*id).is_some_and(|own| own.needs((*version).into()))) {
+        match self.core.state().replication(*id).is_some_and(|own| own.needs((*version).into())) {
             true => Err(Refusal::Impossible(message!(
                 "snapshot-needed-by-replica",
                 volume,

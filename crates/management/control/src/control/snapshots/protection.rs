@@ -120,23 +120,21 @@ impl Snapshots {
     /// The volumes that have ever been forced, limited to `name` unless it is empty. Only these can have set-aside
     /// snapshots.
     pub fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
-        self.core.look(|state| {
-            let is_meant = |record: &&VolumeRecord| name.is_empty() || record.name.as_str() == name;
-            let forced = state
-                .live_volumes()
-                .chain(state.retained_volumes())
-                .filter(is_meant)
-                .filter(|record| !record.forks.is_empty());
-            forced.map(|record| (record.id, record.name.clone())).collect()
-        })
+        let state = self.core.state();
+        let is_meant = |record: &&VolumeRecord| name.is_empty() || record.name.as_str() == name;
+        let forced = state
+            .live_volumes()
+            .chain(state.retained_volumes())
+            .filter(is_meant)
+            .filter(|record| !record.forks.is_empty());
+        forced.map(|record| (record.id, record.name.clone())).collect()
     }
 
     /// The alert for hosts that may still be quiesced after a snapshot.
     pub(crate) fn quiesced_hosts_alert(&self) -> Option<messages::Attention> {
         let trouble = self.snapshot_commands.trouble()?;
         let action = message!("action-resume-hosts");
-        let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble, action);
-        Some(messages::Attention { node: self.core.node.to_string(), ..item })
+        Some(self.core.own_alert(Kind::HostsMayHoldStill.item(Severity::Error, "", trouble, action)))
     }
 
     /// The records of a volume's snapshots. For a local volume that is out of service, they are read from the pool, provided
@@ -147,9 +145,8 @@ impl Snapshots {
         volume: &VolumeName,
         report: &EngineReport,
     ) -> Result<Vec<SnapshotRecord>, Refusal> {
-        let is_local = self.core.look(|state| {
-            state.volume_by_id(id).is_some_and(|record| record.redundancy == Redundancy::Local)
-        });
+        let is_local =
+            self.core.state().volume_by_id(id).is_some_and(|record| record.redundancy == Redundancy::Local);
         Ok(if is_local && !report.pool.offline && report.volume(id).is_none() {
             readable(volume, &self.data_plane.ask(|reply| Request::SnapshotRecords(id, reply)).await?)?
         } else {

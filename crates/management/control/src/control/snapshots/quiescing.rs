@@ -128,8 +128,12 @@ impl Snapshots {
         let (volume, reason) = volumes.first().copied().filter(|_| self.quiesces_hosts())?;
         let message = message!("status-snapshots-not-quiesced", volume, reason, count = volumes.len());
         let action = message!("action-check-snapshot-command");
-        let item = Kind::SnapshotFailed.item(Severity::Warning, "snapshots.before", message, action);
-        Some(Attention { node: self.core.node.to_string(), ..item })
+        Some(self.core.own_alert(Kind::SnapshotFailed.item(
+            Severity::Warning,
+            "snapshots.before",
+            message,
+            action,
+        )))
     }
 }
 

@@ -166,7 +166,7 @@ impl Verifications {
     }
 
     fn record(&self, volume: VolumeId) -> Result<VolumeRecord, Refusal> {
-        let record = self.core.look(|state| state.volume_by_id(volume).cloned());
+        let record = self.core.state().volume_by_id(volume).cloned();
         Ok(record.ok_or(gemel_cluster::state::Rejection::NoSuchVolumeId(volume))?)
     }
 

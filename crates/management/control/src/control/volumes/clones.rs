@@ -83,7 +83,7 @@ impl Volumes {
             snapshot_name: snapshot.record.name.clone(),
             created_unix_ms: now_ms(),
         };
-        let is_deep = self.core.look(|state| state.ancestor_count(&of)) >= MAX_SHARED_DEPTH;
+        let is_deep = self.core.state().ancestor_count(&of) >= MAX_SHARED_DEPTH;
         let labels = request.labels.clone();
         let settings = [
             is_export.then(|| Command::ExportSnapshot { volume: name.clone() }),

@@ -43,7 +43,7 @@ impl Volumes {
         set_aside_until_ms: Option<u64>,
     ) -> Result<messages::DeleteVolumeResponse, Refusal> {
         let name: VolumeName = request.name.parse()?;
-        if !request.purge && self.core.look(|state| state.deleted_volumes().next().is_some()) {
+        if !request.purge && self.core.state().deleted_volumes().next().is_some() {
             // Older deleted volumes give way before this one does. If that fails, the pool stays short of space.
             let _ = Box::pin(self.reclaim_space()).await;
         }
@@ -65,8 +65,7 @@ impl Volumes {
             && !self.data_plane.is_pool_short_of_space().await;
         // No host could remove the registrations of a retired volume.
         let (force, deleted_unix_ms) = (request.force || record.is_retired(), now_ms());
-        let needed_by =
-            self.core.look(|state| state.descendant_in_use(id).map(|clone| clone.name.to_string()));
+        let needed_by = self.core.state().descendant_in_use(id).map(|clone| clone.name.to_string());
         let needed_by = needed_by.filter(|_| request.deferred);
         let delete = match (needed_by.is_some() || held_until_ms.is_some(), is_kept) {
             (true, _) => Command::Defer(DeferCommand::DeleteVolume {
@@ -102,7 +101,7 @@ impl Volumes {
         let name: VolumeName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         let mut commands = vec![Command::UndeleteVolume { name: name.clone() }];
-        if self.core.look(|state| state.deleted_volume(&name).is_some_and(VolumeRecord::is_retired)) {
+        if self.core.state().deleted_volume(&name).is_some_and(VolumeRecord::is_retired) {
             let labels = [(RETIRED_LABEL.to_owned(), String::new())].into();
             commands.push(Command::DescribeVolume { volume: name.clone(), description: None, labels });
         }
@@ -118,7 +117,7 @@ impl Volumes {
     /// Purges a deleted volume.
     pub async fn purge_volume(&self, name: &str) -> Result<(), Refusal> {
         let name: VolumeName = name.parse()?;
-        let record = self.core.look(|state| state.deleted_volume(&name).cloned());
+        let record = self.core.state().deleted_volume(&name).cloned();
         let record = record.ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
         if let Some(until_ms) = self.core.look(|state| state.retained(record.id)?.protected_until_ms) {
             let until = show_seconds(until_ms);
@@ -127,7 +126,7 @@ impl Volumes {
         if let Some(clone) = self.core.look(|state| Some(state.descendant_in_use(record.id)?.name.clone())) {
             return Err(Refusal::Impossible(message!("deleted-volume-needed", volume = name, clone)));
         }
-        if self.core.look(|state| state.may_be_needed(record.id)) {
+        if self.core.state().may_be_needed(record.id) {
             return Err(Refusal::Impossible(message!("deleted-volume-may-be-needed", volume = name)));
         }
         self.purge_deleted(&record, message!("purge-reason-request")).await
@@ -136,19 +135,18 @@ impl Volumes {
     /// The deleted volumes that are still kept.
     pub async fn deleted_volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
         let report = self.data_plane.ask(Request::Report).await?;
-        Ok(self.core.look(|state| {
-            let needed = state.needed_volumes();
-            let shown = |record: &VolumeRecord| match (
-                self.volume_message(state, record, &report),
-                needed.get(&record.id).filter(|user| user.id != record.id),
-            ) {
-                (volume, Some(clone)) => {
-                    messages::Volume { needed_by: clone.name.to_string(), purge_ms: None, ..volume }
-                }
-                (volume, None) => volume,
-            };
-            state.deleted_volumes().map(shown).collect()
-        }))
+        let state = self.core.state();
+        let needed = state.needed_volumes();
+        let shown = |record: &VolumeRecord| match (
+            self.volume_message(&state, record, &report),
+            needed.get(&record.id).filter(|user| user.id != record.id),
+        ) {
+            (volume, Some(clone)) => {
+                messages::Volume { needed_by: clone.name.to_string(), purge_ms: None, ..volume }
+            }
+            (volume, None) => volume,
+        };
+        Ok(state.deleted_volumes().map(shown).collect())
     }
 
     /// Purges deleted volumes when their day is over or their space is needed, until the task is cancelled.
@@ -156,7 +154,7 @@ impl Volumes {
         let mut states = self.core.quorum().map(QuorumHandle::watch);
         let mut checked_at = Instant::now();
         loop {
-            let is_any = self.core.look(|state| state.disposable_volumes().next().is_some());
+            let is_any = self.core.state().disposable_volumes().next().is_some();
             let mut outcome = if is_any { self.reclaim_space().await } else { Ok(()) };
             if checked_at.elapsed() >= EXPIRY_INTERVAL {
                 checked_at = Instant::now();
@@ -224,11 +222,8 @@ impl Volumes {
         let is_clone = |record: &&VolumeRecord| {
             record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
         };
-        let clones: Vec<_> =
-            self.core.look(|state| state.clones(snapshot.volume).filter(is_clone).cloned().collect());
-        if !clones
-            .iter()
-            .all(|clone| clone.is_deleted() && !self.core.look(|state| state.may_be_needed(clone.id)))
+        let clones: Vec<_> = self.core.state().clones(snapshot.volume).filter(is_clone).cloned().collect();
+        if !clones.iter().all(|clone| clone.is_deleted() && !self.core.state().may_be_needed(clone.id))
             || snapshot.record.is_protected(self.snapshots.time_for(&snapshot.record))
         {
             return Ok(());

@@ -117,9 +117,8 @@ impl Volumes {
             DetachStep::Unlink => self.data_plane.ask(|reply| Request::UnlinkClone(volume, reply)).await?,
         }
         self.core.change(Command::ReportDetach { volume, node: self.core.node.clone(), step }).await?;
-        if let Some(record) = self
-            .core
-            .look(|state| state.volume_by_id(volume).filter(|record| record.origin.is_none()).cloned())
+        if let Some(record) =
+            self.core.state().volume_by_id(volume).filter(|record| record.origin.is_none()).cloned()
         {
             let message = message!("clone-detached", volume = record.name);
             self.core.events.log_info("clone-detached", message, &[("volume", record.name.to_string())]);

@@ -110,9 +110,7 @@ impl Volumes {
         }
         let (size_bytes, properties) = (request.size_bytes, properties_of(&request));
         let _change_lock = self.core.change_lock().await;
-        if let Some(known) =
-            self.core.look(|state| state.volume(&name).cloned()).filter(|_| request.if_not_exists)
-        {
+        if let Some(known) = self.core.state().volume(&name).cloned().filter(|_| request.if_not_exists) {
             if (known.size_bytes, known.sector, known.redundancy) != (size_bytes, sector, redundancy) {
                 return Err(Refusal::Exists(message!("volume-exists-with-other-properties", volume = name)));
             }
@@ -287,7 +285,7 @@ impl Volumes {
         let (name, new_name): (VolumeName, VolumeName) = (request.name.parse()?, request.new_name.parse()?);
         let _change_lock = self.core.change_lock().await;
         let (id, _) = self.core.find(&name)?;
-        if self.core.look(|state| state.volume_by_id(id).is_some_and(|record| record.import.is_some())) {
+        if self.core.state().volume_by_id(id).is_some_and(|record| record.import.is_some()) {
             return Err(Rejection::OtherImport(name).into());
         }
         let namesake = self.deleted_namesake(&new_name)?;
@@ -309,12 +307,11 @@ impl Volumes {
 
     /// The name of the volume that has `text` as its name, WWID or target name. Otherwise `text` itself.
     pub fn volume_name_of(&self, text: &str) -> String {
-        self.core.look(|state| {
-            let is_identified = |record: &&VolumeRecord| identity(state, record).is_identified_by(text);
-            let named = text.parse().ok().and_then(|name| state.volume(&name));
-            let found = named.or_else(|| state.live_volumes().find(is_identified));
-            found.map_or_else(|| text.to_owned(), |record| record.name.to_string())
-        })
+        let state = self.core.state();
+        let is_identified = |record: &&VolumeRecord| identity(&state, record).is_identified_by(text);
+        let named = text.parse().ok().and_then(|name| state.volume(&name));
+        let found = named.or_else(|| state.live_volumes().find(is_identified));
+        found.map_or_else(|| text.to_owned(), |record| record.name.to_string())
     }
 
     /// One volume with this node's sessions only, for a caller that relies on their number.
@@ -345,17 +342,15 @@ impl Volumes {
 
     fn volume_by(&self, name: &str, report: &EngineReport) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = name.parse()?;
-        self.core.look(|state| {
-            let record = state.volume(&name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
-            Ok(self.volume_message(state, record, report))
-        })
+        let state = self.core.state();
+        let record = state.volume(&name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+        Ok(self.volume_message(&state, record, report))
     }
 
     /// All volumes, for read-only callers.
     pub async fn volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
         let report = self.data_plane.report_in_time().await?;
-        Ok(self.core.look(|state| {
-            state.live_volumes().map(|record| self.volume_message(state, record, &report)).collect()
-        }))
+        let state = self.core.state();
+        Ok(state.live_volumes().map(|record| self.volume_message(&state, record, &report)).collect())
     }
 }

@@ -17,7 +17,7 @@ use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
-use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_cluster::state::{Command, Rejection};
 use gemel_message::{Message, ToMessage, message};
 use gemel_rpc::management::{self as messages, SetVolumeRequest};
 use gemel_rpc::size::show as show_size;
@@ -98,9 +98,8 @@ impl Volumes {
             known @ ("nvme" | "iscsi") => Some(known == "nvme"),
             _ => return Err(Refusal::Invalid(message!("protocol-invalid"))),
         };
-        let protocol = record
-            .zip(is_nvme)
-            .filter(|(record, is_nvme)| self.core.look(|state| state.is_nvme(record.id)) != *is_nvme);
+        let protocol =
+            record.zip(is_nvme).filter(|(record, is_nvme)| self.core.state().is_nvme(record.id) != *is_nvme);
         let commands = [
             protocol
                 .map(|(record, is_nvme)| set_protocol(record, is_nvme).map(Command::Hosts))
@@ -164,7 +163,7 @@ impl Volumes {
             return Ok(None);
         }
         let tier = text.parse::<Tier>().map_err(|error| Refusal::Invalid(error.to_message()))?;
-        match self.core.look(ControlState::format) {
+        match self.core.state().format() {
             TIERING_FORMAT.. => Ok(Some(tier)),
             _ if tier == Tier::Auto => Ok(None),
             present => Err(Rejection::NewerFormat { needed: TIERING_FORMAT, present }.into()),

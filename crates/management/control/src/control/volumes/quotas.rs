@@ -55,8 +55,7 @@ impl Volumes {
             };
             let name = &quota.name;
             let action = message!("action-raise-quota", volume = name);
-            let item = Kind::VolumeQuota.item(severity, name, quota.message(), action);
-            Some(Attention { node: self.core.node.to_string(), ..item })
+            Some(self.core.own_alert(Kind::VolumeQuota.item(severity, name, quota.message(), action)))
         };
         self.quotas_by(state, report).into_iter().filter_map(item).collect()
     }

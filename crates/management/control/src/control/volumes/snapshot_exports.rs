@@ -20,7 +20,7 @@ impl Volumes {
     ) -> Result<VolumeName, Refusal> {
         self.core.check_lifecycle_format()?;
         if let AllowedInitiator::Group(group) = initiator.parse()?
-            && self.core.look(|state| state.host_group(&group).is_none())
+            && self.core.state().host_group(&group).is_none()
         {
             return Err(Rejection::NoSuchHostGroup(group).into());
         }
@@ -31,8 +31,7 @@ impl Volumes {
         self.snapshots.snapshot_named(id, &volume.parse()?, snapshot).await?;
         let stem = export_name(volume, snapshot);
         let names = std::iter::once(stem.clone()).chain((2..).map(|number| format!("{stem}-{number}")));
-        let is_free =
-            |name: &VolumeName| self.core.look(|state| state.volumes().all(|record| record.name != *name));
+        let is_free = |name: &VolumeName| self.core.state().volumes().all(|record| record.name != *name);
         let name: VolumeName = names
             .map(|name| name.parse())
             .find(|name| name.as_ref().map_or(true, is_free))
@@ -51,7 +50,7 @@ impl Volumes {
             record.is_snapshot_export
                 && record.origin.as_ref().is_some_and(|origin| origin.snapshot_name == snapshot)
         };
-        let found = self.core.look(|state| state.clones(origin).find(is_it).cloned());
+        let found = self.core.state().clones(origin).find(is_it).cloned();
         found.ok_or_else(|| Refusal::NotFound(message!("snapshot-not-exported", volume, snapshot)))
     }
 
