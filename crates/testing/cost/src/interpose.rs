@@ -79,9 +79,8 @@ unsafe extern "C" fn syscall(
         return plain_syscall(number, [a, b, c, d, e, f]);
     }
     let (ring, count) = (a as c_int, c_long::from(b as u32));
-    let mut completed = unreaped(ring);
-    for _ in 0..count {
-        completed += 1;
+    let before = unreaped(ring);
+    for completed in before + 1..=before + count {
         let enter = |entries| plain_syscall(number, [a, entries, completed, GET_EVENTS, 0, 0]);
         assert_eq!(enter(1), 1, "the kernel takes an entry");
         // A wait that follows a submission does not report an interruption.
