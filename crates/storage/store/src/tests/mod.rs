@@ -3,7 +3,6 @@
 #[path = "../../../../testing/store-sim/src/audit.rs"]
 mod audit;
 mod budget;
-mod cache;
 mod compaction;
 mod compression;
 mod damage;
@@ -21,7 +20,6 @@ mod map_repair;
 mod mutants;
 mod pool;
 mod pressure;
-mod read_errors;
 mod recovery;
 mod released;
 mod restore;

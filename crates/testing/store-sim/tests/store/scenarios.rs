@@ -1,5 +1,6 @@
 //! Named failure scenarios of a single node, on simulated disks.
 
+mod cache;
 mod clones;
 mod crashes;
 mod expansion;
@@ -8,9 +9,11 @@ mod identity;
 mod peer_space;
 mod pool;
 mod random_writes;
+mod read_errors;
 mod rebuilds;
 mod released;
 mod rig;
+mod rollbacks;
 mod sharing;
 mod slow_disks;
 mod space;
