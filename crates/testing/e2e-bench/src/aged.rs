@@ -48,19 +48,19 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     releases.extend(gemeld::before().map(|program| (gemeld::BEFORE, "gemeld-before-fresh", Some(program))));
     releases.retain(|(name, ..)| suite.selection.has_target(name));
 
-    // Without a pool to take it from, the size of the peers' file is that of one disk.
-    let (mut sites, mut volumes, mut bytes) = (Vec::new(), Vec::new(), disk_gib()? * GIB);
-    for (name, fresh_name, program) in &releases {
+    let (mut sites, mut volumes) = (Vec::new(), Vec::new());
+    for (name, _, program) in &releases {
         suite.progress(&format!("writing the disks of {name}"));
         let shape = Shape { disk_gib: disk_gib()?, program: program.clone(), ..Shape::default() };
-        let site = Site::start(&folder.join(name), &shape)?;
-        if sites.is_empty() {
-            bytes = (site.capacity_bytes() / 4 * 3) >> 20 << 20;
-        }
+        sites.push(Site::start(&folder.join(name), &shape)?);
+    }
+    // Releases differ in capacity. Without a pool to take it from, the size of the peers' file is that of one disk.
+    let smallest = sites.iter().map(Site::capacity_bytes).min();
+    let bytes = smallest.map_or(disk_gib()? * GIB, |capacity| (capacity / 4 * 3) >> 20 << 20);
+    for (site, (name, fresh_name, _)) in sites.iter().zip(&releases) {
         suite.note(&format!("{name}: {}, a volume of {} MiB", site.describe(), bytes >> 20));
         volumes.push(Volume::new(fresh_name, site.filled_volume("bench", bytes)?));
         suite.settle(&[site.node.process_id()])?;
-        sites.push(site);
     }
     let mut peers = start_peers(suite, folder, bytes)?;
 
