@@ -85,7 +85,7 @@ unsafe extern "C" fn syscall(
         assert_eq!(enter(1), 1, "the kernel takes an entry");
         // A wait that follows a submission does not report an interruption.
         while enter(0) < 0 {}
-        lockstep::advance(DISK_OPERATION_NS);
+        lockstep::count_disk_operation();
     }
     count
 }
@@ -134,5 +134,3 @@ fn real(known: &AtomicPtr<c_void>, name: &std::ffi::CStr) -> *mut c_void {
 
 /// `IORING_ENTER_GETEVENTS`.
 const GET_EVENTS: c_long = 1;
-/// The virtual time that a disk operation takes.
-const DISK_OPERATION_NS: u64 = 8_000;

@@ -22,6 +22,7 @@ use crate::{Result, callgrind};
 #[repr(C)]
 struct Table {
     now_ns: AtomicU64,
+    disk_operations: AtomicU64,
     /// The period that is being counted, or zero before counting has begun.
     period: AtomicU32,
     seats: [Seat; 1 + NODES * THREADS.len()],
@@ -78,7 +79,20 @@ pub fn now_ns() -> Option<u64> {
     ATTACHMENT.get().filter(|attachment| attachment.is_on_virtual_time).map(|_| table().now_ns.load(SeqCst))
 }
 
-pub fn advance(time_ns: u64) {
+pub fn count_disk_operation() {
+    table().disk_operations.fetch_add(1, SeqCst);
+    advance(DISK_OPERATION_NS);
+}
+
+/// Lets time pass until the disks are idle, so that the work which writes have caused is not counted for later commands.
+pub fn settle() {
+    let mut before = 0;
+    while std::mem::replace(&mut before, table().disk_operations.load(SeqCst)) != before {
+        wait(QUIET_MS, |_| 0);
+    }
+}
+
+fn advance(time_ns: u64) {
     table().now_ns.fetch_add(time_ns, SeqCst);
 }
 
@@ -198,4 +212,7 @@ const NODES: usize = 2;
 const THREADS: [&str; 3] = ["data", "io-0", "io-1"];
 /// Some time after a boot.
 const START_NS: u64 = 1_000_000_000_000;
+const DISK_OPERATION_NS: u64 = 8_000;
+/// Longer than the pauses within a merge or a round of cleaning.
+const QUIET_MS: c_int = 200;
 const EMPTY_TURN_NS: u64 = 1_000;

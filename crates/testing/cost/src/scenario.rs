@@ -112,6 +112,7 @@ pub fn run(folder: &Path, name: &str) -> Result<()> {
 
     progress("ageing");
     age(&mut loads)?;
+    lockstep::settle();
     for round in 1..=ROUNDS {
         progress(&format!("round {round} of {ROUNDS}"));
         for ((protocol, case), period) in scenario.cases.iter().zip(FIRST_PERIOD..) {
@@ -124,6 +125,9 @@ pub fn run(folder: &Path, name: &str) -> Result<()> {
             lockstep::begin_period(period);
             if load.run_commands(case.commands)?.retries > 0 {
                 return Err(format!("the nodes changed state during {}", case.name).into());
+            }
+            if case.workload.write_percent > 0 {
+                lockstep::settle();
             }
         }
     }
