@@ -75,6 +75,7 @@ pub fn run() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
+            logging::end();
             eprintln!("gemel-witness: {}", terminal::error(&error.to_string()));
             ExitCode::from(FAILED)
         }

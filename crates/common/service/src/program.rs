@@ -22,8 +22,9 @@ pub fn arguments<A: clap::Parser>() -> Result<A, ExitCode> {
     })
 }
 
-/// Prints a fatal error, with the operating system's error number on a line of its own.
+/// Prints a fatal error, with the operating system's error number on a line of its own. The log ends with it.
 pub fn print_error(program: &str, text: &str) {
+    crate::logging::end();
     let message = Message::plain(text);
     eprintln!("{program}: {}", terminal::error(&message));
     if let Some(number) = message.os_error() {
