@@ -15,5 +15,6 @@ pub mod narrow;
 pub mod pack;
 pub mod pages;
 pub mod root;
+pub mod runs;
 pub mod shape;
 pub mod stripe;

@@ -101,6 +101,11 @@ impl<P: PoolState> Space<P> {
         self.segments_for(self.pool.checkpoint_bytes(), self.members_for_writing())
     }
 
+    /// Whether there is space for a flush, and for the segments that a checkpoint fills.
+    pub fn has_room_for_checkpoint(&self) -> bool {
+        self.pool.free_segments() + 1 >= self.pool.tables().for_flush + self.checkpoint_segments()
+    }
+
     /// Records that a checkpoint is durable, for which [`Self::checkpoint_segments`] was `segments`.
     pub fn note_checkpoint(&self, segments: usize) {
         self.last_checkpoint.set(segments);

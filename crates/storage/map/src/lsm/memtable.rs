@@ -148,7 +148,7 @@ impl Memtable {
     }
 
     /// The volumes that it has records for.
-    pub(super) fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+    pub(super) fn volumes(&self) -> impl ExactSizeIterator<Item = VolumeId> {
         self.oldest.keys().copied()
     }
 

@@ -377,6 +377,9 @@ pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
         let block = BlockBuilder::new(block_rows, storage.allows_runs());
         let builder = TableBuilder::new(new_table(rules.state), rules.has_presence, block);
         let table = Some(builder.id());
+        if rules.kind != Kind::Flush {
+            rules.state.borrow_mut().merged_table = table;
+        }
         (builder, Unfinished { storage, table })
     };
     let (builder, mut unfinished) = begin();

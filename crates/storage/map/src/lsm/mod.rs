@@ -65,7 +65,7 @@ pub use record::{ALL_KEYS, Key, keys_of};
 pub use references::Scan;
 pub use storage::{MemoryTables, TableId, TableStorage};
 use tree::State;
-pub use tree::{TreeOptions, scaled};
+pub use tree::{TreeOptions, scaled, table_blocks};
 
 /// The map of all volumes, stored in SSTables. All clones refer to the same map.
 pub struct LsmMap<S> {
@@ -174,9 +174,19 @@ impl<S: TableStorage> LsmMap<S> {
     /// Estimates of the tables that the memtables' rows would fill, and that those of all tables would.
     pub fn tables_to_write(&self) -> (usize, usize) {
         let state = self.tree.state.borrow();
-        let new_blocks = self.records_in_memory() as u64 / reclaimable::ROWS_PER_BLOCK;
+        // Each volume begins a new block.
+        let blocks = |memtable: &memtable::Memtable| {
+            memtable.len() as u64 / reclaimable::ROWS_PER_BLOCK
+                + memtable.volumes().len().saturating_sub(1) as u64
+        };
+        let new_blocks = state.memtables().map(blocks).sum();
         let tables = |blocks: u64| 1 + (blocks / u64::from(state.options.table_blocks)) as usize;
         (tables(new_blocks), tables(state.data_blocks))
+    }
+
+    /// Whether a table that is being written belongs to a merge, and not to a flush.
+    pub fn is_merging_into(&self, table: TableId) -> bool {
+        self.tree.state.borrow().merged_table == Some(table)
     }
 
     /// The records in memtables.

@@ -11,6 +11,7 @@ use super::reclaimable::Hints;
 use super::record::{History, Key, LogRecord, Resolved, Row};
 use super::run::Run;
 use super::space::{AllocationCache, FULL_REGION_BYTES, REGION_BLOCKS, REGION_BYTES};
+use super::storage::TableId;
 use super::table::{Retired, Table};
 use crate::KeyedSince;
 use crate::volume_map::{Summed, VolumeMap};
@@ -129,12 +130,18 @@ impl TreeOptions {
 #[must_use]
 pub fn scaled(options: &TreeOptions, blocks: u64, segment_blocks: u64) -> TreeOptions {
     TreeOptions {
-        // The footer is at most a twelfth.
-        table_blocks: ((segment_blocks * 7 / 8) as u32).clamp(1, options.table_blocks),
+        table_blocks: table_blocks(options, segment_blocks),
         memtable_statements: options.memtable_statements.min((blocks as usize / 12).max(1024)),
         ..options.clone()
     }
     .with_levels_for(blocks)
+}
+
+/// The data blocks of a table that fits in a segment of `segment_blocks`.
+#[must_use]
+pub fn table_blocks(options: &TreeOptions, segment_blocks: u64) -> u32 {
+    // The footer is at most a twelfth.
+    ((segment_blocks * 7 / 8) as u32).clamp(1, options.table_blocks)
 }
 
 /// A merge in progress. The output run precedes its inputs in the list of runs.
@@ -215,6 +222,8 @@ pub(super) struct State {
     pub(super) runs: Vec<Run>,
     pub(super) jobs: Vec<Job>,
     pub(super) next_table: u64,
+    /// The last table that a merge has begun.
+    pub(super) merged_table: Option<TableId>,
     pub(super) next_run: u64,
     /// The number of records that were older than their volume's newest version.
     pub(super) late_records: u64,
@@ -260,6 +269,7 @@ impl State {
             runs: Vec::new(),
             jobs: Vec::new(),
             next_table: 1,
+            merged_table: None,
             next_run: 1,
             late_records: 0,
             was_overtaken: false,

@@ -64,5 +64,7 @@ seeded_bugs! {
         RestOnOneDisk,
         /// Detaching a clone reports its extents as blocks.
         DetachCountsExtents,
+        /// A merge takes the segments that the next checkpoint needs.
+        MergeTakesLastSegments,
     }
 }

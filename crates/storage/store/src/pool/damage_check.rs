@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_format::runs::Source;
 use gemel_store_api::{BlockStore, ChangeLog, StoreError};
 
 use super::Store;
 use crate::state::damage::{BlockRanges, Unreadable};
-use crate::state::runs::Source;
 
 impl Store {
     /// Updates [`Self::unreadable_blocks`], and queues new ones for [`Self::take_damaged`]. A check that `is_thorough` also reads

@@ -26,6 +26,7 @@ use gemel_array::{Array, Location, SegmentIndex};
 use gemel_base::block_key::{BlockKey, BlockSecret};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_format::runs::{Run, Runs, Source};
 use gemel_map::{MapEntry, MapValue};
 use gemel_store_api::{MAX_SHARED_BLOCKS, Prepared, SharedBlocks, StoreError};
 
@@ -35,7 +36,6 @@ use crate::io::log::Log;
 use crate::io::read::BlockReader;
 use crate::state::contents::{self, Contents};
 use crate::state::copies::PinnedBlocks;
-use crate::state::runs::{Run, Runs, Source};
 use crate::state::segments::{Segments, SharedRange};
 use crate::state::space::Space;
 

@@ -9,10 +9,10 @@ use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
 use gemel_format::block::record_block;
+use gemel_format::runs::{Run, Source};
 use gemel_map::MapExtent;
 use gemel_store_api::SharedBlocks;
 
-use crate::state::runs::{Run, Source};
 use crate::state::segments::CopyPin;
 
 /// The locations of blocks that are to be shared. Their segments are pinned until this is dropped.

@@ -9,13 +9,13 @@ use gemel_array::{Array, Location, SegmentIndex};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::SegmentUse;
 use gemel_format::block::Block;
+use gemel_format::runs::Runs;
 use gemel_map::lsm::{self, Key, LsmMap, MergeStep, TreeOptions, VisibleBlock};
 use gemel_map::{Lineage, MapEntry, MapExtent, MapValue, References};
 use gemel_space::PoolShape;
 use gemel_store_api::StoreError;
 
 use crate::base::options::StoreOptions;
-use crate::state::runs::Runs;
 use crate::state::segments::{SegmentGenerations, SegmentState, SegmentTable};
 use crate::state::tables::PoolTables;
 

@@ -6,7 +6,6 @@ pub(crate) mod copies;
 pub mod damage;
 pub(crate) mod holes;
 pub(crate) mod map;
-pub(crate) mod runs;
 pub mod segments;
 pub(crate) mod space;
 pub(crate) mod tables;

@@ -38,7 +38,7 @@ pub(crate) struct PoolTables(Rc<Inner>);
 pub(crate) trait TableOwner {
     fn env(&self) -> &Env;
     /// Takes a segment for a table, and chooses its disks.
-    fn allocate(&self) -> Option<(SegmentUse, MemberSet)>;
+    fn allocate(&self, table: TableId) -> Option<(SegmentUse, MemberSet)>;
     /// Frees a segment of a table that was not completed.
     fn abandon(&self, segment: SegmentIndex);
     /// Handles a block that parity could not repair.
@@ -321,7 +321,7 @@ impl PoolTables {
         let capacity =
             |parts: &[TableSegment]| parts.iter().map(|part| part.capacity(&geometry)).sum::<u32>();
         if capacity(&layout.parts) == layout.blocks {
-            layout.parts.push(self.take_segment()?);
+            layout.parts.push(self.take_segment(table)?);
         }
         let Some((part, full)) = layout.parts.split_last() else { return Ok(None) };
         let first = capacity(full);
@@ -338,12 +338,12 @@ impl PoolTables {
         Ok(Some((stripe, segment, pending.drain(..taken as usize).collect())))
     }
 
-    fn take_segment(&self) -> Result<TableSegment, StoreError> {
+    fn take_segment(&self, table: TableId) -> Result<TableSegment, StoreError> {
         let owner = self.owner().ok_or(StoreError::Offline)?;
         if owner.env().array.is_offline() {
             return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
-        let (at, members) = owner.allocate().ok_or(StoreError::OutOfSpace)?;
+        let (at, members) = owner.allocate(table).ok_or(StoreError::OutOfSpace)?;
         Ok(TableSegment { at, members, parity: self.array().parity() })
     }
 

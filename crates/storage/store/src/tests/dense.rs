@@ -261,6 +261,9 @@ fn every_own_mutant_is_found() {
                 super::released::pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others
             }
             Mutant::ReplayNotSpilled => super::released::a_long_log_is_replayed_within_the_memory_of_the_map,
+            Mutant::MergeTakesLastSegments => {
+                super::stuck::a_merge_leaves_the_segments_of_the_next_checkpoint
+            }
             Mutant::RestOnOneDisk => {
                 super::healing::data_on_one_disk_is_moved_without_rests_although_that_slows_hosts
             }

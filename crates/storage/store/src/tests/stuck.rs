@@ -41,3 +41,21 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
         }
     }
 }
+
+#[test]
+pub(super) fn a_merge_leaves_the_segments_of_the_next_checkpoint() {
+    let pool = Pool::new(4, 32, 200, StoreOptions::default());
+    let parts = pool.store.parts();
+    pool.write(VOLUME, 0..768).unwrap();
+    pool.block_on(parts.checkpoints.write()).unwrap();
+    pool.write(VOLUME, 0..1).unwrap();
+    pool.wait(Duration::from_secs(1));
+    let mut merging = Box::pin(parts.checkpoints.merge_range(gemel_map::lsm::ALL_KEYS));
+    assert_eq!(futures::FutureExt::now_or_never(&mut merging), None);
+    while parts.segments.table().free_count() > 2 {
+        parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
+    }
+    let merged = pool.block_on(merging);
+    assert_eq!(pool.block_on(parts.checkpoints.write()), Ok(()), "after {merged:?}");
+    pool.read(0..768);
+}

@@ -79,6 +79,12 @@ fn an_old_header_in_a_full_stripe_does_not_prevent_a_reconstruction() {
 }
 
 #[test]
+fn merges_in_a_narrowed_pool_leave_space_for_a_checkpoint() {
+    use Feature::*;
+    run_features(942, Theme::OneFault, &[Encryption, Compression, Retirement, NoSpaceUnderDisks]).unwrap();
+}
+
+#[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for (seed, theme) in (1..).zip(Theme::ALL.repeat(2)) {
         assert_eq!(run_theme(seed, theme).unwrap(), run_theme(seed, theme).unwrap(), "{theme:?}");

@@ -18,10 +18,10 @@ use futures::future::{self, Either, LocalBoxFuture, select};
 use gemel_array::{Location, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_format::runs::{Run, pieces};
 
 use super::BlockReader;
 use super::elevator::Elevator;
-use crate::state::runs::{Run, pieces};
 
 /// The readers, and what has been fetched for them.
 #[derive(Default)]

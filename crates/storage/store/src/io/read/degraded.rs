@@ -19,11 +19,11 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::narrow;
+use gemel_format::runs::{Run, Source};
 
 use super::BlockReader;
 use super::plan::{Part, RunData};
 use crate::base::statistics::add;
-use crate::state::runs::{Run, Source};
 
 /// Whether any of the runs is on a missing disk.
 pub(super) fn is_needed(array: &Array, parts: &[Part]) -> bool {

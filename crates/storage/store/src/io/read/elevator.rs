@@ -13,9 +13,9 @@ use futures::channel::oneshot;
 use gemel_array::{Location, Slot};
 use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
+use gemel_format::runs::Piece;
 
 use super::BlockReader;
-use crate::state::runs::Piece;
 
 /// The queue of each disk.
 #[derive(Default)]

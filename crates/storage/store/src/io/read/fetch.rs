@@ -10,12 +10,12 @@ use gemel_array::{Location, MemberSet};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_format::narrow;
+use gemel_format::runs::{Run, Source};
 use gemel_store_api::StoreError;
 
 use super::plan::{Part, RunData};
 use super::{BlockReader, degraded, read_verified};
 use crate::base::statistics::add;
-use crate::state::runs::{Run, Source};
 
 impl BlockReader {
     /// Gives each missing part its data or its error. Runs that need whole rows come first and together, so that each row

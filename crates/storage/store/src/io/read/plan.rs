@@ -9,12 +9,12 @@ use bytes::Bytes;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Tier};
 use gemel_base::read_plan::{self, Failure, Outcome, ReadMode, Transfer};
+use gemel_format::runs::{Run, Source};
 use gemel_format::stripe::zero_block;
 use gemel_store_api::StoreError;
 
 use super::BlockReader;
 use crate::base::statistics::add;
-use crate::state::runs::{Run, Source};
 use crate::state::segments::OwnedPin;
 
 pub(super) struct Plan {

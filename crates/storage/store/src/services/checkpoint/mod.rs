@@ -46,6 +46,8 @@ part! {
         writing: Mutex<()>,
         // Serializes merge steps, which compaction and checkpoints both run.
         merging: Mutex<()>,
+        /// The running merge step is part of a checkpoint.
+        is_merge_after_flush: Cell<bool>,
         base: RefCell<Option<Rc<Base>>>,
         /// The last attempt to write pages has failed.
         have_pages_failed: Cell<bool>,
@@ -100,6 +102,9 @@ impl Checkpoints {
 
     async fn write_with(self: &Rc<Self>, need: Need) -> Result<(), StoreError> {
         let (_one_at_a_time, may_use_base) = (self.lock().await, need != Need::Whole);
+        // An attempt that fails halfway leaves a frozen memtable or a table, and the next one needs more space.
+        let has_room = || self.space.has_room_for_checkpoint() || !self.segments.is_discarding();
+        self.env.progress.until(|| has_room() || self.env.is_stopped()).await;
         // The checkpoint that closes the pool is the last.
         if may_use_base && self.env.is_stopped() {
             return Err(StoreError::Offline);

@@ -4,35 +4,56 @@ use std::ops::Range;
 
 use gemel_array::superblock::LARGE_FORMAT;
 use gemel_base::units::{Version, VolumeId};
-use gemel_map::lsm::Key;
+use gemel_map::lsm::{Key, table_blocks};
+use gemel_space::PoolState;
 use gemel_store_api::StoreError;
 
 use super::Checkpoints;
+use crate::base::mutant::{self, Mutant};
 use crate::state::map::StoreMap;
 
 impl Checkpoints {
-    /// Runs a step of the merges that are due. Returns false if there are none, or `has_room` fails when its turn has come.
-    pub(crate) async fn merge(&self, has_room: impl Fn() -> bool) -> Result<bool, StoreError> {
+    /// Runs a step of the merges that are due. Returns false if there are none, or no space when its turn has come. `is_flushed`
+    /// means that the checkpoint which frees its inputs has flushed already.
+    pub(crate) async fn merge(&self, is_flushed: bool) -> Result<bool, StoreError> {
         let (_turn, map) = (self.merging.lock().await, self.map());
+        self.is_merge_after_flush.set(is_flushed);
         if !map.tree.has_merges() && map.tree.run_count() > 1 && self.space.are_tables_crowded(1) {
             map.tree.begin_bottom_merge();
         }
-        if !has_room() {
+        let has_room =
+            || if is_flushed { self.space.has_room_for_step(0) } else { self.space.has_room_to_merge() };
+        if !map.tree.has_merges() || !has_room() {
             return Ok(false);
         }
+        let was_merging_oldest = map.tree.is_merging_oldest();
         let step = map.tree.merge(self.may_forget()).await?;
+        if was_merging_oldest && !map.tree.is_merging_oldest() {
+            // `make cost` counts from one of these records to another.
+            tracing::debug!(table_blocks = map.tree.data_blocks(), "merged the map into its oldest run");
+        }
         Ok(step.map(|step| map.apply_merge_step(&step, &mut self.segments.references())).is_some())
     }
 
     /// Merges the first of `keys`, and returns the key that it has reached.
     pub(crate) async fn merge_range(&self, keys: Range<Key>) -> Result<Key, StoreError> {
         let (_turn, map) = (self.merging.lock().await, self.map());
+        self.is_merge_after_flush.set(false);
         if !self.space.has_room_to_merge() {
             return Err(StoreError::OutOfSpace);
         }
         let (step, reached) = map.tree.merge_range(keys, self.may_forget()).await?;
         map.apply_merge_step(&step, &mut self.segments.references());
         Ok(reached)
+    }
+
+    /// Whether the running merge step may take a segment. It began on an estimate, and the cleaner may have taken some since. It
+    /// must fail rather than take those of the next checkpoint, without which none is ever freed again.
+    pub(crate) fn has_segment_for_merge(&self) -> bool {
+        let pool = &self.space.pool;
+        let for_flush = if self.is_merge_after_flush.get() { 0 } else { pool.tables().for_flush };
+        pool.free_segments() >= self.space.checkpoint_segments() + for_flush
+            || mutant::is(Mutant::MergeTakesLastSegments)
     }
 
     /// Whether a checkpoint or a merge step is in progress, and has taken segments that it will give back.
@@ -52,17 +73,19 @@ impl Checkpoints {
         }
         for _ in (0..MAX_STEPS).take_while(|_| self.space.are_tables_crowded(0)) {
             // Compaction meets the same error, and handles it.
-            if self.merge(|| self.space.has_room_for_step(0)).await != Ok(true) {
+            if self.merge(true).await != Ok(true) {
                 break;
             }
         }
         Ok(())
     }
 
-    /// The map, set to the format that may be written now.
+    /// The map, set to the format that may be written now, and to tables that fit a new segment, which is narrower after a failure.
     pub(super) fn map(&self) -> StoreMap {
         let map = self.contents.borrow().map.clone();
         map.tree.allow_hints(self.env.array.allows(LARGE_FORMAT));
+        let blocks = table_blocks(&self.env.options.tree, self.space.segment_blocks());
+        map.tree.resize(|options| options.table_blocks = blocks);
         map
     }
 

@@ -154,9 +154,7 @@ impl Compaction {
     /// Runs one compaction step, which writes one SSTable. Returns false if there is nothing to do or no space.
     async fn step(self: &Rc<Self>) -> Result<bool, StoreError> {
         match self.step_ranges().await {
-            Ok(false) | Err(StoreError::OutOfSpace) => {
-                self.checkpoints.merge(|| self.space.has_room_to_merge()).await
-            }
+            Ok(false) | Err(StoreError::OutOfSpace) => self.checkpoints.merge(false).await,
             stepped => stepped,
         }
     }
@@ -193,9 +191,12 @@ impl TableOwner for Compaction {
         &self.env
     }
 
-    fn allocate(&self) -> Option<(SegmentUse, MemberSet)> {
+    fn allocate(&self, table: TableId) -> Option<(SegmentUse, MemberSet)> {
         let (tier, members) = match self.tiers.has_room_for_table() {
             true => (Tier::Fast, self.tiers.members()),
+            false if self.tree().is_merging_into(table) && !self.checkpoints.has_segment_for_merge() => {
+                return None;
+            }
             false => (Tier::Capacity, self.space.members_for_writing()),
         };
         Some((self.segments.allocate(tier, SegmentState::Table, members)?, members))

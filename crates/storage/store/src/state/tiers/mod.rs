@@ -13,12 +13,12 @@ use gemel_array::{Array, MemberSet, Tier};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_format::block::Block;
+use gemel_format::runs::Run;
 use gemel_store_api::pool::TierPolicy;
 
 use crate::base::env::Env;
 use crate::base::part;
 use crate::base::statistics::add;
-use crate::state::runs::Run;
 use crate::state::segments::Segments;
 use crate::state::space::FastTierSpace;
 use heat::Heat;

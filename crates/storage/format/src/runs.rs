@@ -1,34 +1,43 @@
 //! Coalesces the results of a map lookup into runs that each take one operation, for reads and copies.
 
+use crate::frames::Frames;
 use gemel_array::Location;
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
-use gemel_format::frames::Frames;
 use gemel_map::{MapEntry, MapExtent, MapValue};
 
 /// Consecutive blocks that one operation reads.
 #[derive(Clone)]
-pub(crate) struct Run {
-    pub(crate) first: BlockAddress,
-    pub(crate) count: u32,
-    pub(crate) source: Source,
+pub struct Run {
+    /// The first block.
+    pub first: BlockAddress,
+    /// The number of blocks.
+    pub count: u32,
+    /// Where their data is.
+    pub source: Source,
 }
 
+/// Where the data of a run is.
 #[derive(Clone)]
-pub(crate) enum Source {
+pub enum Source {
+    /// The blocks are unmapped.
     Zeros,
+    /// Their data is lost.
     Lost,
     /// Consecutive rows of one column, and the blocks' own checksums.
     Rows {
+        /// The first row.
         place: Location,
+        /// One for each block.
         checksums: Vec<Crc32>,
     },
+    /// Compressed blocks that lie close together.
     Compressed(Frames),
 }
 
 impl Source {
     /// The first of the rows that hold the blocks, and their number.
-    pub(crate) fn rows(&self) -> Option<(Location, u32)> {
+    pub fn rows(&self) -> Option<(Location, u32)> {
         match self {
             Self::Rows { place, checksums } => Some((*place, checksums.len() as u32)),
             Self::Compressed(frames) => Some(frames.rows()),
@@ -37,7 +46,7 @@ impl Source {
     }
 
     /// The location and checksum of each block, if they have data.
-    pub(crate) fn blocks(&self) -> Vec<(Location, Crc32)> {
+    pub fn blocks(&self) -> Vec<(Location, Crc32)> {
         let checksums = self.checksums().iter().copied();
         match self {
             Self::Rows { place, .. } => {
@@ -49,7 +58,7 @@ impl Source {
     }
 
     /// The blocks' own checksums, if they have data.
-    pub(crate) fn checksums(&self) -> &[Crc32] {
+    pub fn checksums(&self) -> &[Crc32] {
         match self {
             Self::Rows { checksums, .. } | Self::Compressed(Frames { checksums, .. }) => checksums,
             Self::Zeros | Self::Lost => &[],
@@ -58,22 +67,24 @@ impl Source {
 }
 
 /// Collects the runs of a lookup in a volume, block by block.
-pub(crate) struct Runs {
-    pub(crate) all: Vec<Run>,
+pub struct Runs {
+    /// In address order.
+    pub all: Vec<Run>,
     /// The newest version among the volume's own entries, excluding those inherited from a clone's origin.
-    pub(crate) newest: Version,
+    pub newest: Version,
     volume: VolumeId,
     binder: Binder,
 }
 
 impl Runs {
-    pub(crate) fn new(volume: VolumeId) -> Self {
+    /// No runs yet.
+    pub fn new(volume: VolumeId) -> Self {
         Self { all: Vec::new(), newest: Version::default(), volume, binder: Binder::default() }
     }
 
     /// Adds the next block with its map entry.
     #[inline]
-    pub(crate) fn push(&mut self, block: BlockAddress, shown: Option<(VolumeId, MapEntry)>) {
+    pub fn push(&mut self, block: BlockAddress, shown: Option<(VolumeId, MapEntry)>) {
         let Some((volume, MapEntry { version, value })) = shown else { return self.push_zeros(block) };
         self.note(volume, version);
         match value {
@@ -87,7 +98,7 @@ impl Runs {
     }
 
     /// Adds the next blocks, which are an extent of this volume.
-    pub(crate) fn push_extent(&mut self, first: BlockAddress, volume: VolumeId, extent: MapExtent) {
+    pub fn push_extent(&mut self, first: BlockAddress, volume: VolumeId, extent: MapExtent) {
         let MapExtent { version, place, mut checksums } = extent;
         self.note(volume, version);
         for (address, checksum) in (first.0..).map(BlockAddress).zip(&mut checksums) {
@@ -150,17 +161,19 @@ impl Runs {
 }
 
 /// Consecutive rows of one column that one disk read fetches.
-pub(crate) struct Piece {
-    pub(crate) first: Location,
-    pub(crate) rows: u32,
+pub struct Piece {
+    /// The first row.
+    pub first: Location,
+    /// The number of rows.
+    pub rows: u32,
     /// How many of them were asked for.
-    pub(crate) wanted: u32,
+    pub wanted: u32,
 }
 
 impl Piece {
     /// Adds rows if they follow closely enough. On hard disks, a read includes gaps that take less time to transfer than
     /// to skip.
-    pub(crate) fn join(&mut self, place: Location, rows: u32, is_on_hard_disks: bool) -> bool {
+    pub fn join(&mut self, place: Location, rows: u32, is_on_hard_disks: bool) -> bool {
         let (max_gap, max_rows) = if is_on_hard_disks { (96, 1024) } else { (0, MAX_RUN_BLOCKS as u32) };
         let is_near = (self.first.segment(), self.first.slot()) == (place.segment(), place.slot())
             && (self.first.row()..=self.first.row() + self.rows + max_gap).contains(&place.row())
@@ -174,7 +187,7 @@ impl Piece {
 }
 
 /// The reads that cover `ranges` of rows, in the order of their locations.
-pub(crate) fn pieces(mut ranges: Vec<(Location, u32)>, is_on_hard_disks: bool) -> Vec<Piece> {
+pub fn pieces(mut ranges: Vec<(Location, u32)>, is_on_hard_disks: bool) -> Vec<Piece> {
     ranges.sort_unstable();
     let mut pieces: Vec<Piece> = Vec::new();
     for (place, rows) in ranges {
@@ -186,7 +199,7 @@ pub(crate) fn pieces(mut ranges: Vec<(Location, u32)>, is_on_hard_disks: bool) -
 }
 
 /// Maximum blocks per disk read: 1 MiB.
-pub(crate) const MAX_RUN_BLOCKS: usize = 256;
+pub const MAX_RUN_BLOCKS: usize = 256;
 /// Other I/O waits while a run is decompressed, for about a millisecond.
 const MAX_COMPRESSED_RUN_BLOCKS: usize = 64;
 
