@@ -23,6 +23,8 @@ use crate::{Result, callgrind};
 struct Table {
     now_ns: AtomicU64,
     disk_operations: AtomicU64,
+    /// The rounds of turns since time has last passed.
+    busy_turns: AtomicU64,
     /// The period that is being counted, or zero before counting has begun.
     period: AtomicU32,
     seats: [Seat; 1 + NODES * THREADS.len()],
@@ -81,7 +83,11 @@ pub fn now_ns() -> Option<u64> {
 
 pub fn count_disk_operation() {
     table().disk_operations.fetch_add(1, SeqCst);
-    advance(DISK_OPERATION_NS);
+    table().busy_turns.store(0, SeqCst);
+    // Before the load begins, time passes in whole ticks. So all timers have the same phase in every run.
+    if table().seats[0].is_taken.load(SeqCst) {
+        advance(DISK_OPERATION_NS);
+    }
 }
 
 /// Lets time pass until the disks are idle, so that the work which writes have caused is not counted for later commands.
@@ -101,6 +107,13 @@ pub fn seat_load() {
     take(&table().seats[0]);
 }
 
+/// Frees all seats. Call it in the load's turn, after killing the nodes.
+pub fn clear_seats() {
+    table().seats.iter().for_each(|seat| seat.is_taken.store(false, SeqCst));
+    advance(TICK_NS - table().now_ns.load(SeqCst) % TICK_NS);
+    SEAT.take().into_iter().for_each(|seat| set(&seat.has_turn, 0));
+}
+
 /// Has each thread dump its counts under the number of their period, and count the next one as `period`.
 pub fn begin_period(period: u32) {
     table().period.store(period, SeqCst);
@@ -112,7 +125,7 @@ pub fn wait(timeout_ms: c_int, mut poll: impl FnMut(c_int) -> c_int) -> c_int {
     let Some(seat) = SEAT.get().or_else(seat_by_name) else { return poll(timeout_ms) };
     let now_ns = || table().now_ns.load(SeqCst);
     let deadline_ns =
-        u64::try_from(timeout_ms).map_or(u64::MAX, |timeout_ms| now_ns() + timeout_ms * 1_000_000);
+        u64::try_from(timeout_ms).map_or(u64::MAX, |timeout_ms| (now_ns() / TICK_NS + timeout_ms) * TICK_NS);
     seat.idle_until_ns.store(0, SeqCst);
     loop {
         set(&seat.has_turn, 0);
@@ -120,8 +133,6 @@ pub fn wait(timeout_ms: c_int, mut poll: impl FnMut(c_int) -> c_int) -> c_int {
         follow_period();
         let ready = poll(0);
         if ready != 0 || now_ns() >= deadline_ns {
-            // A thread that only yields still lets time pass.
-            advance(if ready == 0 { EMPTY_TURN_NS } else { 0 });
             return ready;
         }
         seat.idle_until_ns.store(deadline_ns, SeqCst);
@@ -136,10 +147,13 @@ fn give_turns(table: &Table) -> ! {
             wait_for(&seat.has_turn, 0);
             idle_until_ns = idle_until_ns.min(seat.idle_until_ns.load(SeqCst));
         }
-        // No faster than real time, because the seats may be waiting for a thread that has none.
-        let pause_ns = idle_until_ns.saturating_sub(table.now_ns.load(SeqCst)).min(1_000_000);
-        if pause_ns > 0 {
+        // Threads that only yield still let time pass.
+        let now_ns = table.now_ns.load(SeqCst);
+        if idle_until_ns > now_ns || table.busy_turns.fetch_add(1, SeqCst) >= MAX_BUSY_TURNS {
+            // No faster than real time, because the seats may be waiting for a thread that has none.
+            let pause_ns = TICK_NS - now_ns % TICK_NS;
             std::thread::sleep(Duration::from_nanos(pause_ns));
+            table.busy_turns.store(0, SeqCst);
             advance(pause_ns);
         }
     }
@@ -215,4 +229,6 @@ const START_NS: u64 = 1_000_000_000_000;
 const DISK_OPERATION_NS: u64 = 8_000;
 /// Longer than the pauses within a merge or a round of cleaning.
 const QUIET_MS: c_int = 200;
-const EMPTY_TURN_NS: u64 = 1_000;
+/// The resolution of the event loops' timers.
+const TICK_NS: u64 = 1_000_000;
+const MAX_BUSY_TURNS: u64 = 1000;

@@ -43,11 +43,11 @@ fn main() -> ExitCode {
     })
 }
 
-/// Starts a scenario's node again under callgrind, and then joins it to the lockstep. Subcommands run as they are.
+/// Starts a scenario's node again under callgrind if its pool is aged, and then joins it to the lockstep. Subcommands run as they are.
 fn prepare_node(arguments: &[String], folder: Option<PathBuf>) -> Result<()> {
     let (Some(folder), [_, _, configuration]) = (folder, arguments) else { return Ok(()) };
     let node = usize::from(configuration.ends_with("/b/gemeld.toml"));
-    if !callgrind::is_running() {
+    if folder.join(scenario::AGED).exists() && !callgrind::is_running() {
         return Err(callgrind::exec(&folder.join(format!("dump-{node}")), arguments).into());
     }
     lockstep::attach(&folder, Some(node))
@@ -62,7 +62,7 @@ fn count(arguments: &[String]) -> Result<()> {
     let selected =
         Vec::from_iter(SCENARIOS.iter().filter(|scenario| scenario.selected(words).next().is_some()));
     if selected.is_empty() {
-        let names = SCENARIOS.iter().flat_map(|scenario| scenario.selected(&[]).map(|(_, name, _)| name));
+        let names = SCENARIOS.iter().flat_map(|scenario| scenario.selected(&[]).map(|(_, name)| name));
         return Err(format!("no such case; the cases are {}", Vec::from_iter(names).join(" ")).into());
     }
     let waiting = Mutex::new(selected.iter());
@@ -75,9 +75,14 @@ fn count(arguments: &[String]) -> Result<()> {
 
     let mut report = Report::default();
     for scenario in selected {
-        let dumps = gemel_cost::dump::read_all(&output.join(scenario.name))?;
-        for (number, name, case) in scenario.selected(words) {
-            report.add(&name, case.counted(), dumps.iter().filter(|dump| dump.period == number))?;
+        let folder = output.join(scenario.name);
+        let dumps = gemel_cost::dump::read_all(&folder)?;
+        for (period, name) in scenario.selected(words) {
+            report.add(
+                &name,
+                scenario::counted(&folder, period)?,
+                dumps.iter().filter(|dump| dump.period == period),
+            )?;
         }
     }
     println!("{report}");
@@ -100,6 +105,7 @@ fn start(scenario: &Scenario, output: &Path, cpu: usize) -> Result<()> {
         .arg(std::env::current_exe()?)
         .arg(scenario.name)
         .env(FOLDER_VARIABLE, folder.canonicalize()?)
+        .env("GEMEL_LOG", "info,gemel_store=debug")
         .status()?;
     if status.success() { Ok(()) } else { Err(format!("the scenario {} failed", scenario.name).into()) }
 }

@@ -5,14 +5,13 @@ use std::path::Path;
 use std::time::Instant;
 
 use gemel_counterparts::ports::free_port;
-use gemel_harness::cluster::{Cluster, ClusterSettings};
+use gemel_harness::cluster::{Cluster, ClusterSettings, NODES};
 use gemel_harness::node::{Node, NodeSettings};
 use gemel_load::{Endpoint, Load, WHOLE_VOLUME, Workload};
 
 use crate::{Result, lockstep};
 
-/// Nodes with one volume for each protocol. The cases take turns for several rounds, so that each meets the map
-/// in several phases between two merges.
+/// Nodes with one volume for each protocol.
 pub struct Scenario {
     pub name: &'static str,
     is_mirrored: bool,
@@ -20,15 +19,22 @@ pub struct Scenario {
     cases: &'static [(Protocol, Case)],
 }
 
-/// A fixed number of commands in each round.
+/// A workload, and how much of it is counted.
 #[derive(Clone, Copy)]
-pub struct Case {
+struct Case {
     name: &'static str,
     workload: Workload,
     range_bytes: u64,
-    /// Commands before the counted ones, which fill the caches.
-    warm_up: u64,
-    commands: u64,
+    length: Length,
+}
+
+#[derive(Clone, Copy)]
+enum Length {
+    /// From the end of one merge into the map's oldest run to the end of a later one. Writes thus pay for exactly their share of
+    /// cleaning, checkpoints and merges.
+    Cycles(usize),
+    /// This many commands while the map has two runs, after as many to fill the caches.
+    Commands(u64),
 }
 
 #[derive(Clone, Copy)]
@@ -71,32 +77,31 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "threads", is_mirrored: false, io_threads: 2, cases: &[(Iscsi, READ), (Iscsi, WRITE)] },
 ];
 
-const READ: Case = Case::new("read-4k-32", Workload::random(0, 4096, 32), 1024, 1024);
-const CACHED_READ: Case = Case { name: "cached-4k-32", range_bytes: 1 << 20, warm_up: 1536, ..READ };
-const WRITE: Case = Case::new("write-4k-32", Workload::random(100, 4096, 32), 0, 3072);
-const LARGE_WRITE: Case = Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), 0, 256);
-const LONE_WRITE: Case = Case::new("write-8k-1", Workload::random(100, 8192, 1), 0, 512);
-const ROUNDS: u64 = 3;
+const READ: Case = Case::new("read-4k-32", Workload::random(0, 4096, 32), Length::Commands(3072));
+const CACHED_READ: Case = Case { name: "cached-4k-32", range_bytes: 1 << 20, ..READ };
+const WRITE: Case = Case::new("write-4k-32", Workload::random(100, 4096, 32), Length::Cycles(2));
+const LARGE_WRITE: Case = Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), Length::Cycles(1));
+const LONE_WRITE: Case = Case::new("write-8k-1", Workload::random(100, 8192, 1), Length::Cycles(1));
 
 impl Case {
-    const fn new(name: &'static str, workload: Workload, warm_up: u64, commands: u64) -> Self {
-        Self { name, workload, range_bytes: WHOLE_VOLUME, warm_up, commands }
-    }
-
-    /// The commands that are counted in all rounds.
-    pub fn counted(&self) -> u64 {
-        ROUNDS * self.commands
+    const fn new(name: &'static str, workload: Workload, length: Length) -> Self {
+        Self { name, workload, range_bytes: WHOLE_VOLUME, length }
     }
 }
 
 impl Scenario {
     /// The cases whose names contain one of the words, or all if there is none, with their periods and names.
-    pub fn selected<'a>(&'a self, words: &'a [String]) -> impl Iterator<Item = (u32, String, Case)> + 'a {
+    pub fn selected<'a>(&'a self, words: &'a [String]) -> impl Iterator<Item = (u32, String)> + 'a {
         let all = self.cases.iter().zip(FIRST_PERIOD..).map(|((protocol, case), period)| {
-            (period, format!("{}/{}/{}", self.name, VOLUMES[*protocol as usize], case.name), *case)
+            (period, format!("{}/{}/{}", self.name, VOLUMES[*protocol as usize], case.name))
         });
-        all.filter(|(_, name, _)| words.is_empty() || words.iter().any(|word| name.contains(word)))
+        all.filter(|(_, name)| words.is_empty() || words.iter().any(|word| name.contains(word)))
     }
+}
+
+/// The number of commands that a scenario has counted in a period.
+pub fn counted(folder: &Path, period: u32) -> Result<u64> {
+    Ok(std::fs::read_to_string(folder.join(format!("commands-{period}")))?.parse()?)
 }
 
 /// Runs all cases of a scenario.
@@ -106,34 +111,92 @@ pub fn run(folder: &Path, name: &str) -> Result<()> {
     let progress = |what: &str| println!("[{:3} s] {name}: {what}", began.elapsed().as_secs());
     lockstep::create(folder)?;
     let disks = tempfile::tempdir_in("/dev/shm")?;
-    let nodes = Nodes::start(scenario, disks.path());
-    let mut loads = nodes.open_volumes()?;
-    lockstep::seat_load();
-
+    let mut nodes = Nodes::start(scenario, disks.path());
+    let endpoints = nodes.create_volumes()?;
     progress("ageing");
-    age(&mut loads)?;
-    lockstep::settle();
-    for round in 1..=ROUNDS {
-        progress(&format!("round {round} of {ROUNDS}"));
-        for ((protocol, case), period) in scenario.cases.iter().zip(FIRST_PERIOD..) {
-            let load = &mut loads[*protocol as usize];
-            load.restart(case.workload, case.range_bytes, round << 32 | u64::from(period));
-            if case.warm_up > 0 {
-                lockstep::begin_period(WARM_UP_PERIOD);
-                load.run_commands(case.warm_up)?;
-            }
+    age(&mut log_in(&endpoints)?)?;
+    // Ageing under valgrind would take most of the time.
+    std::fs::write(folder.join(AGED), "")?;
+    nodes.restart();
+    let mut loads = log_in(&endpoints)?;
+    progress("warming up");
+    for load in &mut loads {
+        load.restart(WRITE.workload, WHOLE_VOLUME, 0);
+        write_cycles(&nodes, load, WRITE, 1)?;
+    }
+    let cases = || scenario.cases.iter().zip(FIRST_PERIOD..);
+    let record = |period, commands: u64| {
+        std::fs::write(folder.join(format!("commands-{period}")), commands.to_string())
+    };
+    for (&(protocol, case), period) in cases() {
+        let Length::Cycles(cycles) = case.length else { continue };
+        loads[protocol as usize].restart(case.workload, case.range_bytes, period.into());
+        lockstep::begin_period(period);
+        let commands = write_cycles(&nodes, &mut loads[protocol as usize], case, cycles)?;
+        record(period, commands)?;
+        progress(&format!("counted {commands} commands of {}", case.name));
+    }
+    lockstep::begin_period(WARM_UP_PERIOD);
+    write_second_run(&nodes, &mut loads)?;
+    for (&(protocol, case), period) in cases() {
+        let (Length::Commands(commands), load) = (case.length, &mut loads[protocol as usize]) else {
+            continue;
+        };
+        load.restart(case.workload, case.range_bytes, period.into());
+        for period in [WARM_UP_PERIOD, period] {
             lockstep::begin_period(period);
-            if load.run_commands(case.commands)?.retries > 0 {
-                return Err(format!("the nodes changed state during {}", case.name).into());
-            }
-            if case.workload.write_percent > 0 {
-                lockstep::settle();
-            }
+            run_commands(load, commands)?;
         }
+        record(period, commands)?;
     }
     lockstep::begin_period(WARM_UP_PERIOD);
     progress("done");
     Ok(())
+}
+
+fn log_in(endpoints: &[Endpoint; 2]) -> Result<[Load; 2]> {
+    let [iscsi, nvme] =
+        endpoints.each_ref().map(|endpoint| Load::open(endpoint, Workload::FILL, WHOLE_VOLUME));
+    lockstep::seat_load();
+    Ok([iscsi?, nvme?])
+}
+
+/// Writes until every node has ended `cycles` more cycles. Returns the number of commands.
+fn write_cycles(nodes: &Nodes, load: &mut Load, case: Case, cycles: usize) -> Result<u64> {
+    let (before, step) = (nodes.cycles(), (1 << 20) / u64::from(case.workload.block_bytes));
+    for steps in 1..=4 * VOLUME_MIB {
+        run_commands(load, step)?;
+        if nodes.cycles().iter().zip(&before).all(|(now, before)| now - before >= cycles) {
+            lockstep::settle();
+            return Ok(steps * step);
+        }
+    }
+    Err(format!("the logs show no merge during {}", case.name).into())
+}
+
+/// Writes to both volumes until node a rests with a new run above its oldest.
+fn write_second_run(nodes: &Nodes, loads: &mut [Load; 2]) -> Result<()> {
+    let before = nodes.logs()[0].len();
+    let has_two =
+        || nodes.logs()[0][before..].rsplit_once(" runs=").is_some_and(|(_, runs)| runs.starts_with("2\n"));
+    loads.iter_mut().zip(2000..).for_each(|(load, seed)| load.restart(WRITE.workload, WHOLE_VOLUME, seed));
+    for _ in 0..4 * VOLUME_MIB {
+        loads.iter_mut().try_for_each(|load| run_commands(load, 128))?;
+        if has_two() {
+            lockstep::settle();
+        }
+        if has_two() {
+            return Ok(());
+        }
+    }
+    Err("the map never rests with two runs".into())
+}
+
+fn run_commands(load: &mut Load, commands: u64) -> Result<()> {
+    match load.run_commands(commands)?.retries {
+        0 => Ok(()),
+        _ => Err("the nodes have changed state".into()),
+    }
 }
 
 /// Fills the volumes, and overwrites them at random, in turns, until each has been written once more.
@@ -146,6 +209,7 @@ fn age(loads: &mut [Load; 2]) -> Result<()> {
     for _ in 0..VOLUME_MIB / 4 {
         loads.iter_mut().try_for_each(|load| load.run_commands(1024).map(drop))?;
     }
+    lockstep::settle();
     Ok(())
 }
 
@@ -169,14 +233,41 @@ impl Nodes {
         Self::Single(Box::new(Node::start(folder, settings)), portal)
     }
 
-    /// Creates the volumes, and logs in.
-    fn open_volumes(&self) -> Result<[Load; 2]> {
+    /// The cycles that each node has ended.
+    fn cycles(&self) -> Vec<usize> {
+        self.logs().iter().map(|log| log.matches("merged the map into its oldest run").count()).collect()
+    }
+
+    fn logs(&self) -> Vec<String> {
+        match self {
+            Self::Single(node, _) => vec![node.log()],
+            Self::Pair(pair) => NODES.map(|node| pair.log(node)).into(),
+        }
+    }
+
+    fn restart(&mut self) {
+        match self {
+            Self::Single(node, _) => {
+                node.kill();
+                lockstep::clear_seats();
+                node.restart();
+            }
+            Self::Pair(pair) => {
+                NODES.iter().for_each(|node| pair.kill(node));
+                lockstep::clear_seats();
+                NODES.iter().for_each(|node| pair.spawn(node));
+                VOLUMES.iter().for_each(|volume| pair.move_volume(volume, "a"));
+            }
+        }
+    }
+
+    fn create_volumes(&self) -> Result<[Endpoint; 2]> {
         let (portals, primary): (_, &[&str]) = match self {
             Self::Single(node, nvme) => ([node.portals[0], *nvme], &[]),
             Self::Pair(pair) => ([pair.portal("a"), pair.nvme_portal("a")], &["--primary", "a"]),
         };
         let size = format!("{VOLUME_MIB}M");
-        let open = |protocol: Protocol, host: &str| -> Result<Load> {
+        let open = |protocol: Protocol, host: &str| -> Result<Endpoint> {
             let name = VOLUMES[protocol as usize];
             self.ask(&[&["volume", "create", name, "--size", &size], primary].concat())?;
             self.ask(&["volume", "set", name, "--protocol", name])?;
@@ -187,11 +278,7 @@ impl Nodes {
             }
             let target = allowed["target"].as_str().ok_or("the host has no target")?;
             let endpoint = Endpoint::new(portals[protocol as usize], target);
-            Ok(Load::open(
-                &Endpoint { initiator_name: host.to_owned(), ..endpoint },
-                Workload::FILL,
-                WHOLE_VOLUME,
-            )?)
+            Ok(Endpoint { initiator_name: host.to_owned(), ..endpoint })
         };
         Ok([open(Iscsi, "iqn.2026-11.io.gemel:cost")?, open(Nvme, "nqn.2026-11.io.gemel:cost")?])
     }
@@ -208,15 +295,16 @@ impl Nodes {
     }
 }
 
+/// This file is in a scenario's folder once its pools are aged.
+pub const AGED: &str = "aged";
 /// The volumes are named after their protocols.
 const VOLUMES: [&str; 2] = ["iscsi", "nvme"];
 /// Of each of four disks.
 const DISK_BYTES: u64 = 256 << 20;
 /// Together, three quarters of the pool.
 const VOLUME_MIB: u64 = 200;
-/// The map fits in its cache, and its memtable is small enough to give it several runs. The read cache holds a twelfth of
-/// a volume.
-const POOL: &str = "map_memory = \"8M\"\ncache_memory = \"16M\"\nspin_us = 0\ndefragment = false";
+/// The map fits in its cache. The first reads fill the read cache.
+const POOL: &str = "map_memory = \"8M\"\ncache_memory = \"6M\"\nspin_us = 0\ndefragment = false";
 
 const WARM_UP_PERIOD: u32 = 1;
 const FIRST_PERIOD: u32 = 2;

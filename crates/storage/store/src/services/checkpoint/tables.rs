@@ -30,7 +30,7 @@ impl Checkpoints {
         let step = map.tree.merge(self.may_forget()).await?;
         if was_merging_oldest && !map.tree.is_merging_oldest() {
             // `make cost` counts from one of these records to another.
-            tracing::debug!(table_blocks = map.tree.data_blocks(), "merged the map into its oldest run");
+            tracing::debug!(runs = map.tree.run_count(), "merged the map into its oldest run");
         }
         Ok(step.map(|step| map.apply_merge_step(&step, &mut self.segments.references())).is_some())
     }
