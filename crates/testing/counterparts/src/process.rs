@@ -65,6 +65,8 @@ impl Drop for Server {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub cpu_ns: u64,
+    /// The part of `cpu_ns` outside the kernel, which samples it.
+    pub user_ns: u64,
     /// The part of `cpu_ns` that gemeld's ordering thread used.
     pub ordering_ns: u64,
     pub disk_read_bytes: u64,
@@ -77,6 +79,7 @@ impl Usage {
         for process in processes {
             let usage = Self::of_one(*process)?;
             sum.cpu_ns += usage.cpu_ns;
+            sum.user_ns += usage.user_ns;
             sum.ordering_ns += usage.ordering_ns;
             sum.disk_read_bytes += usage.disk_read_bytes;
             sum.disk_write_bytes += usage.disk_write_bytes;
@@ -87,6 +90,7 @@ impl Usage {
     fn of_one(process: u32) -> io::Result<Self> {
         let mut usage = Self {
             cpu_ns: cpu_ns(process)?,
+            user_ns: user_ns(process)?,
             ordering_ns: thread_cpu_ns(process, "data")?,
             ..Self::default()
         };
@@ -103,11 +107,19 @@ impl Usage {
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             cpu_ns: self.cpu_ns.saturating_sub(earlier.cpu_ns),
+            user_ns: self.user_ns.saturating_sub(earlier.user_ns),
             ordering_ns: self.ordering_ns.saturating_sub(earlier.ordering_ns),
             disk_read_bytes: self.disk_read_bytes.saturating_sub(earlier.disk_read_bytes),
             disk_write_bytes: self.disk_write_bytes.saturating_sub(earlier.disk_write_bytes),
         }
     }
+}
+
+fn user_ns(process: u32) -> io::Result<u64> {
+    let facts = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
+    let ticks =
+        facts.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(11)?.parse::<u64>().ok());
+    Ok(ticks.ok_or(io::ErrorKind::InvalidData)? * (1_000_000_000 / rustix::param::clock_ticks_per_second()))
 }
 
 /// The CPU time of a process. Unlike a sum over its threads, it includes io_uring's workers that have exited.

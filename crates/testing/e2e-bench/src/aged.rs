@@ -20,7 +20,7 @@ pub const TARGETS: &[&str] =
 /// The current release before ageing.
 pub const FRESH: &str = "gemeld-fresh";
 /// The same after ageing, with its map in the cache.
-const MAP_CACHED: &str = "gemeld-map-cached";
+pub const MAP_CACHED: &str = "gemeld-map-cached";
 
 /// Sequential writes come last, because they undo the ageing.
 const CASES: &[Case] =
@@ -82,7 +82,7 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     if releases[0].0 != gemeld::CURRENT || suite.selection.cases_of(CACHED_CASES).is_empty() {
         return Ok(());
     }
-    site.cache_map()?;
+    site.set("map_memory = \"512M\"")?;
     let portal = Portal { processes: vec![site.node.process_id()], ..volume.portal.clone() };
     age(suite, MAP_CACHED, site, &portal)?;
     let mut cached =
@@ -118,7 +118,7 @@ fn start_peers(suite: &mut Suite, folder: &Path, bytes: u64) -> Result<Vec<Box<d
 
 /// Overwrites at random until the volume's size has been written and the cleaner's work per write is steady, for at
 /// most `AGE_SECONDS`.
-fn age(suite: &mut Suite, name: &str, site: &Site, portal: &Portal) -> Result<()> {
+pub fn age(suite: &mut Suite, name: &str, site: &Site, portal: &Portal) -> Result<()> {
     let (start, limit) = (Instant::now(), Duration::from_secs(setting("AGE_SECONDS", 50 * disk_gib()?)?));
     let mut load = portal.open(RANDOM_WRITE_4X32.workload)?;
     let (mut written, mut cleaned, mut previous) = (0, site.cleaned_bytes(), 0.0);

@@ -63,11 +63,7 @@ impl Site {
         process::check_interrupt()?;
         let initial = pool_settings(0)?;
         let key = if shape.is_encrypted { create_key(folder)? } else { String::new() };
-        let cache = if shape.program.is_none() {
-            format!("cache_memory = {}\nparity = {}", shape.cache_bytes, shape.parity)
-        } else {
-            String::new()
-        };
+        let cache = format!("cache_memory = {}\nparity = {}", shape.cache_bytes, shape.parity);
         let settings = NodeSettings {
             disks: shape.disks,
             program: shape.program.clone(),
@@ -96,13 +92,15 @@ impl Site {
         Ok(site)
     }
 
-    /// Restarts the node with the memory for the map that it has by default.
-    pub fn cache_map(&mut self) -> Result<()> {
+    /// Restarts the node with these lines in `[pool]`, in place of those with the same keys.
+    pub fn set(&mut self, settings: &str) -> Result<()> {
         self.node.stop();
         let path = self.node.disk_path(0).with_file_name("gemeld.toml");
         let text = std::fs::read_to_string(&path)?;
-        let lines = text.lines().filter(|line| !line.starts_with("map_memory"));
-        std::fs::write(&path, Vec::from_iter(lines).join("\n"))?;
+        let is_kept =
+            |line: &&str| settings.lines().all(|new| new.split(' ').next() != line.split(' ').next());
+        let kept = Vec::from_iter(text.lines().filter(is_kept)).join("\n");
+        std::fs::write(&path, kept.replacen("[pool]", &format!("[pool]\n{settings}"), 1))?;
         self.node.restart();
         Ok(())
     }

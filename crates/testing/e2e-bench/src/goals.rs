@@ -5,13 +5,15 @@ use serde_json::{Value, json};
 use crate::case::{
     Case, RANDOM_READ_1, RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, SKEWED_READ_32, WRITE_1M,
 };
-use crate::report::{CPU_US, Figure, IOPS, ORDERING_PERCENT, ORDERING_US, P99_US, READ_PERCENT, Report};
+use crate::report::{
+    CPU_US, Figure, IOPS, ORDERING_PERCENT, ORDERING_US, P99_US, READ_PERCENT, Report, USER_US,
+};
 use crate::variants::{
     ALONE, BESIDE_BULK, DEGRADED, DISK_GONE, DOUBLE_PARITY, ENCRYPTED_ONE_THREAD, ENCRYPTED_TWO_THREADS,
     FAIRNESS, HEALTHY, MANY_VOLUMES, NO_VOLUMES, ONE_THREAD, PARITY, SINGLE_PARITY, THREADS, TWO_DISKS_GONE,
     TWO_THREADS, TWO_THREADS_BEFORE, VOLUMES,
 };
-use crate::{aged, cache, gemeld, pair, raw, tgtd};
+use crate::{aged, cache, gemeld, memory, pair, raw, tgtd};
 
 /// A goal and its measured values.
 pub struct Row {
@@ -54,9 +56,30 @@ pub fn evaluate(report: &Report) -> Vec<Row> {
     let to_tgtd = rate(aged::GROUP.name, gemeld::CURRENT, tgtd::DIRECT);
     let mirrored = rate(pair::GROUP.name, pair::MIRRORED, pair::LOCAL);
     let threads = rate(THREADS.name, TWO_THREADS, ONE_THREAD);
+    let user_time = cost(USER_US, rate(memory::GROUP.name, gemeld::CURRENT, gemeld::BEFORE));
     vec![
-        row("4 KiB random write, depth 32, to tgtd O_DIRECT", to_tgtd, &[(RANDOM_WRITE_32, 2.0, Some(3.0))]),
+        row("4 KiB random write, depth 32, to tgtd O_DIRECT", to_tgtd, &[(RANDOM_WRITE_32, 1.6, Some(3.0))]),
         row("4 KiB random read, depth 32, to tgtd", to_tgtd, &[(RANDOM_READ_32, 2.5, Some(4.0))]),
+        row(
+            "The same with the map cached",
+            Comparison { target: aged::MAP_CACHED, ..to_tgtd },
+            &[(RANDOM_READ_32, 3.0, Some(5.0))],
+        ),
+        row(
+            "User time of reads (disk, cache), to before",
+            user_time,
+            &[(RANDOM_READ_32, 0.5, Some(0.25)), (memory::CACHED_READ_32, 0.4, Some(0.2))],
+        ),
+        row(
+            "User time of writes (4 KiB, 64 KiB), to before",
+            user_time,
+            &[(RANDOM_WRITE_32, 0.6, Some(0.35)), (memory::WRITE_64K, 0.5, Some(0.3))],
+        ),
+        row(
+            "User time of a lone mirrored write, to before",
+            user_time,
+            &[(memory::MIRRORED_8K_1, 0.6, Some(0.35))],
+        ),
         row(
             "Skewed 4 KiB reads, to tgtd on the page cache",
             rate(cache::GROUP.name, gemeld::CURRENT, tgtd::CACHE),

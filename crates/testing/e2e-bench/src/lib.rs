@@ -13,6 +13,7 @@ mod copy;
 mod fresh;
 mod gemeld;
 mod goals;
+mod memory;
 mod pair;
 mod plot;
 mod profile;
@@ -49,6 +50,7 @@ const GIB: u64 = 1 << 30;
 const DEFAULT_GROUPS: &[Group] = &[
     aged::GROUP,
     cache::GROUP,
+    memory::GROUP,
     variants::DEGRADED,
     variants::VOLUMES,
     variants::FAIRNESS,

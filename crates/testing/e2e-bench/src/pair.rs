@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use gemel_cluster::state::format::{NEWEST_FORMAT, REPLICATION_FORMAT};
+use gemel_cluster::state::format::{NEWEST_FORMAT, SITE_FORMAT};
 use gemel_disk::file::Allocation;
 use gemel_load::Endpoint;
 
@@ -32,14 +32,11 @@ const FORWARDED: &str = "pair-forwarded";
 /// The size of each volume. Together they fill about half of node a's pool.
 const VOLUME_BYTES: u64 = 320 << 20;
 
-const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
+pub const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
 
 fn start(suite: &Suite, folder: &Path, release: Release) -> Result<Cluster> {
-    let (cache, format) = match release {
-        Release::Present => ("\ncache_memory = 0", NEWEST_FORMAT),
-        // The newest that the last release can read.
-        _ => ("", REPLICATION_FORMAT),
-    };
+    // The newest that the last release can read.
+    let format = if matches!(release, Release::Present) { NEWEST_FORMAT } else { SITE_FORMAT };
     let settings = ClusterSettings {
         release,
         format,
@@ -48,7 +45,7 @@ fn start(suite: &Suite, folder: &Path, release: Release) -> Result<Cluster> {
         allocation: Allocation::Preallocated,
         io_threads: Some(1),
         // The capacity is a little more than one disk's.
-        pool: gemeld::pool_settings(GIB)? + cache,
+        pool: gemeld::pool_settings(GIB)? + "\ncache_memory = 0",
         cpus: CPUS.into(),
         ..ClusterSettings::default()
     };

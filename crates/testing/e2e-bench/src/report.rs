@@ -31,6 +31,7 @@ pub type Figure = fn(&Sample) -> f64;
 pub const IOPS: Figure = |round| round.load.per_second();
 pub const P99_US: Figure = |round| round.load.latency(0.99).as_secs_f64() * 1e6;
 pub const CPU_US: Figure = |round| round.usage.cpu_ns as f64 / 1000.0 / round.load.operations as f64;
+pub const USER_US: Figure = |round| round.usage.user_ns as f64 / 1000.0 / round.load.operations as f64;
 pub const ORDERING_PERCENT: Figure =
     |round| 100.0 * round.usage.ordering_ns as f64 / round.usage.cpu_ns as f64;
 pub const ORDERING_US: Figure = |round| CPU_US(round) * ORDERING_PERCENT(round) / 100.0;
@@ -44,6 +45,7 @@ const COLUMNS: &[(&str, &str, usize, Figure)] = &[
     ("mean us", "mean_us", 0, |round| round.load.mean_latency().as_secs_f64() * 1e6),
     ("p99 us", "p99_us", 0, P99_US),
     ("CPU us", "cpu_us_per_io", 1, CPU_US),
+    ("user us", "user_us_per_io", 1, USER_US),
     ("order us", "ordering_us_per_io", 1, ORDERING_US),
     ("read/B", "disk_read_per_host_byte", 2, |round| READ_PERCENT(round) / 100.0),
     ("write/B", "disk_written_per_host_byte", 2, |round| {
@@ -112,7 +114,7 @@ impl Report {
             );
         }
         println!(
-            "CPU us, order us: CPU time per I/O of the target's processes, and of their ordering threads."
+            "CPU us, user us, order us: CPU time per I/O of the target's processes, outside the kernel, and in their ordering threads."
         );
         println!("read/B, write/B: bytes read from and written to the disks per host byte.");
     }
