@@ -84,6 +84,9 @@ impl BlockKey {
     /// Whether each block of `data` has its checksum.
     #[must_use]
     pub fn matches_all(&self, data: &[u8], checksums: &[Crc32]) -> bool {
+        if let [checksum] = checksums {
+            return data.len() == BLOCK_SIZE && self.matches(data, *checksum);
+        }
         let mut groups = data.chunks(GROUP_BLOCKS * BLOCK_SIZE).zip(checksums.chunks(GROUP_BLOCKS));
         data.len() == checksums.len() * BLOCK_SIZE
             && groups.all(|(data, checksums)| match self.0.get() {

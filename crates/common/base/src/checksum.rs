@@ -11,6 +11,9 @@ use super::units::{BlockAddress, BlockIdentity};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Crc32(pub u32);
 
+/// The checksums of consecutive blocks. Those of a small read take no allocation.
+pub type Checksums = smallvec::SmallVec<[Crc32; 4]>;
+
 impl Crc32 {
     /// Checksum of `data`.
     #[must_use]

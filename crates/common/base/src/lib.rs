@@ -16,6 +16,7 @@ pub mod nqn;
 pub mod read_plan;
 pub mod runtime;
 pub mod signal;
+pub mod slots;
 pub mod sync;
 pub mod units;
 

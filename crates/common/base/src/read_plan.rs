@@ -9,11 +9,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{LocalBoxFuture, try_join_all};
+use futures::future::try_join_all;
+use smallbox::space::{S2, S8};
+use smallbox::{SmallBox, smallbox};
+use smallvec::SmallVec;
 
 use super::block_key::BlockKey;
 use super::buffer::{AlignedBuf, BufferPool};
-use super::checksum::Crc32;
+use super::checksum::Checksums;
 use super::units::BLOCK_SIZE;
 
 /// Where a read may take its data from, and who fetches it.
@@ -32,7 +35,7 @@ pub enum Fetched {
     /// Verified data, in one or more pieces.
     Data(Vec<Bytes>),
     /// The disk reads that remain. Only for [`ReadMode::Planned`].
-    Plan(ReadPlan),
+    Plan(Box<ReadPlan>),
 }
 
 impl Fetched {
@@ -44,25 +47,26 @@ impl Fetched {
     }
 }
 
-/// A read that has been decided.
-pub struct ReadPlan {
+/// A read that has been decided. Dropping it releases what it holds.
+pub struct ReadPlan<F: ?Sized = Step> {
     /// The part that any thread can do.
     pub transfer: Transfer,
-    /// Counts the read, and releases what the plan holds. Dropping it only releases.
-    pub finish: Finish,
+    then: Option<SmallBox<Step, S8>>,
+    finish: F,
 }
 
-/// See [`ReadPlan::finish`].
-pub type Finish = Box<dyn FnOnce(&Outcome)>;
+/// What a layer does with the outcome. It is called at most once.
+type Step = dyn FnMut(&Outcome);
 
 /// The result of a transfer.
 pub type Outcome = Result<Transferred, Failure>;
 
 /// Where the data of a read is.
+#[derive(Default)]
 pub struct Transfer {
     /// The parts of the data, in order.
-    pub parts: Vec<Part>,
-    /// Whether [`Finish`] needs the data, to cache it.
+    pub parts: SmallVec<[Part; 1]>,
+    /// Whether [`ReadPlan::finish`] needs the data, to cache it.
     pub keeps_data: bool,
 }
 
@@ -71,7 +75,7 @@ pub enum Part {
     /// Verified data.
     InMemory(Bytes),
     /// A read from one disk, and the checksum of each of its blocks.
-    OnDisk(PortableRead, BlockKey, Vec<Crc32>),
+    OnDisk(PortableRead, BlockKey, Checksums),
     /// A read of this many blocks from one disk, which hold the data in another form.
     Encoded(PortableRead, usize, Decode),
 }
@@ -79,14 +83,37 @@ pub enum Part {
 /// Turns what was read into verified data. `None` if it is corrupt.
 pub type Decode = Box<dyn FnOnce(&[u8], &BufferPool) -> Option<Bytes> + Send>;
 
-/// Fills a buffer from a disk, on the calling thread. `None` is an I/O error.
-pub type PortableRead = Box<dyn FnOnce(AlignedBuf) -> LocalBoxFuture<'static, Option<AlignedBuf>> + Send>;
+/// A disk read that any thread can start.
+pub struct PortableRead(SmallBox<dyn FnMut(AlignedBuf) -> DiskRead + Send, S2>);
+
+type DiskRead = SmallBox<dyn Future<Output = Option<AlignedBuf>>, S2>;
+
+impl PortableRead {
+    /// It takes no allocation if `start` and its future have at most two words each.
+    #[inline]
+    pub fn new<F: Future<Output = Option<AlignedBuf>> + 'static>(
+        start: impl FnOnce(AlignedBuf) -> F + Send + 'static,
+    ) -> Self {
+        let mut start = Some(start);
+        let once = move |buffer| -> DiskRead { smallbox!(start.take().expect("a read starts once")(buffer)) };
+        Self(smallbox!(once))
+    }
+
+    /// Fills a buffer, on the calling thread. `None` is an I/O error.
+    #[inline]
+    pub fn start(mut self, buffer: AlignedBuf) -> impl Future<Output = Option<AlignedBuf>> {
+        (self.0)(buffer)
+    }
+}
+
+/// The data of each part of a transfer.
+pub type Pieces = SmallVec<[Bytes; 1]>;
 
 /// A successful transfer.
 #[derive(Default)]
 pub struct Transferred {
     /// The data of each part. May be empty without [`Transfer::keeps_data`].
-    pub pieces: Vec<Bytes>,
+    pub pieces: Pieces,
     /// How long it took.
     pub elapsed: Duration,
 }
@@ -103,26 +130,35 @@ pub enum Failure {
 }
 
 impl ReadPlan {
-    /// Adds a step to [`Self::finish`].
-    #[must_use]
-    pub fn and_then(self, step: impl FnOnce(&Outcome) + 'static) -> Self {
-        let Self { transfer, finish } = self;
-        let finish = Box::new(move |outcome: &Outcome| {
-            finish(outcome);
-            step(outcome);
-        });
-        Self { transfer, finish }
+    /// The store's plan.
+    #[inline]
+    pub fn new(transfer: Transfer, finish: impl FnMut(&Outcome) + 'static) -> Box<Self> {
+        Box::new(ReadPlan { transfer, then: None, finish })
+    }
+
+    /// Sets the volume's step, which follows the store's.
+    #[inline]
+    pub fn and_then(&mut self, step: impl FnMut(&Outcome) + 'static) {
+        assert!(self.then.is_none(), "a read has one volume");
+        self.then = Some(smallbox!(step));
+    }
+
+    /// Counts the read. Call it once, before dropping the plan.
+    pub fn finish(&mut self, outcome: &Outcome) {
+        (self.finish)(outcome);
+        self.then.iter_mut().for_each(|step| step(outcome));
     }
 }
 
 impl Transfer {
     /// Reads and verifies the data of each part.
-    pub async fn run(mut self, buffers: BufferPool) -> Result<Vec<Bytes>, Failure> {
+    pub async fn run(mut self, buffers: impl std::borrow::Borrow<BufferPool>) -> Result<Pieces, Failure> {
+        let buffers = buffers.borrow();
         if self.parts.len() == 1 {
-            return Ok(vec![self.parts.remove(0).fetch(0, &buffers).await?]);
+            return Ok([self.parts.pop().expect("it has one").fetch(0, buffers).await?].into());
         }
-        try_join_all(self.parts.into_iter().enumerate().map(|(index, part)| part.fetch(index, &buffers)))
-            .await
+        let all = self.parts.into_iter().enumerate().map(|(index, part)| part.fetch(index, buffers));
+        try_join_all(all).await.map(Pieces::from_vec)
     }
 }
 
@@ -133,11 +169,12 @@ impl Part {
             Self::OnDisk(read, key, checksums) => (read, key, checksums),
             Self::Encoded(read, blocks, decode) => {
                 let stored =
-                    read(buffers.get(blocks * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
+                    read.start(buffers.get(blocks * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
                 return decode(&stored, buffers).ok_or(Failure::Corrupt);
             }
         };
-        let data = read(buffers.get(checksums.len() * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
+        let data =
+            read.start(buffers.get(checksums.len() * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
         key.matches_all(&data, &checksums).then(|| data.freeze()).ok_or(Failure::Corrupt)
     }
 }
@@ -163,18 +200,18 @@ mod tests {
 
     /// A part of two blocks of sevens, from a disk that returns `last` as their last byte.
     fn on_disk(last: Option<u8>) -> Part {
-        let read = move |mut buffer: AlignedBuf| -> LocalBoxFuture<'static, _> {
+        let read = move |mut buffer: AlignedBuf| {
             buffer.fill(7);
-            Box::pin(async move { last.map(|last| buffer[2 * BLOCK_SIZE - 1] = last).map(|()| buffer) })
+            async move { last.map(|last| buffer[2 * BLOCK_SIZE - 1] = last).map(|()| buffer) }
         };
         let key = BlockKey::new([1; 32]);
-        Part::OnDisk(Box::new(read), key.clone(), vec![key.checksum(&[7; BLOCK_SIZE]); 2])
+        Part::OnDisk(PortableRead::new(read), key.clone(), vec![key.checksum(&[7; BLOCK_SIZE]); 2].into())
     }
 
     #[test]
     fn a_transfer_returns_only_verified_data() {
-        let run = |parts| {
-            let transfer = Transfer { parts, keeps_data: false };
+        let run = |parts: Vec<Part>| {
+            let transfer = Transfer { parts: parts.into(), keeps_data: false };
             transfer.run(BufferPool::new(0)).now_or_never().unwrap().map(|pieces| pieces.concat())
         };
         let cached = || Part::InMemory(Bytes::from_static(&[1]));

@@ -26,6 +26,9 @@ impl Signal {
         let mut wakers = {
             let mut waiters = self.waiters.borrow_mut();
             waiters.round += 1;
+            if waiters.wakers.is_empty() {
+                return;
+            }
             std::mem::take(&mut waiters.wakers)
         };
         wakers.drain().for_each(Waker::wake);
@@ -37,6 +40,7 @@ impl Signal {
     }
 
     /// Completes at the first [`Signal::notify`] after this call (not after its first poll).
+    #[inline]
     pub fn wait(&self) -> Wait {
         Wait { waiters: self.waiters.clone(), round: self.waiters.borrow().round, key: None }
     }
@@ -85,6 +89,7 @@ impl Future for Wait {
 }
 
 impl Drop for Wait {
+    #[inline]
     fn drop(&mut self) {
         let mut waiters = self.waiters.borrow_mut();
         // A later round has a new list, in which this key belongs to another waiter.

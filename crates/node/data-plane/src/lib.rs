@@ -3,6 +3,7 @@
 //! This is the only crate in the programs that combines store, mirror, volumes and SCSI, so their generic code is
 //! compiled once.
 
+mod clock;
 pub mod data;
 pub mod floating;
 pub mod formatting;

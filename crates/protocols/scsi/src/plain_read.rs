@@ -10,13 +10,13 @@ use super::command::{Command, Response};
 use super::execution::Context;
 use super::medium::{Extent, addressed};
 use super::session::Admitted;
-use gemel_base::read_plan::{Fetched, Finish, Outcome, ReadMode, Transfer};
+use gemel_base::read_plan::{Fetched, Outcome, ReadMode, ReadPlan, Transfer};
 use gemel_volume::device::{BlockDevice, DeviceError};
 
 /// A read that has started.
 pub struct PlainRead<D> {
     /// Dropped before the task, so that a drain finds the device released.
-    finish: Option<Finish>,
+    plan: Option<Box<ReadPlan>>,
     admitted: Admitted<D>,
     cdb: Cdb,
     bytes: usize,
@@ -27,8 +27,8 @@ pub struct PlainRead<D> {
 pub enum DataIn {
     /// The device has fetched it.
     Ready(Vec<Bytes>),
-    /// The transport fetches it.
-    Transfer(Transfer),
+    /// The transport fetches it, with [`PlainRead::take_transfer`].
+    Transfer,
 }
 
 impl<D: BlockDevice + 'static> PlainRead<D> {
@@ -39,7 +39,7 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
     pub fn start(admitted: Admitted<D>, command: &Command) -> Result<Self, Admitted<D>> {
         let Some(bytes) = plain_bytes(&admitted, command) else { return Err(admitted) };
         admitted.task.set_executing();
-        Ok(Self { finish: None, admitted, cdb: command.cdb, bytes, error: None })
+        Ok(Self { plan: None, admitted, cdb: command.cdb, bytes, error: None })
     }
 
     /// The length of its data.
@@ -56,8 +56,8 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
             _ if task.is_stopped() => None,
             Ok(Fetched::Data(data)) => Some(DataIn::Ready(data)),
             Ok(Fetched::Plan(plan)) => {
-                self.finish = Some(plan.finish);
-                Some(DataIn::Transfer(plan.transfer))
+                self.plan = Some(plan);
+                Some(DataIn::Transfer)
             }
             Err(error) => {
                 self.error = Some(error);
@@ -66,9 +66,14 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
         }
     }
 
+    /// What remains to be done after [`DataIn::Transfer`].
+    pub fn take_transfer(&mut self) -> Transfer {
+        std::mem::take(&mut self.plan.as_mut().expect("the read has a plan").transfer)
+    }
+
     /// Records the outcome of the transfer. After a failure, call [`Self::execute`].
     pub fn finish(&mut self, outcome: &Outcome) {
-        self.finish.take().into_iter().for_each(|finish| finish(outcome));
+        self.plan.take().into_iter().for_each(|mut plan| plan.finish(outcome));
         if outcome.is_ok() {
             self.admitted.unit().statistics().count_read(self.bytes);
         }
@@ -76,8 +81,8 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
 
     /// Reports the device's error, or reads again without a transfer. See [`Admitted::execute`].
     pub async fn execute(self) -> Option<Response> {
-        let Self { finish, admitted, cdb, bytes, error } = self;
-        drop(finish);
+        let Self { plan, admitted, cdb, bytes, error } = self;
+        drop(plan);
         if let Some(error) = error {
             return admitted.respond(&Context::new(&admitted.task), Err(error.into()));
         }

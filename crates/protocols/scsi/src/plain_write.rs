@@ -93,6 +93,7 @@ impl<D: BlockDevice + 'static, T> WriteBatch<D, T> {
     /// Adds a write that it [takes](Self::takes).
     pub fn push(&mut self, write: PlainWrite<D>, tag: T) {
         self.bytes += write.bytes;
+        self.writes.reserve_exact(MAX_BATCH_BYTES / BLOCK_SIZE - self.writes.len());
         self.writes.push((write, tag));
     }
 

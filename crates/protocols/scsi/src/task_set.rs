@@ -8,7 +8,7 @@
 //! older tasks have ended. HEAD OF QUEUE tasks start at once.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -36,7 +36,10 @@ pub struct TaskSet {
 
 #[derive(Debug, Default)]
 struct Shared {
-    tasks: RefCell<BTreeMap<u64, Rc<TaskState>>>,
+    /// Oldest first.
+    tasks: RefCell<VecDeque<Rc<TaskState>>>,
+    /// The states of tasks that have ended, for their memory.
+    spares: RefCell<Vec<Rc<TaskState>>>,
     /// Tasks in the set by nexus.
     per_nexus: RefCell<BTreeMap<NexusId, usize>>,
     next_sequence: Cell<u64>,
@@ -65,7 +68,7 @@ impl TaskSet {
         if attribute == TaskAttribute::Ordered {
             self.shared.ordered_tasks.set(self.shared.ordered_tasks.get() + 1);
         }
-        let state = Rc::new(TaskState {
+        let new = TaskState {
             sequence,
             nexus,
             tag,
@@ -76,8 +79,17 @@ impl TaskSet {
             uses_device: Cell::new(false),
             withdrawn: Cell::new(false),
             abort_waker: RefCell::new(None),
-        });
-        tasks.insert(sequence, state.clone());
+        };
+        let state = if let Some(mut spare) = self.shared.spares.borrow_mut().pop()
+            // A drain may still be looking at it.
+            && let Some(unused) = Rc::get_mut(&mut spare)
+        {
+            *unused = new;
+            spare
+        } else {
+            Rc::new(new)
+        };
+        tasks.push_back(state.clone());
         Ok(Task { state, set: self.shared.clone() })
     }
 
@@ -96,7 +108,7 @@ impl TaskSet {
     #[must_use]
     pub fn query(&self, nexus: NexusId, tag: Option<u64>) -> bool {
         let tasks = self.shared.tasks.borrow();
-        tasks.values().any(|task| task.nexus == nexus && tag.is_none_or(|tag| task.tag == tag))
+        tasks.iter().any(|task| task.nexus == nexus && tag.is_none_or(|tag| task.tag == tag))
     }
 
     /// A reset: aborts all tasks, and refuses new ones with BUSY until the drain is over.
@@ -129,15 +141,14 @@ impl TaskSet {
     pub(super) fn drain_conflicting(&self, except: &Task) -> Drain {
         let sequence = except.state.sequence;
         let tasks = self.shared.tasks.borrow();
-        let conflicting = tasks.values().filter(|task| task.conflicts.get() && task.sequence != sequence);
+        let conflicting = tasks.iter().filter(|task| task.conflicts.get() && task.sequence != sequence);
         let tasks = conflicting.cloned().collect();
         Drain { tasks, set: self.shared.clone(), is_reset: false }
     }
 
     /// The same for all such tasks.
     pub(super) fn drain_medium(&self) -> Drain {
-        let tasks =
-            self.shared.tasks.borrow().values().filter(|task| task.conflicts.get()).cloned().collect();
+        let tasks = self.shared.tasks.borrow().iter().filter(|task| task.conflicts.get()).cloned().collect();
         Drain { tasks, set: self.shared.clone(), is_reset: false }
     }
 
@@ -151,7 +162,7 @@ impl TaskSet {
             task.uses_device.get()
                 || is_forwarded(task.nexus) && !mutant::is(Mutant::ForwardedOutlivesItsTerm)
         };
-        let users = tasks.values().filter(|task| has_term(task));
+        let users = tasks.iter().filter(|task| has_term(task));
         let tasks = users.filter(|task| {
             task.withdrawn.set(!mutant::is(Mutant::DeviceNotWithdrawn));
             task.conflicts.get()
@@ -174,7 +185,7 @@ impl TaskSet {
     fn abort_where(&self, how: Abort, matches: impl Fn(&TaskState) -> bool) -> Drain {
         let tasks: Vec<_> = {
             let tasks = self.shared.tasks.borrow();
-            tasks.values().filter(|task| matches(task)).cloned().collect()
+            tasks.iter().filter(|task| matches(task)).cloned().collect()
         };
         for task in &tasks {
             // The first abort decides how the task ends.
@@ -189,6 +200,22 @@ impl TaskSet {
 }
 
 impl Shared {
+    fn remove(&self, sequence: u64) {
+        /// A node has thousands of logical units.
+        const MAX_SPARES: usize = 64;
+        let (mut tasks, mut spares) = (self.tasks.borrow_mut(), self.spares.borrow_mut());
+        let removed = match tasks.front() {
+            Some(oldest) if oldest.sequence == sequence => tasks.pop_front(),
+            _ => tasks
+                .binary_search_by_key(&sequence, |task| task.sequence)
+                .ok()
+                .and_then(|index| tasks.remove(index)),
+        };
+        if let Some(removed) = removed.filter(|_| spares.len() < MAX_SPARES) {
+            spares.push(removed);
+        }
+    }
+
     /// Takes a task off its nexus's count.
     fn leave(&self, nexus: NexusId) {
         let mut counts = self.per_nexus.borrow_mut();
@@ -199,8 +226,8 @@ impl Shared {
     }
 
     fn wake(&self) {
-        for waker in self.waiting.take() {
-            waker.wake();
+        if !self.waiting.borrow().is_empty() {
+            self.waiting.take().into_iter().for_each(Waker::wake);
         }
     }
 
@@ -219,15 +246,16 @@ impl Shared {
             TaskAttribute::HeadOfQueue | TaskAttribute::Aca => true,
             _ if mutant::is(Mutant::OrderedAsSimple) => true,
             TaskAttribute::Ordered => {
-                self.tasks.borrow().keys().next().is_none_or(|oldest| *oldest >= task.sequence)
+                self.tasks.borrow().front().is_none_or(|oldest| oldest.sequence >= task.sequence)
             }
             TaskAttribute::Simple => {
                 self.ordered_tasks.get() == 0
                     || !self
                         .tasks
                         .borrow()
-                        .range(..task.sequence)
-                        .any(|(_, older)| older.attribute == TaskAttribute::Ordered)
+                        .iter()
+                        .take_while(|older| older.sequence < task.sequence)
+                        .any(|older| older.attribute == TaskAttribute::Ordered)
             }
         }
     }
@@ -386,7 +414,8 @@ impl Task {
 impl Drop for Task {
     fn drop(&mut self) {
         self.state.phase.set(Phase::Ended);
-        self.set.tasks.borrow_mut().remove(&self.state.sequence);
+        self.state.abort_waker.take();
+        self.set.remove(self.state.sequence);
         self.set.leave(self.state.nexus);
         if self.state.attribute == TaskAttribute::Ordered {
             self.set.ordered_tasks.set(self.set.ordered_tasks.get() - 1);

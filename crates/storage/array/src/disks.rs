@@ -169,6 +169,7 @@ impl Array {
     }
 
     /// The array's geometry.
+    #[inline]
     #[must_use]
     pub fn geometry(&self) -> Geometry {
         self.membership().with_record(|record| record.geometry)
@@ -181,6 +182,7 @@ impl Array {
     }
 
     /// The format version that a release must support to read the pool.
+    #[inline]
     #[must_use]
     pub fn format_version(&self) -> u32 {
         self.membership().with_record(|record| record.format)
@@ -208,6 +210,7 @@ impl Array {
     }
 
     /// The slots of a tier, including empty ones.
+    #[inline]
     #[must_use]
     pub fn slots(&self, tier: Tier) -> MemberSet {
         self.membership().with_record(|record| record.slots(tier))
@@ -219,6 +222,7 @@ impl Array {
     }
 
     /// The number of segments of a tier.
+    #[inline]
     #[must_use]
     pub fn segment_count(&self, tier: Tier) -> u32 {
         self.membership().with_record(|record| record.segment_count(tier))
@@ -231,12 +235,14 @@ impl Array {
     }
 
     /// The tier of a segment.
+    #[inline]
     #[must_use]
     pub fn tier_of(&self, segment: SegmentIndex) -> Tier {
         self.membership().with_record(|record| record.layout.tier_of(segment))
     }
 
     /// The tier of a slot.
+    #[inline]
     #[must_use]
     pub fn tier_of_slot(&self, slot: Slot) -> Tier {
         self.membership().with_record(|record| record.layout.tier_of_slot(slot))
@@ -400,16 +406,16 @@ impl Array {
     }
 
     async fn flush_where(&self, is_needed: impl Fn(Slot) -> bool) -> Result<(), ArrayError> {
-        let mut groups: Vec<(Option<u64>, Vec<Slot>)> = Vec::new();
+        let mut groups: Vec<(Option<u64>, MemberSet)> = Vec::new();
         for slot in self.live().iter() {
             let Some(disk) = self.shared.membership.disk(slot) else { continue };
             let group = disk.properties().flush_group;
             match groups.iter_mut().find(|(known, _)| group.is_some() && *known == group) {
-                Some((_, slots)) => slots.push(slot),
-                None => groups.push((group, vec![slot])),
+                Some((_, slots)) => *slots = slots.with(slot),
+                None => groups.push((group, MemberSet::EMPTY.with(slot))),
             }
         }
-        groups.retain(|(_, slots)| slots.iter().any(|slot| is_needed(*slot)));
+        groups.retain(|(_, slots)| slots.iter().any(&is_needed));
         if mutant::is(Mutant::FlushOneDisk) {
             groups.truncate(1);
         }
@@ -418,18 +424,19 @@ impl Array {
     }
 
     /// Flushes the device that backs `slots`. If the flush fails, all of these disks fail.
-    async fn flush_device(&self, slots: Vec<Slot>) {
-        let Some(disk) = self.shared.membership.disk(slots[0]) else { return };
+    async fn flush_device(&self, slots: MemberSet) {
+        let Some(first) = slots.iter().next() else { return };
+        let Some(disk) = self.shared.membership.disk(first) else { return };
         add(&self.shared.counters.flushes, 1);
-        let watches = || slots.iter().map(|slot| self.membership().watch(*slot));
-        let covered: Vec<u64> = watches().map(|watch| watch.written.get()).collect();
-        let mut flushed = self.membership().watched(slots[0], Operation::Flush, disk.flush()).await;
+        let watches = || slots.iter().map(|slot| self.membership().watch(slot));
+        let covered: smallvec::SmallVec<[u64; 2]> = watches().map(|watch| watch.written.get()).collect();
+        let mut flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
         if mutant::is(Mutant::RetryFailedFlush) && matches!(flushed, Some(Err(_))) {
-            flushed = self.membership().watched(slots[0], Operation::Flush, disk.flush()).await;
+            flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
         }
         // If the disk was failed in the meantime, the commit that excludes it flushes the others.
         match flushed {
-            Some(Err(error)) => slots.iter().for_each(|slot| self.membership().disk_error(*slot, &error)),
+            Some(Err(error)) => slots.iter().for_each(|slot| self.membership().disk_error(slot, &error)),
             Some(Ok(())) => watches().zip(covered).for_each(|(watch, covered)| {
                 let covered =
                     if mutant::is(Mutant::FlushCoversLaterWrites) { watch.written.get() } else { covered };

@@ -33,7 +33,13 @@ pub(crate) fn add_three(target: &mut [u8], sources: [&[u8]; 3]) {
     update(target, sources, |target, source| target ^ source);
 }
 
-/// The same for [`double_and_add`].
+/// The same into a target whose contents do not count.
+#[multiversion(targets("x86_64+avx2"))]
+pub(crate) fn sum_of_three(target: &mut [u8], sources: [&[u8]; 3]) {
+    update_from(target, sources, |_| 0, |target, source| target ^ source);
+}
+
+/// [`double_and_add`] for three sources.
 #[multiversion(targets("x86_64+avx2"))]
 pub(crate) fn double_and_add_three(target: &mut [u8], sources: [&[u8]; 3]) {
     update(target, sources, |target, source| double(target) ^ source);
@@ -59,13 +65,23 @@ pub(crate) fn combine(target: &mut [u8], own: u8, source: &[u8], other: u8) {
 /// Applies `word` to the target and each source in turn.
 #[inline(always)]
 fn update<const N: usize>(target: &mut [u8], sources: [&[u8]; N], word: impl Fn(u64, u64) -> u64) {
+    update_from(target, sources, u64::from_ne_bytes, word);
+}
+
+#[inline(always)]
+fn update_from<const N: usize>(
+    target: &mut [u8],
+    sources: [&[u8]; N],
+    first: impl Fn([u8; 8]) -> u64,
+    word: impl Fn(u64, u64) -> u64,
+) {
     assert!(sources.iter().all(|source| source.len() == target.len()));
     let (target, rest) = target.as_chunks_mut::<8>();
     assert!(rest.is_empty(), "parity works on whole words");
     let sources = sources.map(|source| &source.as_chunks::<8>().0[..target.len()]);
     for (index, target) in target.iter_mut().enumerate() {
         let step = |sum, source: &&[[u8; 8]]| word(sum, u64::from_ne_bytes(source[index]));
-        *target = sources.iter().fold(u64::from_ne_bytes(*target), step).to_ne_bytes();
+        *target = sources.iter().fold(first(*target), step).to_ne_bytes();
     }
 }
 

@@ -214,7 +214,8 @@ impl StripeLayout {
     #[must_use]
     pub fn data_slot(&self, column: usize) -> Slot {
         assert!(column < self.data_columns());
-        self.members.nth((self.first_data_position() + column) % self.members.width())
+        let position = self.parity_position + 1 + usize::from(self.is_double) + column;
+        self.members.nth((position as u32 % self.members.width() as u32) as usize)
     }
 }
 

@@ -157,15 +157,21 @@ impl Membership {
 
     /// The disk in `slot`, if it is in use.
     pub(super) fn disk(&self, slot: Slot) -> Option<Rc<dyn Disk>> {
-        if !self.live().contains(slot) {
-            return None;
-        }
-        self.any_disk(slot)
+        self.is_live(slot).then(|| self.any_disk(slot))?
+    }
+
+    /// Whether a slot is among [`Self::live`].
+    #[inline]
+    pub(super) fn is_live(&self, slot: Slot) -> bool {
+        let State { record, failing, .. } = &*self.state.borrow();
+        slot.index() < record.geometry.disk_count
+            && record.disks[slot.index()].member
+            && !failing.contains(slot)
     }
 
     /// The disk in `slot`, even if it is not in use.
     pub(super) fn any_disk(&self, slot: Slot) -> Option<Rc<dyn Disk>> {
-        self.open_disk(slot).map(|member| member.disk)
+        self.disks.borrow()[slot.index()].as_ref().map(|member| member.disk.clone())
     }
 
     fn open_disk(&self, slot: Slot) -> Option<OpenDisk> {
@@ -188,12 +194,11 @@ impl Membership {
         let outstanding = watch.begin(kind, self.runtime.now());
         let result = loop {
             let left = watch.left.wait();
-            if !self.live().contains(slot) || self.is_offline() {
+            if !self.is_live(slot) || self.is_offline() {
                 break None;
             }
-            match select(operation, left).await {
-                Either::Left((result, _)) => break Some(result),
-                Either::Right((_, pending)) => operation = pending,
+            if let Either::Left((result, _)) = select(&mut operation, left).await {
+                break Some(result);
             }
         };
         outstanding.end(self.runtime.now());
@@ -414,7 +419,7 @@ impl Membership {
 
     /// Whether writes are blocked because the file system that holds a disk is full.
     pub(super) fn is_starved(&self) -> bool {
-        self.space_waits.iter().any(|waiting| waiting.get() > 0)
+        self.space_waits.iter().fold(0, |any, waiting| any | waiting.get()) > 0
     }
 
     /// Counts a write to the disk in `slot` as waiting for space, until the returned guard is dropped.

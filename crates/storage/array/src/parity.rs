@@ -28,14 +28,23 @@ pub fn for_slot(layout: StripeLayout, slot: Slot, parity: &mut [u8], columns: &[
     let height = height - usize::from(mutant::is(Mutant::ParityMissesLastRow));
     let mut columns =
         Vec::from_iter(columns.iter().map(|column| column.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))));
+    let mut row = [&ZEROS[..]; MAX_SLOTS];
     for target in parity.chunks_mut(BLOCK_SIZE).take(height) {
-        let mut row = [&ZEROS[..]; MAX_SLOTS];
         for (block, column) in row.iter_mut().zip(columns.iter_mut().rev()) {
             *block = column.next().expect("a column has a block in each row");
         }
-        // Starting from zeros saves a step if the columns are a multiple of three.
-        let (first, others) = row[..columns.len()].split_at(usize::from(!columns.len().is_multiple_of(3)));
-        target.copy_from_slice(first.first().unwrap_or(&&ZEROS[..]));
+        let others = match &row[..columns.len()] {
+            [one, two, three, others @ ..] if !is_q => {
+                galois::sum_of_three(target, [one, two, three]);
+                others
+            }
+            all => {
+                // Starting from zeros saves a step if the columns are a multiple of three.
+                let (first, others) = all.split_at(usize::from(!all.len().is_multiple_of(3)));
+                target.copy_from_slice(first.first().unwrap_or(&&ZEROS[..]));
+                others
+            }
+        };
         let (triples, rest) = others.as_chunks();
         triples.iter().for_each(|blocks| three(target, *blocks));
         rest.iter().for_each(|block| one(target, block));

@@ -117,7 +117,7 @@ impl Array {
     /// Whether a column cannot be read because its disk is missing or has not been rebuilt that far.
     #[must_use]
     pub fn lacks_column(&self, slot: Slot, segment: SegmentIndex) -> bool {
-        let is_missing = !self.live().contains(slot) || self.lacks(slot, segment);
+        let is_missing = !self.membership().is_live(slot) || self.lacks(slot, segment);
         is_missing && self.replacement().predecessor(slot, segment).is_none()
     }
 

@@ -5,7 +5,7 @@
 //! measure: with a long queue, it is high on a disk that is merely slow.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use gemel_base::runtime::Instant;
@@ -15,9 +15,9 @@ use gemel_disk::Operation;
 /// The I/O state of the disk in a slot.
 #[derive(Default)]
 pub(super) struct IoTracker {
-    /// The start times of outstanding operations, by sequence number. `None` for a discard, which is advisory and may
-    /// be slow.
-    outstanding: RefCell<BTreeMap<u64, Option<Instant>>>,
+    /// The sequence numbers and start times of outstanding operations, oldest first. Discards are advisory and may be slow, so
+    /// they are left out.
+    outstanding: RefCell<VecDeque<(u64, Instant)>>,
     begun: Cell<u64>,
     /// When an operation last completed, or when the disk last stopped being idle.
     progress: Cell<Instant>,
@@ -60,7 +60,9 @@ impl IoTracker {
         let mut outstanding = self.outstanding.borrow_mut();
         let number = self.begun.get();
         self.begun.set(number + 1);
-        outstanding.insert(number, (operation != Operation::Discard).then_some(now));
+        if operation != Operation::Discard {
+            outstanding.push_back((number, now));
+        }
         let is_writing = matches!(operation, Operation::Write | Operation::Flush);
         self.writing.set(self.writing.get() + u32::from(is_writing));
         Outstanding { watch: self, number, began: now, is_writing }
@@ -105,7 +107,7 @@ impl IoTracker {
     }
 
     fn oldest(&self) -> Option<Instant> {
-        self.outstanding.borrow().values().flatten().next().copied()
+        self.outstanding.borrow().front().map(|(_, began)| *began)
     }
 }
 
@@ -122,7 +124,12 @@ impl Outstanding<'_> {
 
 impl Drop for Outstanding<'_> {
     fn drop(&mut self) {
-        self.watch.outstanding.borrow_mut().remove(&self.number);
+        let mut outstanding = self.watch.outstanding.borrow_mut();
+        if outstanding.front().is_some_and(|(oldest, _)| *oldest == self.number) {
+            outstanding.pop_front();
+        } else if let Ok(index) = outstanding.binary_search_by_key(&self.number, |(number, _)| *number) {
+            outstanding.remove(index);
+        }
         self.watch.writing.set(self.watch.writing.get() - u32::from(self.is_writing));
     }
 }

@@ -14,13 +14,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use futures::channel::oneshot;
+use futures::FutureExt;
 
+use super::reply::{self, Reply};
 use super::request::{DiscardMethod, Finished, OpenFile, Work};
 use super::threads::ThreadEngine;
-use super::uring::UringEngine;
-use super::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation, assert_transfer};
-use gemel_base::buffer::{AlignedBuf, is_block_aligned};
+use super::uring::{RegisteredFile, UringEngine};
+use super::{Disk, DiskError, DiskFuture, DiskProperties, Inspect, Operation, assert_transfer, joined};
+use gemel_base::buffer::{AlignedBuf, BufferPool, is_block_aligned};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, ToMessage};
 
@@ -123,11 +124,13 @@ impl Engine {
         park(self.as_raw_fd());
     }
 
-    fn channel(&self, file: Arc<OpenFile>, is_long_lived: bool) -> Rc<dyn Channel> {
+    fn begin(&self, file: Arc<OpenFile>, registered: Option<Rc<RegisteredFile>>, work: Work) -> Reply {
+        let (done, reply) = reply::channel();
         match self {
-            Self::Uring(engine) => engine.channel(file, is_long_lived),
-            Self::Threads(engine) => engine.channel(file),
+            Self::Uring(engine) => engine.begin((file, registered), work, done),
+            Self::Threads(engine) => engine.begin(file, work, done),
         }
+        reply
     }
 }
 
@@ -188,12 +191,6 @@ pub(super) fn park(descriptor: RawFd) {
     unsafe { libc::poll(&raw mut watched, 1, -1) };
 }
 
-/// Passes the operations of an open disk to its engine.
-pub(super) trait Channel {
-    /// Starts `work`. The receiver gets its result.
-    fn start(&self, work: Work) -> oneshot::Receiver<Finished>;
-}
-
 /// An open disk that belongs to no engine, and can be sent to another thread. The disk stays locked while it exists.
 #[derive(Clone)]
 pub struct SharedDisk {
@@ -205,20 +202,50 @@ impl SharedDisk {
     /// The disk on the calling thread's engine. This is cheap enough to do for each operation.
     #[must_use]
     pub fn on(self, engine: &Engine) -> impl Disk + use<> {
-        OpenDisk { channel: engine.channel(self.file.clone(), false), disk: self }
+        OpenDisk { engine: engine.clone(), registered: None, disk: self }
     }
+}
+
+/// The read behind a [`PortableRead`](gemel_base::read_plan::PortableRead). The future keeps `disk`.
+#[inline]
+pub fn read_shared(
+    disk: Arc<SharedDisk>,
+    engine: &Engine,
+    offset: u64,
+    buffer: AlignedBuf,
+) -> impl Future<Output = Option<AlignedBuf>> + use<> {
+    assert_transfer(&disk.properties, offset, buffer.len() as u64);
+    let mut reply = engine.begin(disk.file.clone(), None, Work::read(offset, buffer));
+    std::future::poll_fn(move |context| {
+        let _kept = &disk;
+        reply.poll_unpin(context).map(|Finished { buffer, outcome }| outcome.ok().and(buffer))
+    })
 }
 
 /// A block device or file, open and locked.
 pub(super) struct OpenDisk {
-    channel: Rc<dyn Channel>,
+    engine: Engine,
+    registered: Option<Rc<RegisteredFile>>,
     disk: SharedDisk,
 }
 
 impl OpenDisk {
     pub(super) fn new(engine: &Engine, file: OpenFile, properties: DiskProperties) -> Self {
         let disk = SharedDisk { file: Arc::new(file), properties: Arc::new(properties) };
-        Self { channel: engine.channel(disk.file.clone(), true), disk }
+        let registered =
+            if let Engine::Uring(ring) = engine { Some(ring.register(&disk.file)) } else { None };
+        Self { engine: engine.clone(), registered, disk }
+    }
+
+    fn start_read(
+        &self,
+        offset: u64,
+        buffer: AlignedBuf,
+    ) -> impl Future<Output = Result<AlignedBuf, DiskError>> + use<> {
+        let length = buffer.len() as u64;
+        assert_transfer(&self.disk.properties, offset, length);
+        let finished = self.start(Operation::Read, offset, length, Work::read(offset, buffer));
+        finished.map(|finished| Ok(finished?.buffer.expect("a completed read returns its buffer")))
     }
 
     fn start(
@@ -228,18 +255,15 @@ impl OpenDisk {
         length: u64,
         work: Work,
     ) -> impl Future<Output = Result<Finished, DiskError>> + use<> {
-        let finished = self.channel.start(work);
         let properties = self.disk.properties.clone();
-        async move {
-            // The engine replies before it shuts down, so a missing reply means that it panicked.
-            let finished = finished.await;
-            let kind = match finished {
-                Ok(Finished { outcome: Err(kind), .. }) => kind,
-                Ok(finished) => return Ok(finished),
-                Err(oneshot::Canceled) => DiskErrorKind::Gone,
-            };
-            Err(DiskError { kind, operation, path: properties.path.clone(), offset, length })
-        }
+        self.engine.begin(self.disk.file.clone(), self.registered.clone(), work).map(move |finished| {
+            match finished.outcome {
+                Ok(()) => Ok(finished),
+                Err(kind) => {
+                    Err(DiskError { kind, operation, path: properties.path.clone(), offset, length })
+                }
+            }
+        })
     }
 }
 
@@ -249,12 +273,28 @@ impl Disk for OpenDisk {
     }
 
     fn read(&self, offset: u64, buffer: AlignedBuf) -> DiskFuture<AlignedBuf> {
-        let length = buffer.len() as u64;
-        assert_transfer(&self.disk.properties, offset, length);
-        let finished = self.start(Operation::Read, offset, length, Work::read(offset, buffer));
+        Box::pin(self.start_read(offset, buffer))
+    }
+
+    fn read_gathered(
+        &self,
+        ranges: Vec<(u64, usize)>,
+        buffers: BufferPool,
+        inspect: Inspect,
+    ) -> DiskFuture<(AlignedBuf, bool)> {
+        if let [(offset, length)] = ranges[..] {
+            return self.read_inspected(offset, buffers.get(length), inspect);
+        }
+        let reads = Vec::from_iter(
+            ranges.iter().map(|(offset, length)| self.start_read(*offset, buffers.get(*length))),
+        );
         Box::pin(async move {
-            let finished = finished.await?;
-            Ok(finished.buffer.expect("a completed read returns its buffer"))
+            // All have started, so they need not be polled together.
+            let mut pieces = Vec::with_capacity(reads.len());
+            for read in reads {
+                pieces.push(read.await);
+            }
+            joined(pieces, &buffers, inspect)
         })
     }
 
@@ -264,12 +304,15 @@ impl Disk for OpenDisk {
         assert_transfer(&self.disk.properties, offset, length);
         let finished = self.start(Operation::Write, offset, length, Work::write(offset, data));
         let cache = self.disk.file.cache.clone();
-        Box::pin(async move { finished.await.map(|_| cache.note_write(length)) })
+        Box::pin(finished.map(move |finished| finished.map(|_| cache.note_write(length))))
     }
 
     fn flush(&self) -> DiskFuture<()> {
+        // A future without state takes no allocation.
+        let Some(writes) = self.disk.file.cache.unflushed() else {
+            return Box::pin(std::future::poll_fn(|_| Poll::Ready(Ok(()))));
+        };
         let cache = self.disk.file.cache.clone();
-        let Some(writes) = cache.unflushed() else { return Box::pin(std::future::ready(Ok(()))) };
         let finished = self.start(Operation::Flush, 0, 0, Work::Flush);
         Box::pin(async move { finished.await.map(|_| cache.note_flush(writes)) })
     }
@@ -283,7 +326,9 @@ impl Disk for OpenDisk {
         let flush_group = known.flush_group.filter(|_| !is_file);
         let properties = Arc::new(DiskProperties { size_bytes, flush_group, ..known.clone() });
         let disk = SharedDisk { file: self.disk.file.clone(), properties };
-        (size_bytes > known.size_bytes).then(|| Rc::new(Self { channel: self.channel.clone(), disk }) as _)
+        (size_bytes > known.size_bytes).then(|| {
+            Rc::new(Self { engine: self.engine.clone(), registered: self.registered.clone(), disk }) as _
+        })
     }
 
     fn shared(&self) -> Option<SharedDisk> {

@@ -13,6 +13,7 @@ pub mod engine;
 pub mod file;
 mod lock;
 pub mod open;
+mod reply;
 mod request;
 pub mod signature;
 pub mod threads;
@@ -79,16 +80,7 @@ pub trait Disk {
             return self.read_inspected(offset, buffers.get(length), inspect);
         }
         let reads = join_all(ranges.iter().map(|(offset, length)| self.read(*offset, buffers.get(*length))));
-        Box::pin(async move {
-            let pieces = reads.await.into_iter().collect::<Result<Vec<_>, _>>()?;
-            let (mut all, mut done) = (buffers.get(pieces.iter().map(|piece| piece.len()).sum()), 0);
-            for piece in pieces {
-                all[done..][..piece.len()].copy_from_slice(&piece);
-                done += piece.len();
-            }
-            let is_good = inspect(&mut all);
-            Ok((all, is_good))
-        })
+        Box::pin(async move { joined(reads.await, &buffers, inspect) })
     }
 
     /// A read at `offset` that any thread of the data path can start, if the disk allows that now.
@@ -110,6 +102,22 @@ pub trait Disk {
     fn shared(&self) -> Option<SharedDisk> {
         None
     }
+}
+
+/// The result of [`Disk::read_gathered`], from those of its reads.
+fn joined(
+    pieces: Vec<Result<AlignedBuf, DiskError>>,
+    buffers: &BufferPool,
+    inspect: Inspect,
+) -> Result<(AlignedBuf, bool), DiskError> {
+    let (mut all, mut done) = (buffers.get(pieces.iter().flatten().map(|piece| piece.len()).sum()), 0);
+    for piece in pieces {
+        let piece = piece?;
+        all[done..][..piece.len()].copy_from_slice(&piece);
+        done += piece.len();
+    }
+    let is_good = inspect(&mut all);
+    Ok((all, is_good))
 }
 
 /// Decrypts or verifies data that was read. Returns whether it is good.

@@ -48,7 +48,7 @@ impl Work {
     /// Fills `segments` with the iovecs for the rest of a transfer. Adjacent pieces are merged, and the list is limited
     /// to what one system call accepts. It points into `self` and stays valid while `self` lives, even if `self` is
     /// moved: pieces and buffers are on the heap.
-    pub(super) fn segments(&mut self, segments: &mut Vec<libc::iovec>) {
+    pub(super) fn segments(&mut self, segments: &mut Segments) {
         segments.clear();
         match self {
             Self::Read { buffer, done, .. } => {
@@ -57,6 +57,7 @@ impl Work {
                 segments.push(libc::iovec { iov_base: rest.as_mut_ptr().cast(), iov_len: length });
             }
             Self::Write { pieces, done, .. } => {
+                segments.reserve_exact(pieces.len().min(MAX_SEGMENTS));
                 let mut skip = *done;
                 let mut total = 0;
                 for piece in pieces.iter() {
@@ -134,6 +135,9 @@ impl Work {
     }
 }
 
+/// The memory of a transfer. A list of more than one is on the heap, and keeps its address when it is moved.
+pub(super) type Segments = smallvec::SmallVec<[libc::iovec; 1]>;
+
 /// Whether an operation is complete.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
@@ -186,7 +190,7 @@ pub(super) enum DiscardMethod {
     BlockDiscard,
 }
 
-fn push_segment(segments: &mut Vec<libc::iovec>, piece: &[u8], total: &mut usize) -> bool {
+fn push_segment(segments: &mut Segments, piece: &[u8], total: &mut usize) -> bool {
     let length = piece.len().min(MAX_TRANSFER - *total);
     if length == 0 {
         return false;
@@ -223,7 +227,7 @@ mod tests {
     use super::*;
 
     fn lengths(work: &mut Work) -> Vec<usize> {
-        let mut segments = Vec::new();
+        let mut segments = Segments::new();
         work.segments(&mut segments);
         segments.iter().map(|segment| segment.iov_len).collect()
     }

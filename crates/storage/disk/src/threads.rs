@@ -13,16 +13,16 @@ use std::rc::Rc;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use futures::channel::oneshot;
 use slab::Slab;
 
-use super::engine::{Channel, park};
-use super::request::{DiscardMethod, Finished, OpenFile, Progress, Work};
+use super::engine::park;
+use super::reply;
+use super::request::{DiscardMethod, OpenFile, Progress, Segments, Work};
 
 /// The thread engine of one data-path thread.
 pub struct ThreadEngine {
     pool: Pool,
-    waiting: RefCell<Slab<oneshot::Sender<Finished>>>,
+    waiting: RefCell<Slab<reply::Sender>>,
 }
 
 impl ThreadEngine {
@@ -40,8 +40,7 @@ impl ThreadEngine {
         let count = finished.len();
         for job in finished {
             let waiting = self.waiting.borrow_mut().remove(job.number);
-            // The caller may have stopped waiting. The operation is complete regardless.
-            let _ = waiting.send(job.work.finish(job.outcome));
+            waiting.send(job.work.finish(job.outcome));
         }
         count
     }
@@ -52,8 +51,9 @@ impl ThreadEngine {
         self.waiting.borrow().len()
     }
 
-    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>) -> Rc<dyn Channel> {
-        Rc::new(ThreadChannel { engine: self.clone(), file })
+    pub(super) fn begin(&self, file: Arc<OpenFile>, work: Work, done: reply::Sender) {
+        let number = self.waiting.borrow_mut().insert(done);
+        self.pool.push(Job { number, file, work, outcome: Ok(()) });
     }
 }
 
@@ -70,20 +70,6 @@ impl AsRawFd for ThreadEngine {
     /// Readable when there is something to reap.
     fn as_raw_fd(&self) -> RawFd {
         self.pool.event.as_raw_fd()
-    }
-}
-
-struct ThreadChannel {
-    engine: Rc<ThreadEngine>,
-    file: Arc<OpenFile>,
-}
-
-impl Channel for ThreadChannel {
-    fn start(&self, work: Work) -> oneshot::Receiver<Finished> {
-        let (done, finished) = oneshot::channel();
-        let number = self.engine.waiting.borrow_mut().insert(done);
-        self.engine.pool.push(Job { number, file: self.file.clone(), work, outcome: Ok(()) });
-        finished
     }
 }
 
@@ -221,7 +207,7 @@ impl Shared {
 }
 
 fn execute(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKind> {
-    let mut segments = Vec::new();
+    let mut segments = Segments::new();
     loop {
         let position = work.position();
         let result = match work {

@@ -23,12 +23,11 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use futures::channel::oneshot;
 use io_uring::{IoUring, opcode, squeue, types};
 use slab::Slab;
 
-use super::engine::Channel;
-use super::request::{DiscardMethod, Finished, OpenFile, Progress, Work};
+use super::reply;
+use super::request::{DiscardMethod, OpenFile, Progress, Segments, Work};
 use super::threads::{Job, Pool};
 
 /// The io_uring of one data-path thread.
@@ -112,20 +111,31 @@ impl UringEngine {
         self.inner.borrow().blocking > 0
     }
 
-    /// Registering a file takes two system calls, so only a long-lived channel does it.
-    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>, is_long_lived: bool) -> Rc<dyn Channel> {
+    /// Queues an operation.
+    #[inline]
+    pub(super) fn begin(
+        &self,
+        (file, registered): (Arc<OpenFile>, Option<Rc<RegisteredFile>>),
+        work: Work,
+        done: reply::Sender,
+    ) {
+        self.inner.borrow_mut().start(Slot {
+            work: Some(work),
+            file,
+            registered,
+            segments: Segments::new(),
+            done,
+        });
+    }
+
+    /// This takes two system calls, so only the engine that opens a disk does it.
+    pub(super) fn register(self: &Rc<Self>, file: &OpenFile) -> Rc<RegisteredFile> {
         let inner = &mut *self.inner.borrow_mut();
-        let file_index = inner.free_indexes.pop_if(|_| is_long_lived).filter(|&file_index| {
+        let file_index = inner.free_indexes.pop().filter(|&file_index| {
             let registered = inner.ring.submitter().register_files_update(file_index, &[file.descriptor()]);
             registered.is_ok_and(|count| count == 1)
         });
-        let file = Rc::new(RegisteredFile {
-            file,
-            file_index,
-            engine: Rc::downgrade(self),
-            share: RefCell::default(),
-        });
-        Rc::new(UringChannel { engine: self.clone(), file })
+        Rc::new(RegisteredFile { file_index, engine: Rc::downgrade(self), share: RefCell::default() })
     }
 
     fn reap_helper(&self) {
@@ -167,23 +177,8 @@ impl Drop for UringEngine {
     }
 }
 
-struct UringChannel {
-    engine: Rc<UringEngine>,
-    file: Rc<RegisteredFile>,
-}
-
-impl Channel for UringChannel {
-    fn start(&self, work: Work) -> oneshot::Receiver<Finished> {
-        let (done, finished) = oneshot::channel();
-        let slot = Slot { work: Some(work), file: self.file.clone(), segments: Vec::new(), done };
-        self.engine.inner.borrow_mut().start(slot);
-        finished
-    }
-}
-
 /// A file in the ring's registered file table.
-struct RegisteredFile {
-    file: Arc<OpenFile>,
+pub(super) struct RegisteredFile {
     /// Its index in the table; `None` if the table is full or missing.
     file_index: Option<u32>,
     engine: Weak<UringEngine>,
@@ -234,19 +229,22 @@ impl Drop for RegisteredFile {
 struct Slot {
     /// None while the helper has it.
     work: Option<Work>,
-    file: Rc<RegisteredFile>,
+    file: Arc<OpenFile>,
+    /// `None` for a shared disk, whose owner limits the operations.
+    registered: Option<Rc<RegisteredFile>>,
     /// Points into `work`; the kernel may read it until the operation completes.
-    segments: Vec<libc::iovec>,
-    done: oneshot::Sender<Finished>,
+    segments: Segments,
+    done: reply::Sender,
 }
 
 impl Slot {
     /// The submission queue entry for the rest of the operation.
     fn entry(&mut self) -> squeue::Entry {
         let file = &self.file;
-        let (descriptor, flags) = match file.file_index {
+        let (descriptor, flags) = match self.registered.as_ref().and_then(|registered| registered.file_index)
+        {
             Some(file_index) => (types::Fd(file_index.cast_signed()), squeue::Flags::FIXED_FILE),
-            None => (types::Fd(file.file.descriptor()), squeue::Flags::empty()),
+            None => (types::Fd(file.descriptor()), squeue::Flags::empty()),
         };
         let work = self.work.as_mut().expect("the helper does not have a queued operation");
         let position = work.position();
@@ -259,12 +257,12 @@ impl Slot {
             (Work::Write { length, .. }, [one]) => {
                 opcode::Write::new(descriptor, one.iov_base.cast(), length_of(one))
                     .offset(position)
-                    .rw_flags(file.file.write_flags(*length))
+                    .rw_flags(file.write_flags(*length))
                     .build()
             }
             (Work::Write { length, .. }, many) => opcode::Writev::new(descriptor, many.as_ptr(), count)
                 .offset(position)
-                .rw_flags(file.file.write_flags(*length))
+                .rw_flags(file.write_flags(*length))
                 .build(),
             (Work::Discard { length, .. }, _) => {
                 let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
@@ -273,7 +271,7 @@ impl Slot {
             (Work::Flush, _) => opcode::Fsync::new(descriptor).flags(types::FsyncFlags::DATASYNC).build(),
             (Work::Read { .. }, []) => unreachable!("a read always has memory"),
         };
-        entry.flags(if file.file.needs_workers { flags | squeue::Flags::ASYNC } else { flags })
+        entry.flags(if file.needs_workers { flags | squeue::Flags::ASYNC } else { flags })
     }
 
     /// Whether the kernel runs it on a worker thread.
@@ -284,9 +282,8 @@ impl Slot {
     fn complete(self, outcome: Result<(), super::DiskErrorKind>) {
         let work = self.work.expect("the helper does not have a completed operation");
         // The lock of a closed disk must be released by the time its last operation completes.
-        drop(self.file);
-        // The caller may have stopped waiting. The operation is complete regardless.
-        let _ = self.done.send(work.finish(outcome));
+        drop((self.file, self.registered));
+        self.done.send(work.finish(outcome));
     }
 }
 
@@ -317,7 +314,7 @@ struct Helper {
 
 impl Inner {
     fn start(&mut self, slot: Slot) {
-        let blocking = slot.file.file.discard == DiscardMethod::BlockDiscard;
+        let blocking = slot.file.discard == DiscardMethod::BlockDiscard;
         let discard = matches!(slot.work, Some(Work::Discard { .. }));
         self.blocking += usize::from(slot.blocks());
         let number = self.slots.insert(slot);
@@ -325,7 +322,7 @@ impl Inner {
             self.start_on_helper(number);
             return;
         }
-        if self.slots[number].file.share.borrow_mut().admit(number) {
+        if self.slots[number].registered.as_ref().is_none_or(|file| file.share.borrow_mut().admit(number)) {
             self.backlog.push_back(number);
         }
         if self.backlog.len() >= SUBMISSION_ENTRIES as usize {
@@ -345,7 +342,7 @@ impl Inner {
         };
         let slot = &mut self.slots[number];
         let work = slot.work.take().expect("the helper does not have a new operation");
-        let file = slot.file.file.clone();
+        let file = slot.file.clone();
         helper.pool.push(Job { number, file, work, outcome: Ok(()) });
         helper.outstanding += 1;
         if !helper.watched {
@@ -440,7 +437,11 @@ impl Inner {
             Progress::Done(outcome) => {
                 let slot = self.slots.remove(number);
                 self.blocking -= usize::from(slot.blocks());
-                self.backlog.extend(slot.file.share.borrow_mut().release());
+                if let Some(next) =
+                    slot.registered.as_ref().and_then(|file| file.share.borrow_mut().release())
+                {
+                    self.backlog.push_back(next);
+                }
                 Some((slot, outcome))
             }
         }

@@ -178,7 +178,7 @@ impl Authenticator {
     pub(crate) fn is_authentic(&self, header: &[u8]) -> bool {
         let used = used_bytes(header);
         used >= MAC_ENTRY.end
-            && header[used..].iter().all(|byte| *byte == 0)
+            && header[used..].iter().fold(0, |any, byte| any | byte) == 0
             && (header[HEADER_MAC] == self.header_mac(header)[..HEADER_MAC.len()]
                 || mutant::is(Mutant::HeaderMacNotVerified))
     }

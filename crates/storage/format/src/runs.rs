@@ -2,7 +2,7 @@
 
 use crate::frames::Frames;
 use gemel_array::Location;
-use gemel_base::checksum::{Binder, Crc32};
+use gemel_base::checksum::{Binder, Checksums, Crc32};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_map::{MapEntry, MapExtent, MapValue};
 
@@ -29,7 +29,7 @@ pub enum Source {
         /// The first row.
         place: Location,
         /// One for each block.
-        checksums: Vec<Crc32>,
+        checksums: Checksums,
     },
     /// Compressed blocks that lie close together.
     Compressed(Frames),
@@ -37,6 +37,7 @@ pub enum Source {
 
 impl Source {
     /// The first of the rows that hold the blocks, and their number.
+    #[inline]
     pub fn rows(&self) -> Option<(Location, u32)> {
         match self {
             Self::Rows { place, checksums } => Some((*place, checksums.len() as u32)),
@@ -58,9 +59,11 @@ impl Source {
     }
 
     /// The blocks' own checksums, if they have data.
+    #[inline]
     pub fn checksums(&self) -> &[Crc32] {
         match self {
-            Self::Rows { checksums, .. } | Self::Compressed(Frames { checksums, .. }) => checksums,
+            Self::Rows { checksums, .. } => checksums,
+            Self::Compressed(frames) => &frames.checksums,
             Self::Zeros | Self::Lost => &[],
         }
     }
@@ -153,7 +156,8 @@ impl Runs {
             *count += done as u32;
         }
         for some in all[done..].chunks(MAX_RUN_BLOCKS) {
-            let source = Source::Rows { place: place.down(done as u32), checksums: some.to_vec() };
+            let source =
+                Source::Rows { place: place.down(done as u32), checksums: Checksums::from_slice(some) };
             self.all.push(Run { first: block.offset(done as u64), count: some.len() as u32, source });
             done += some.len();
         }

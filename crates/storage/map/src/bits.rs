@@ -114,10 +114,9 @@ pub(super) fn get_rice(bytes: &[u8], at: usize, parameter: u32) -> Option<(u64, 
     Some(((ones << parameter) + get(bytes, at + length, parameter), length + parameter as usize))
 }
 
-/// The position after the first `count` ones. There must be as many.
+/// The position after the first `count` ones from bit `at` on. There must be as many.
 #[inline]
-pub(super) fn after_ones(bytes: &[u8], mut count: u32) -> usize {
-    let mut at = 0;
+pub(super) fn after_ones(bytes: &[u8], mut at: usize, mut count: u32) -> usize {
     // The last one is in the first window that has enough.
     for width in [56, 14] {
         loop {
@@ -144,7 +143,7 @@ pub(super) fn count_zeros(bytes: &[u8], at: usize, max: usize) -> usize {
 }
 
 /// The bits that a word holds from any bit of its first byte on.
-const WORD_BITS: u32 = 57;
+pub(super) const WORD_BITS: u32 = 57;
 
 /// Bits that a number takes.
 pub(super) fn width_of(value: u64) -> u32 {
@@ -187,26 +186,6 @@ impl Column {
         bytes.put_u8(self.width as u8);
         bytes.put_u8(self.base_bytes() as u8);
         bytes.put(&self.base.to_le_bytes()[..self.base_bytes()]);
-    }
-
-    /// Reads consecutive numbers from bit `at` on. `None` if one is too large.
-    #[inline(always)]
-    pub(super) fn read_all<'a>(
-        self,
-        bytes: &[u8],
-        at: usize,
-        numbers: impl Iterator<Item = &'a mut u64>,
-    ) -> Option<()> {
-        let positions = numbers.zip((0..).map(|index| at + index * self.width as usize));
-        // Two loops, so that the usual one has no tests.
-        if self.width <= WORD_BITS && self.greatest() < u64::MAX {
-            positions.for_each(|(number, at)| *number = self.base + get(bytes, at, self.width));
-            return Some(());
-        }
-        for (number, at) in positions {
-            *number = self.base.checked_add(get(bytes, at, self.width))?;
-        }
-        Some(())
     }
 
     /// Reads a header; `None` if it is invalid.

@@ -8,13 +8,13 @@
 
 mod history;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 
 use bytes::Bytes;
 use foldhash::HashMap;
 
 use gemel_array::{Location, SegmentIndex};
-use gemel_base::checksum::Crc32;
+use gemel_base::checksum::{Checksums, Crc32};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_store_api::outlook::CacheUsage;
 
@@ -44,7 +44,7 @@ pub struct Rows<'a> {
 
 struct Entry {
     data: Bytes,
-    checksums: Box<[Crc32]>,
+    checksums: Checksums,
     generation: u64,
     /// The hits that will each save it from eviction once.
     hits: u8,
@@ -102,17 +102,20 @@ impl ReadCache {
         }
         let Rows { place, generation, checksums } = rows;
         let queue = if is_repeated { MAIN } else { SMALL };
-        let mut entry = Entry { data: data(), checksums: checksums.into(), generation, hits: 0, queue };
-        let entries = self.entries.entry(place.segment()).or_default();
-        match entries.get(&place) {
-            Some(replaced) => {
-                entry.queue = replaced.queue;
-                self.queues[usize::from(entry.queue)].bytes -= replaced.cost();
+        let mut entry =
+            Entry { data: data(), checksums: Checksums::from_slice(checksums), generation, hits: 0, queue };
+        let entry = match self.entries.entry(place.segment()).or_default().entry(place) {
+            btree_map::Entry::Occupied(mut replaced) => {
+                entry.queue = replaced.get().queue;
+                self.queues[usize::from(replaced.get().queue)].bytes -= replaced.insert(entry).cost();
+                replaced.into_mut()
             }
-            None => self.queues[usize::from(queue)].places.push_back(place),
-        }
+            btree_map::Entry::Vacant(vacant) => {
+                self.queues[usize::from(queue)].places.push_back(place);
+                vacant.insert(entry)
+            }
+        };
         self.queues[usize::from(entry.queue)].bytes += cost;
-        entries.insert(place, entry);
         self.evict();
     }
 
@@ -146,7 +149,10 @@ impl ReadCache {
             let queue = &mut self.queues[usize::from(if is_small { SMALL } else { MAIN })];
             let place = queue.places.pop_front().expect("a queue that has bytes has entries");
             let entries = self.entries.get_mut(&place.segment()).expect("a queued entry exists");
-            let entry = entries.get_mut(&place).expect("a queued entry exists");
+            let btree_map::Entry::Occupied(mut found) = entries.entry(place) else {
+                unreachable!("a queued entry exists")
+            };
+            let entry = found.get_mut();
             let (cost, generation) = (entry.cost(), entry.generation);
             queue.bytes -= cost;
             if entry.hits > 0 && chances > 0 {
@@ -155,7 +161,7 @@ impl ReadCache {
                 self.queues[usize::from(MAIN)].bytes += cost;
                 continue;
             }
-            entries.remove(&place);
+            found.remove();
             if entries.is_empty() {
                 self.entries.remove(&place.segment());
             }

@@ -33,24 +33,25 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
     async fn read_cached(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
         let (shared, runtime) = (self.shared.clone(), &self.shared.services.runtime);
         let (operation, started) = (shared.gate.enter().ok_or(DeviceError::Gone)?, runtime.now());
-        let fetched = self.read_range(address, count, mode).await;
+        let mut fetched = self.read_range(address, count, mode).await;
         shared.gate.thawed().await;
         let (bytes, latency) =
             (count.saturating_mul(shared.logical_block_bytes), runtime.now().since(started));
         let record = move |latency, has_failed| {
             shared.statistics.borrow_mut().record(OperationKind::Read, bytes, latency, has_failed);
-            drop(operation);
+            let _held = &operation;
         };
-        let Ok(Fetched::Plan(plan)) = fetched else {
+        let Ok(Fetched::Plan(plan)) = &mut fetched else {
             record(latency, fetched.is_err());
             return fetched;
         };
         // A transfer that fails is counted when the read is repeated.
-        Ok(Fetched::Plan(plan.and_then(move |outcome| {
+        plan.and_then(move |outcome| {
             if let Ok(read) = outcome {
                 record(latency + read.elapsed, false);
             }
-        })))
+        });
+        fetched
     }
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {

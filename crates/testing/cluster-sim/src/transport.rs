@@ -44,15 +44,19 @@ pub(super) async fn execute(
     };
     let outcome = match read.plan().await {
         None => return read.execute().await,
-        Some(DataIn::Ready(pieces)) => Ok(Transferred { pieces, elapsed: Duration::ZERO }),
-        Some(DataIn::Transfer(transfer)) => {
+        Some(DataIn::Ready(pieces)) => Ok(Transferred { pieces: pieces.into(), elapsed: Duration::ZERO }),
+        Some(DataIn::Transfer) => {
             node.cluster.count_event("planned reads");
-            planned::transfer(transfer, &*node.world, Duration::from_micros(30)).await
+            planned::transfer(read.take_transfer(), &*node.world, Duration::from_micros(30)).await
         }
     };
     read.finish(&outcome);
     let Ok(done) = outcome else { return read.execute().await };
-    Some(Response { data_in: done.pieces, data_in_length: read.bytes() as u64, ..Response::of(Status::Good) })
+    Some(Response {
+        data_in: done.pieces.into_vec(),
+        data_in_length: read.bytes() as u64,
+        ..Response::of(Status::Good)
+    })
 }
 
 async fn write_in_batch(

@@ -382,15 +382,16 @@ impl Client {
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
         if address.0.is_multiple_of(2) {
-            let plan = match self.store.fetch(volume, address, count, ReadMode::Planned).await? {
+            let mut plan = match self.store.fetch(volume, address, count, ReadMode::Planned).await? {
                 Fetched::Data(data) => return Ok(data),
                 Fetched::Plan(plan) => plan,
             };
             let delay = Duration::from_micros(if address.0.is_multiple_of(64) { 20_000 } else { 20 });
-            let outcome = planned::transfer(plan.transfer, &*self.runtime, delay).await;
-            (plan.finish)(&outcome);
+            let outcome = planned::transfer(std::mem::take(&mut plan.transfer), &*self.runtime, delay).await;
+            plan.finish(&outcome);
+            drop(plan);
             if let Ok(read) = outcome {
-                return Ok(read.pieces);
+                return Ok(read.pieces.into_vec());
             }
         }
         self.store.fetch(volume, address, count, ReadMode::Cached).await.map(Fetched::into_data)

@@ -102,9 +102,9 @@ impl Disk for SimulatedDisk {
     fn portable_read(&self, offset: u64) -> Option<PortableRead> {
         let disk =
             OnThisThread::new(Self { handle: self.handle.clone(), properties: self.properties.clone() });
-        Some(Box::new(move |buffer| {
-            Box::pin(async move { disk.take::<Self>().read(offset, buffer).await.ok() })
-        }))
+        Some(PortableRead::new(
+            move |buffer| async move { disk.take::<Self>().read(offset, buffer).await.ok() },
+        ))
     }
 
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {

@@ -1,14 +1,18 @@
 //! The data plane's view of a disk: each operation goes to the ordering thread's engine or to an I/O thread's.
 
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 
 use super::driver::{self, Kick};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::read_plan::PortableRead;
+use gemel_disk::engine::read_shared;
 use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine, EnginePreference, Inspect, Prepare, SharedDisk};
 use gemel_threads::IoThreads;
 
@@ -92,10 +96,10 @@ impl Disk for DrivenDisk {
 
     fn portable_read(&self, offset: u64) -> Option<PortableRead> {
         let shared = self.share()?;
-        Some(Box::new(move |buffer| {
-            Box::pin(async move {
-                let start = |engine: &Engine| SharedDisk::clone(&shared).on(engine).read(offset, buffer);
-                driver::on_own_engine(start)?.await.ok()
+        Some(PortableRead::new(move |buffer| {
+            let mut reading = driver::on_own_engine(|engine| read_shared(shared, engine, offset, buffer));
+            poll_fn(move |context| {
+                reading.as_mut().map_or(Poll::Ready(None), |reading| reading.poll_unpin(context))
             })
         }))
     }

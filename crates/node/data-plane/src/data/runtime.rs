@@ -8,7 +8,7 @@ use gemel_threads::IoThreads;
 
 /// The runtime of the data plane. Tasks run on the caller's `LocalSet`.
 pub struct TokioRuntime {
-    start: std::time::Instant,
+    start: Instant,
     threads: IoThreads,
 }
 
@@ -16,7 +16,7 @@ impl TokioRuntime {
     /// A runtime whose clock starts now, with the calling thread's I/O threads.
     #[must_use]
     pub fn start() -> Rc<Self> {
-        Rc::new(Self { start: std::time::Instant::now(), threads: IoThreads::current() })
+        Rc::new(Self { start: crate::clock::now(), threads: IoThreads::current() })
     }
 
     /// A handle for the lower layers.
@@ -28,8 +28,7 @@ impl TokioRuntime {
 
 impl Runtime for TokioRuntime {
     fn now(&self) -> Instant {
-        // 2^64 ns are 584 years.
-        Instant(self.start.elapsed().as_nanos() as u64)
+        Instant(crate::clock::now().0 - self.start.0)
     }
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {

@@ -60,6 +60,7 @@ pub async fn run<P: Pool>(
     };
     let mut executions = FuturesUnordered::new();
     std::future::poll_fn(|context| {
+        let _turn = crate::clock::Turn::begin();
         task.transport.begin_turn(context);
         let progress = task.poll(context, &mut executions, execute);
         task.transport.end_turn();
@@ -223,11 +224,15 @@ impl<P: Pool> ConnectionTask<P> {
         executions: &mut FuturesUnordered<F>,
     ) -> bool {
         let mut any = false;
-        while let Poll::Ready(Some(done)) = executions.poll_next_unpin(context) {
+        while !executions.is_empty()
+            && let Poll::Ready(Some(done)) = executions.poll_next_unpin(context)
+        {
             any = true;
             self.transport.apply(done);
         }
-        while let Poll::Ready(Some((id, result, aftermath))) = self.managements.poll_next_unpin(context) {
+        while !self.managements.is_empty()
+            && let Poll::Ready(Some((id, result, aftermath))) = self.managements.poll_next_unpin(context)
+        {
             any = true;
             self.transport.apply(Instruction::CompleteManagement(id, result));
             if let (SideEffect::EndSessions, Some(attachment)) = (aftermath, &self.attachment) {

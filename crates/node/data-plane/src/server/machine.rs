@@ -47,6 +47,10 @@ impl Machine for Connection {
         Instruction::Complete((task, Some(result_of_read(data))))
     }
 
+    fn complete_read(&mut self, task: TaskId, data: &[Bytes], now: Instant) {
+        gemel_iscsi::connection::complete_read(self, task, data, now);
+    }
+
     fn apply(&mut self, instruction: Instruction, now: Instant) {
         match instruction {
             Instruction::SetThrottle(throttle) => self.set_throttle(throttle, counted_lun),

@@ -123,6 +123,7 @@ impl<M: Machine> Placement<M> {
         self.send(Request::Transfer(task, transfer));
     }
 
+    #[inline(always)]
     fn send(&mut self, request: Request<M>) {
         match &mut self.place {
             Place::Local(transport) => request.apply(transport),

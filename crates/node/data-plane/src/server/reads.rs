@@ -5,25 +5,28 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use foldhash::HashMap;
-use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::placement::Placement;
 use super::ticket::{Arrived, Responder, Ticket};
 use super::transport::Machine;
+use crate::clock;
 use gemel_base::read_plan::{Outcome, Transferred};
+use gemel_base::slots::{Calls, Slot, Spares};
 use gemel_scsi::plain_read::{DataIn, PlainRead};
-use gemel_threads::InFlight;
 use gemel_volume::device::BlockDevice;
 
 /// The plain reads that have not ended.
 pub struct Reads<D, R: Responder> {
-    /// Those that wait for the device, or are executed again.
-    waiting: FuturesUnordered<LocalBoxFuture<'static, Step<D, R>>>,
-    transferring: HashMap<<R::Machine as Machine>::Task, Box<Read<D, R>>>,
-    /// Reads from memory end at once. They count as load until the commands that arrived with them have started.
-    answered: Vec<InFlight>,
+    /// Those that wait for the device.
+    planning: Calls<(), Slot<Read<D, R>>, Planned<D, R>>,
+    transferring: HashMap<<R::Machine as Machine>::Task, Slot<Read<D, R>>>,
+    /// Those that are executed again.
+    executing: FuturesUnordered<LocalBoxFuture<'static, <R::Machine as Machine>::Instruction>>,
+    /// Reads from memory end at once. They count as load until the commands that arrived with them have started, and are timed then.
+    answered: Vec<(Ticket<R>, u64)>,
+    spares: Spares<Read<D, R>>,
 }
 
 struct Read<D, R: Responder> {
@@ -33,18 +36,20 @@ struct Read<D, R: Responder> {
     planning: Duration,
 }
 
-enum Step<D, R: Responder> {
-    Planned(Box<Read<D, R>>, Option<DataIn>),
-    Executed(<R::Machine as Machine>::Instruction),
-}
+type Planned<D, R> = (Slot<Read<D, R>>, Option<DataIn>);
 
 impl<D: BlockDevice + 'static, R: Responder> Reads<D, R> {
     pub fn new() -> Self {
-        Self { waiting: FuturesUnordered::new(), transferring: HashMap::default(), answered: Vec::new() }
+        let planning = Calls::new(|mut read: Slot<Read<D, R>>| async move {
+            let data = read.plain.plan().await;
+            (read, data)
+        });
+        let (transferring, executing, answered, spares) = Default::default();
+        Self { planning, transferring, executing, answered, spares }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.transferring.is_empty()
+        self.planning.is_empty() && self.transferring.is_empty() && self.executing.is_empty()
     }
 
     /// Starts a command if it is a plain read. Returns any other.
@@ -62,14 +67,9 @@ impl<D: BlockDevice + 'static, R: Responder> Reads<D, R> {
             }
             other => return Some(other),
         };
-        let mut read = Box::new(Read { ticket, plain, planning: Duration::ZERO });
-        let mut planning = Box::pin(async move {
-            let data = read.plain.plan().await;
-            Step::Planned(read, data)
-        });
-        match planning.as_mut().now_or_never() {
-            Some(step) => self.take_step(step, transport),
-            None => self.waiting.push(planning),
+        let read = self.spares.fill(|| Read { ticket, plain, planning: Duration::ZERO });
+        if let Some(((), planned)) = self.planning.start((), read) {
+            self.respond(planned, transport);
         }
         None
     }
@@ -77,55 +77,56 @@ impl<D: BlockDevice + 'static, R: Responder> Reads<D, R> {
     /// Handles the transfers that have ended, and the reads that can continue. Returns whether there were any.
     pub fn poll(&mut self, context: &mut Context<'_>, transport: &mut Placement<R::Machine>) -> bool {
         let mut any = false;
-        self.answered.clear();
+        if !self.answered.is_empty() {
+            clock::advance();
+            self.answered.drain(..).for_each(|(ticket, bytes)| ticket.count(bytes, ticket.elapsed()));
+        }
         while let Some((task, outcome)) = transport.poll_transferred() {
             any = true;
             let read = self.transferring.remove(&task).expect("a transfer ends once");
-            drop(self.finish(read, &outcome));
+            self.finish(read, &outcome);
         }
-        while let Poll::Ready(Some(step)) = self.waiting.poll_next_unpin(context) {
+        while let Some(((), planned)) = self.planning.poll(context) {
             any = true;
-            self.take_step(step, transport);
+            self.respond(planned, transport);
+        }
+        while !self.executing.is_empty()
+            && let Poll::Ready(Some(done)) = self.executing.poll_next_unpin(context)
+        {
+            any = true;
+            transport.apply(done);
         }
         any
     }
 
-    fn take_step(&mut self, step: Step<D, R>, transport: &mut Placement<R::Machine>) {
-        let (mut read, data) = match step {
-            Step::Executed(done) => return transport.apply(done),
-            Step::Planned(read, None) => return self.execute(read),
-            Step::Planned(read, Some(data)) => (read, data),
-        };
+    fn respond(&mut self, (mut read, data): Planned<D, R>, transport: &mut Placement<R::Machine>) {
         let task = read.ticket.responder.task();
-        read.planning = read.ticket.elapsed();
         match data {
-            DataIn::Ready(data) => {
-                let load = self.finish(read, &Ok(Transferred::default()));
-                self.answered.extend(load);
+            None => self.execute(read),
+            Some(DataIn::Ready(data)) => {
+                read.plain.finish(&Ok(Transferred::default()));
+                let Read { ticket, plain, .. } = self.spares.take(read);
+                self.answered.push((ticket, plain.bytes() as u64));
                 transport.apply(R::Machine::read_done(task, data));
             }
-            DataIn::Transfer(transfer) => {
+            Some(DataIn::Transfer) => {
+                read.planning = read.ticket.elapsed();
+                transport.transfer(task, read.plain.take_transfer());
                 self.transferring.insert(task, read);
-                transport.transfer(task, transfer);
             }
         }
     }
 
-    /// Returns the load of a read that has ended.
-    fn finish(&self, mut read: Box<Read<D, R>>, outcome: &Outcome) -> Option<InFlight> {
+    fn finish(&mut self, mut read: Slot<Read<D, R>>, outcome: &Outcome) {
         read.plain.finish(outcome);
-        let Ok(done) = outcome else {
-            self.execute(read);
-            return None;
-        };
+        let Ok(done) = outcome else { return self.execute(read) };
         read.ticket.count(read.plain.bytes() as u64, read.planning + done.elapsed);
-        Some(read.ticket.load)
+        self.spares.release(read);
     }
 
-    fn execute(&self, read: Box<Read<D, R>>) {
-        self.waiting.push(Box::pin(async move {
-            let Read { ticket, plain, .. } = *read;
-            Step::Executed(ticket.end(plain.execute().await))
-        }));
+    #[cold]
+    fn execute(&mut self, read: Slot<Read<D, R>>) {
+        let Read { ticket, plain, .. } = self.spares.take(read);
+        self.executing.push(Box::pin(async move { ticket.end(plain.execute().await) }));
     }
 }

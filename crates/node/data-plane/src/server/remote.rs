@@ -113,6 +113,7 @@ impl<M: Machine> Remote<M> {
 
 impl<M: Machine> Request<M> {
     /// Passes an instruction or a transfer to the transport.
+    #[inline(always)]
     pub fn apply(self, transport: &mut Transport<M>) {
         match self {
             Self::Apply(instruction) => transport.apply(instruction),
@@ -154,6 +155,7 @@ fn turn<M: Machine>(
     requests: &mut UnboundedReceiver<Vec<Request<M>>>,
     reports: &mut Vec<Report<M>>,
 ) -> Poll<()> {
+    let _turn = crate::clock::Turn::begin();
     transport.begin_turn(context);
     while let Poll::Ready(batch) = requests.poll_next_unpin(context) {
         // Without a sender, the ordering thread is exiting.

@@ -1,10 +1,12 @@
 //! What a connection of either protocol keeps of a command until it has ended.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::hosts::Meter;
 use super::transport::Machine;
+use crate::clock;
+use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 use gemel_scsi::command::{Command, Response, Status};
 use gemel_scsi::session::Admitted;
@@ -17,7 +19,7 @@ pub struct Ticket<R> {
     began: Instant,
     volume: Option<VolumeId>,
     meter: Rc<Meter>,
-    pub load: InFlight,
+    _load: InFlight,
 }
 
 /// Turns a command's response into its protocol's.
@@ -42,11 +44,11 @@ impl<R: Responder> Ticket<R> {
         meter: &Rc<Meter>,
         load: InFlight,
     ) -> Self {
-        Self { responder, writes, opcode, began: Instant::now(), volume, meter: meter.clone(), load }
+        Self { responder, writes, opcode, began: clock::now(), volume, meter: meter.clone(), _load: load }
     }
 
     pub fn elapsed(&self) -> Duration {
-        self.began.elapsed()
+        clock::now().since(self.began)
     }
 
     /// Counts a successful command in its session's load.

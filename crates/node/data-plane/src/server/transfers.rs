@@ -6,24 +6,26 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::rc::Rc;
+use std::task::Context;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::LocalBoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Sleep;
 
 use super::transport::Machine;
+use crate::clock;
 use gemel_base::buffer::BufferPool;
-use gemel_base::read_plan::{Failure, Outcome, TIMEOUT, Transfer, Transferred};
+use gemel_base::read_plan::{Failure, Outcome, Pieces, TIMEOUT, Transfer, Transferred};
+use gemel_base::runtime::Instant;
+use gemel_base::slots::Calls;
 
 /// Transfers that have ended, oldest first.
 pub type Ended<M> = VecDeque<(<M as Machine>::Task, Outcome)>;
 
 /// The transfers that have not been reported.
 pub struct Transfers<M: Machine> {
-    running: FuturesUnordered<Running<M>>,
+    running: Calls<Running<M>, Transfer, Result<Pieces, Failure>>,
     ended: Ended<M>,
     is_due: bool,
     tick: Pin<Box<Sleep>>,
@@ -33,45 +35,51 @@ struct Running<M: Machine> {
     task: M::Task,
     began: Instant,
     keeps_data: bool,
-    data: LocalBoxFuture<'static, Result<Vec<Bytes>, Failure>>,
 }
 
 impl<M: Machine> Transfers<M> {
     /// Continues with the unreported transfers of another thread.
-    pub fn new(ended: Ended<M>) -> Self {
+    pub fn new(ended: Ended<M>, buffers: BufferPool) -> Self {
+        let buffers = Rc::new(buffers);
         Self {
-            running: FuturesUnordered::new(),
+            running: Calls::new(move |transfer: Transfer| transfer.run(buffers.clone())),
             ended,
             is_due: true,
             tick: Box::pin(tokio::time::sleep(TICK)),
         }
     }
 
-    /// Starts a transfer at the next [`Self::poll`].
-    pub fn start(&mut self, task: M::Task, transfer: Transfer, buffers: BufferPool) {
-        let keeps_data = transfer.keeps_data;
-        self.running.push(Running {
-            task,
-            began: Instant::now(),
-            keeps_data,
-            data: Box::pin(transfer.run(buffers)),
+    /// Starts a transfer. [`Self::poll`] must follow.
+    pub fn start(&mut self, task: M::Task, transfer: Transfer, respond: impl FnMut(M::Task, &[Bytes])) {
+        let running = Running { task, began: clock::now(), keeps_data: transfer.keeps_data };
+        if let Some((running, data)) = self.running.start(running, transfer) {
+            self.end(&running, data, respond);
+        }
+    }
+
+    fn end(
+        &mut self,
+        running: &Running<M>,
+        data: Result<Pieces, Failure>,
+        mut respond: impl FnMut(M::Task, &[Bytes]),
+    ) {
+        self.is_due |= data.is_err();
+        let outcome = data.map(|pieces| {
+            respond(running.task, &pieces);
+            let pieces = if running.keeps_data { pieces } else { Pieces::new() };
+            Transferred { pieces, elapsed: clock::now().since(running.began) }
         });
+        self.ended.push_back((running.task, outcome));
     }
 
     /// Calls `respond` with the data of each transfer that has succeeded. Returns whether any has ended.
-    pub fn poll(&mut self, context: &mut Context<'_>, mut respond: impl FnMut(M::Task, Vec<Bytes>)) -> bool {
+    pub fn poll(&mut self, context: &mut Context<'_>, mut respond: impl FnMut(M::Task, &[Bytes])) -> bool {
         let before = self.ended.len();
         if self.running.is_empty() && before == 0 {
             return false;
         }
-        while let Poll::Ready(Some((task, keeps_data, outcome))) = self.running.poll_next_unpin(context) {
-            self.is_due |= outcome.is_err();
-            let outcome = outcome.map(|Transferred { pieces, elapsed }| {
-                let kept = if keeps_data { pieces.clone() } else { Vec::new() };
-                respond(task, pieces);
-                Transferred { pieces: kept, elapsed }
-            });
-            self.ended.push_back((task, outcome));
+        while let Some((running, data)) = self.running.poll(context) {
+            self.end(&running, data, &mut respond);
         }
         while self.tick.as_mut().poll(context).is_ready() {
             self.tick.as_mut().reset(tokio::time::Instant::now() + TICK);
@@ -100,24 +108,9 @@ impl<M: Machine> Transfers<M> {
 
     /// Gives up the transfers that have been running for `age`.
     fn abandon(&mut self, age: Duration) {
-        let now = Instant::now();
-        let is_old = |running: &Running<M>| now - running.began >= age;
-        if self.running.iter().any(is_old) {
-            let (old, young): (Vec<_>, Vec<_>) =
-                std::mem::take(&mut self.running).into_iter().partition(is_old);
-            self.running.extend(young);
-            self.ended.extend(old.into_iter().map(|running| (running.task, Err(Failure::Abandoned))));
-        }
-    }
-}
-
-impl<M: Machine> Future for Running<M> {
-    type Output = (M::Task, bool, Outcome);
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let data = std::task::ready!(self.data.as_mut().poll(context));
-        let outcome = data.map(|pieces| Transferred { pieces, elapsed: self.began.elapsed() });
-        Poll::Ready((self.task, self.keeps_data, outcome))
+        let now = clock::now();
+        let old = self.running.cancel(|running| now.since(running.began) >= age);
+        self.ended.extend(old.into_iter().map(|running| (running.task, Err(Failure::Abandoned))));
     }
 }
 

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use super::transfers::{Ended, Transfers};
+use crate::clock;
 use gemel_base::buffer::BufferPool;
 use gemel_base::read_plan::Transfer;
 use gemel_base::runtime::Instant;
@@ -39,6 +40,8 @@ pub trait Machine: Sized + 'static {
     /// The instruction that completes a read with its data.
     fn read_done(task: Self::Task, data: Vec<Bytes>) -> Self::Instruction;
     fn apply(&mut self, instruction: Self::Instruction, now: Instant);
+    /// Applies [`Self::read_done`].
+    fn complete_read(&mut self, task: Self::Task, data: &[Bytes], now: Instant);
     fn poll_event(&mut self) -> Option<Self::Event>;
     fn receive_buffer(&mut self) -> &mut [u8];
     fn handle_received(&mut self, count: usize, now: Instant);
@@ -86,7 +89,7 @@ pub struct PortableTransport<M: Machine> {
 /// The parts of a transport that belong to no thread.
 struct Shared {
     /// The origin of the state machine's time.
-    start: std::time::Instant,
+    start: Instant,
     memory: Arc<MemorySignal>,
     traffic: Arc<Traffic>,
     buffers: BufferPool,
@@ -109,7 +112,7 @@ impl<M: Machine> Transport<M> {
         traffic: Arc<Traffic>,
         machine: impl FnOnce(Instant, Waker) -> M,
     ) -> Self {
-        let shared = Shared { start: std::time::Instant::now(), memory: Arc::default(), traffic, buffers };
+        let shared = Shared { start: clock::now(), memory: Arc::default(), traffic, buffers };
         let machine = machine(shared.now(), shared.memory.clone().into());
         Self::assemble(Some(stream), machine, Ended::<M>::new(), shared)
     }
@@ -119,7 +122,7 @@ impl<M: Machine> Transport<M> {
         Self {
             stream,
             machine,
-            transfers: Transfers::new(ended),
+            transfers: Transfers::new(ended, shared.buffers.clone()),
             shared,
             now,
             timer,
@@ -167,7 +170,7 @@ impl<M: Machine> Transport<M> {
 
     /// Fetches the data of a planned read, and responds with it.
     pub fn transfer(&mut self, task: M::Task, transfer: Transfer) {
-        self.transfers.start(task, transfer, self.shared.buffers.clone());
+        self.transfers.start(task, transfer, |task, data| self.machine.complete_read(task, data, self.now));
     }
 
     /// The state machine's next event.
@@ -191,6 +194,7 @@ impl<M: Machine> Transport<M> {
         if !is_busy && self.set_timer(context) {
             return true;
         }
+        clock::advance();
         self.now = self.shared.now();
         false
     }
@@ -202,7 +206,7 @@ impl<M: Machine> Transport<M> {
         if has_memory {
             self.machine.handle_wake(self.now);
         }
-        let respond = |task, data| self.machine.apply(M::read_done(task, data), self.now);
+        let respond = |task, data: &_| self.machine.complete_read(task, data, self.now);
         let has_transferred = self.transfers.poll(context, respond);
         has_memory | has_transferred | self.poll_timer(context) | self.poll_receive(context)
     }
@@ -308,6 +312,8 @@ impl<M: Machine> Transport<M> {
 impl<M: Machine> PortableTransport<M> {
     /// Continues on the calling thread. Only the ordering thread has the `policy`.
     pub fn resume(self, policy: Option<M::Policy>) -> Transport<M> {
+        // The other thread's turn may have begun after this one.
+        clock::advance();
         let now = self.shared.now();
         let mut machine = M::resume(self.machine, policy, now);
         let stream = self.stream.and_then(TcpStream::from_std);
@@ -321,8 +327,7 @@ impl<M: Machine> PortableTransport<M> {
 
 impl Shared {
     fn now(&self) -> Instant {
-        // 2^64 ns are 584 years.
-        Instant(self.start.elapsed().as_nanos() as u64)
+        Instant(clock::now().0.saturating_sub(self.start.0))
     }
 }
 

@@ -48,7 +48,9 @@ impl<D: BlockDevice + 'static, R: Responder> Writes<D, R> {
     pub fn poll(&mut self, context: &mut Context<'_>, transport: &mut Placement<R::Machine>) -> bool {
         self.arrived.drain(..).for_each(|batch| self.executing.push(Box::pin(batch.execute())));
         let mut any = false;
-        while let Poll::Ready(Some(written)) = self.executing.poll_next_unpin(context) {
+        while !self.executing.is_empty()
+            && let Poll::Ready(Some(written)) = self.executing.poll_next_unpin(context)
+        {
             any = true;
             match written {
                 Written::Together(responses) => {

@@ -5,7 +5,7 @@ use super::event::{CloseReason, Command, Event, ProtocolFault};
 use super::fairness::is_same_lun;
 use super::full_feature::{FullFeature, NewCommand, PduClass, Request};
 use super::receive::Destination;
-use super::task::{Sequence, Task, TaskFailure, TaskStage, Transfer};
+use super::task::{BoxedTask, Sequence, Task, TaskFailure, TaskStage, Transfer};
 use super::window::WindowPosition;
 use crate::budget::{Charge, ChargeKind};
 use crate::pdu::{
@@ -50,7 +50,7 @@ impl FullFeature {
             None => Destination::Discard,
         };
         let new = NewCommand { header, command_sn, task, data_length, has_unsolicited };
-        (destination, PduClass::Command(Box::new(new)))
+        (destination, PduClass::Command(new))
     }
 
     /// The buffer for a new command, of which up to `unsolicited` bytes arrive without being asked for. Without memory, such
@@ -222,7 +222,7 @@ impl FullFeature {
     }
 
     /// Removes a command from its slot and updates the counters.
-    pub(super) fn remove_task(&mut self, slot: u32) -> Option<Task> {
+    pub(super) fn remove_task(&mut self, slot: u32) -> Option<BoxedTask> {
         let task = self.tasks.remove(slot)?;
         let was_delivered = matches!(task.stage, TaskStage::Delivered | TaskStage::Aborted);
         self.delivered -= u32::from(was_delivered);
@@ -259,7 +259,7 @@ impl FullFeature {
         is_too_long.then_some(TaskFailure::IncorrectAmountOfData)
     }
 
-    fn new_task(&self, channel: &Channel, command: CommandPdu) -> Task {
+    fn new_task(&mut self, channel: &Channel, command: CommandPdu) -> BoxedTask {
         let expected = command.expected_data_transfer_length;
         let expected_out = if command.writes { expected } else { 0 };
         let expected_in = match (command.reads, command.writes) {
@@ -267,7 +267,7 @@ impl FullFeature {
             (true, false) => expected,
             (false, _) => 0,
         };
-        Task {
+        self.tasks.spares.fill(|| Task {
             stage: TaskStage::Early,
             initiator_task_tag: command.initiator_task_tag,
             lun: command.lun,
@@ -291,7 +291,7 @@ impl FullFeature {
                 sequences: Vec::new(),
                 touched: channel.now,
             },
-        }
+        })
     }
 
     /// A buffer for `length` bytes of write data, if the budget allows.

@@ -12,7 +12,7 @@ use super::control::TextExchange;
 use super::event::{CloseReason, ProtocolFault};
 use super::management::PendingManagement;
 use super::receive::Destination;
-use super::task::{Task, TaskStage, Tasks};
+use super::task::{BoxedTask, Task, TaskStage, Tasks};
 use super::window::{Window, WindowPosition};
 use super::{Channel, Resources, after};
 use crate::login::{SessionKind, SessionRequest};
@@ -78,7 +78,7 @@ pub(super) enum PduClass {
     /// The PDU gets a Reject.
     Refused(BasicHeader, RejectReason),
     /// A command, not yet in its slot.
-    Command(Box<NewCommand>),
+    Command(NewCommand),
     /// Data for the command in a slot.
     DataOut(DataOutPiece),
     /// Any other request.
@@ -90,7 +90,7 @@ pub(super) enum PduClass {
 pub(super) struct NewCommand {
     pub(super) header: BasicHeader,
     pub(super) command_sn: SerialNumber,
-    pub(super) task: Task,
+    pub(super) task: BoxedTask,
     pub(super) data_length: u32,
     pub(super) has_unsolicited: bool,
 }
@@ -233,7 +233,7 @@ impl FullFeature {
         match meaning {
             PduClass::Login(_) | PduClass::Ignored => {}
             PduClass::Refused(header, reason) => self.reject(channel, &header, reason),
-            PduClass::Command(command) => self.finish_command(channel, *command, destination, is_intact),
+            PduClass::Command(command) => self.finish_command(channel, command, destination, is_intact),
             PduClass::DataOut(piece) => self.finish_data_out(channel, &piece, destination, is_intact),
             PduClass::Request(header, _) if !is_intact => {
                 self.reject(channel, &header, RejectReason::DataDigestError);

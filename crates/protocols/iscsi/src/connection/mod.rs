@@ -69,6 +69,7 @@ use super::sessions::Tsih;
 use super::settings::{DEFAULT_DATA_SEGMENT_LENGTH, Parameters, TargetSettings};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
+pub use response::complete_read;
 
 /// The dependencies of a new connection.
 #[derive(Clone)]
@@ -355,7 +356,7 @@ impl Connection {
     pub fn complete_command(&mut self, task: TaskId, result: ScsiResult, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
-            full.complete_command(&mut self.channel, task, Some(result));
+            full.complete_command(&mut self.channel, task, Some(&result), &result.data_in);
         }
         self.advance();
     }
@@ -364,7 +365,7 @@ impl Connection {
     pub fn abandon_command(&mut self, task: TaskId, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
-            full.complete_command(&mut self.channel, task, None);
+            full.complete_command(&mut self.channel, task, None, &[]);
         }
         self.advance();
     }
@@ -507,7 +508,13 @@ impl Connection {
                 Err(_) => return self.refuse_login(&header, LoginFault::Malformed),
             },
         };
-        self.channel.receiver.begin(lengths, destination, meaning);
+        if self.is_paused() {
+            return self.channel.receiver.begin(lengths, destination, meaning);
+        }
+        match self.channel.receiver.take_whole(lengths, destination) {
+            (destination, Some(is_intact)) => self.handle_whole(meaning, destination, is_intact),
+            (destination, None) => self.channel.receiver.begin(lengths, destination, meaning),
+        }
     }
 
     fn handle_whole(&mut self, meaning: PduClass, destination: Destination, is_intact: bool) {

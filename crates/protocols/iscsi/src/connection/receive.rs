@@ -102,9 +102,9 @@ impl<T> Receiver<T> {
         digests: Digests,
         maximum_data_length: usize,
     ) -> Result<Option<Received<T>>, PduError> {
-        match self.incoming.take() {
+        match self.incoming {
             None => self.poll_headers(digests, maximum_data_length),
-            Some(incoming) => self.poll_data(incoming),
+            Some(_) => Ok(self.poll_data()),
         }
     }
 
@@ -174,7 +174,31 @@ impl<T> Receiver<T> {
         Ok(Some(Received::Headers { header, lengths, pdu }))
     }
 
-    fn poll_data(&mut self, mut incoming: Incoming<T>) -> Result<Option<Received<T>>, PduError> {
+    /// Instead of [`Self::begin`]: receives the PDU's data if all of it has arrived. Also returns whether it is intact.
+    #[inline]
+    pub(super) fn take_whole(
+        &mut self,
+        lengths: PduLengths,
+        destination: Destination,
+    ) -> (Destination, Option<bool>) {
+        let mut incoming = Incoming { lengths, received: 0, destination, memory: () };
+        let is_intact =
+            (self.unread().len() >= lengths.data + lengths.trailer()).then(|| self.take_data(&mut incoming));
+        (incoming.destination, is_intact.flatten())
+    }
+
+    fn poll_data(&mut self) -> Option<Received<T>> {
+        let mut incoming = self.incoming.take()?;
+        let Some(is_intact) = self.take_data(&mut incoming) else {
+            self.incoming = Some(incoming);
+            return None;
+        };
+        Some(Received::Whole { memory: incoming.memory, destination: incoming.destination, is_intact })
+    }
+
+    /// Whether the data is intact, once it is complete.
+    #[inline]
+    fn take_data<M>(&mut self, incoming: &mut Incoming<M>) -> Option<bool> {
         let lengths = incoming.lengths;
         let unread = self.unread();
         let copied = unread.len().min(lengths.data - incoming.received);
@@ -184,15 +208,12 @@ impl<T> Receiver<T> {
         let is_intact = trailer.map(|trailer| check_data(incoming.digest(), trailer, &lengths).is_ok());
         let Some(is_intact) = is_intact else {
             self.start += copied;
-            self.incoming = Some(incoming);
-            return Ok(None);
+            return None;
         };
         self.start += copied + lengths.trailer();
         self.is_streaming &= lengths.data >= DIRECT_ABOVE;
-        let Incoming { destination, memory, .. } = incoming;
         // Discarded data can't be checked, and needs no check.
-        let is_intact = is_intact || matches!(destination, Destination::Discard);
-        Ok(Some(Received::Whole { memory, destination, is_intact }))
+        Some(is_intact || matches!(incoming.destination, Destination::Discard))
     }
 }
 

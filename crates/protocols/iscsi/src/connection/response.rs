@@ -2,41 +2,60 @@
 
 use bytes::Bytes;
 
-use super::Channel;
 use super::event::{ScsiResult, TaskId};
 use super::full_feature::FullFeature;
 use super::task::{Task, TaskFailure, TaskStage};
+use super::{Channel, Connection, Phase};
 use crate::pdu::{
     DataIn, DataInStatus, Residual, ResponseSerials, ScsiResponse, ServiceResponse, TargetTransferTag,
 };
+use gemel_base::runtime::Instant;
+
+/// [`Connection::complete_command`] with status GOOD and this data.
+pub fn complete_read(connection: &mut Connection, task: TaskId, data: &[Bytes], now: Instant) {
+    let transfer_length = data.iter().map(|piece| piece.len() as u64).sum();
+    let result = ScsiResult { status: GOOD, transfer_length, ..ScsiResult::default() };
+    connection.channel.now = now;
+    if let Phase::FullFeature(full) = &mut connection.phase {
+        full.complete_command(&mut connection.channel, task, Some(&result), data);
+    }
+    connection.advance();
+}
 
 impl FullFeature {
-    /// Handles the driver's completion of a command. Without a result, no response is sent.
-    pub(super) fn complete_command(&mut self, channel: &mut Channel, id: TaskId, result: Option<ScsiResult>) {
+    /// Handles the driver's completion of a command. Without a result, no response is sent. `data` stands for its data-in.
+    pub(super) fn complete_command(
+        &mut self,
+        channel: &mut Channel,
+        id: TaskId,
+        result: Option<&ScsiResult>,
+        data: &[Bytes],
+    ) {
         let Some(slot) = self.tasks.slot_of(id) else { return };
         let stage = self.tasks.get(slot).map(|task| task.stage);
         if !matches!(stage, Some(TaskStage::Delivered | TaskStage::Aborted)) {
             return;
         }
-        let Some(task) = self.remove_task(slot) else { return };
+        let Some(mut task) = self.remove_task(slot) else { return };
         self.open_window();
         if let (Some(TaskStage::Delivered), Some(result)) = (stage, result) {
-            self.respond(channel, task, result);
+            self.respond(channel, &mut task, result, data);
         }
+        self.tasks.spares.release(task);
         self.finish_logout_when_drained(channel);
     }
 
     /// Ends a command that is not executed.
     pub(super) fn fail(&mut self, channel: &mut Channel, slot: u32, failure: TaskFailure) {
-        let Some(task) = self.remove_task(slot) else { return };
+        let Some(mut task) = self.remove_task(slot) else { return };
         self.open_window();
         let (status, sense) = failure.status_and_sense();
-        self.respond(channel, task, ScsiResult { status, sense, ..ScsiResult::default() });
+        self.respond(channel, &mut task, &ScsiResult { status, sense, ..ScsiResult::default() }, &[]);
         self.release_held(channel);
     }
 
-    fn respond(&mut self, channel: &mut Channel, mut task: Task, result: ScsiResult) {
-        let available = result.data_in.iter().map(|piece| piece.len() as u64).sum::<u64>();
+    fn respond(&mut self, channel: &mut Channel, task: &mut Task, result: &ScsiResult, data: &[Bytes]) {
+        let available = data.iter().map(|piece| piece.len() as u64).sum::<u64>();
         let sent = available.min(task.expected_in.into()) as u32;
         let is_bidirectional = task.reads && task.writes;
         let residual = match (task.reads, task.writes) {
@@ -48,7 +67,7 @@ impl FullFeature {
         let is_plain = matches!(result.status, GOOD | CONDITION_MET) && result.sense.is_empty();
         let status = DataInStatus { status: result.status, residual };
         let status = (is_plain && sent > 0 && !is_bidirectional).then_some(status);
-        let data_sn = self.send_data_in(channel, &task, &result.data_in, sent, status);
+        let data_sn = self.send_data_in(channel, task, data, sent, status);
         if status.is_none() {
             let read_residual = if is_bidirectional {
                 Residual::between(task.expected_in, available)
@@ -64,7 +83,7 @@ impl FullFeature {
                 expected_data_sn: data_sn + task.transfer.next_r2t_sn,
                 serials: self.response_serials(channel),
             };
-            let sense = self.sense_segment(&result);
+            let sense = self.sense_segment(result);
             channel.transmitter.push_pdu(response.emit(), &sense, self.parameters.digests);
         }
         if let Some(charge) = task.charge.take().filter(|_| sent > 0) {

@@ -6,6 +6,7 @@ use crate::budget::Charge;
 use crate::pdu::{Cdb, InitiatorTaskTag, TargetTransferTag, TaskAttribute};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::Instant;
+use gemel_base::slots::{self, Spares};
 use gemel_throttle::Permit;
 
 use super::event::TaskId;
@@ -37,6 +38,9 @@ pub(super) struct Task {
     pub(super) failure: Option<TaskFailure>,
     pub(super) transfer: Transfer,
 }
+
+/// A task is large, so it stays in one place.
+pub(super) type BoxedTask = slots::Slot<Task>;
 
 impl Task {
     /// Whether the driver holds the command, aborted or not.
@@ -128,18 +132,19 @@ pub(super) struct Tasks {
     /// little memory.
     tags: Vec<u32>,
     free: Vec<u32>,
+    pub(super) spares: Spares<Task>,
     next_generation: u32,
 }
 
 #[derive(Debug)]
 struct Slot {
     generation: u32,
-    task: Option<Task>,
+    task: Option<BoxedTask>,
 }
 
 impl Tasks {
     /// Adds a command and returns its slot.
-    pub(super) fn insert(&mut self, task: Task) -> u32 {
+    pub(super) fn insert(&mut self, task: BoxedTask) -> u32 {
         let generation = self.next_generation;
         self.next_generation = generation.wrapping_add(1);
         let tag = task.initiator_task_tag.0;
@@ -155,7 +160,7 @@ impl Tasks {
         (self.slots.len() - 1) as u32
     }
 
-    pub(super) fn remove(&mut self, slot: u32) -> Option<Task> {
+    pub(super) fn remove(&mut self, slot: u32) -> Option<BoxedTask> {
         let task = self.slots.get_mut(slot as usize)?.task.take()?;
         self.tags[slot as usize] = InitiatorTaskTag::RESERVED.0;
         self.free.push(slot);
@@ -163,11 +168,11 @@ impl Tasks {
     }
 
     pub(super) fn get(&self, slot: u32) -> Option<&Task> {
-        self.slots.get(slot as usize)?.task.as_ref()
+        self.slots.get(slot as usize)?.task.as_deref()
     }
 
     pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut Task> {
-        self.slots.get_mut(slot as usize)?.task.as_mut()
+        self.slots.get_mut(slot as usize)?.task.as_deref_mut()
     }
 
     /// The slot of `id`, if it still holds that command.
@@ -182,8 +187,10 @@ impl Tasks {
 
     /// The slot of the command with this tag, ignoring aborted ones.
     pub(super) fn find(&self, tag: InitiatorTaskTag) -> Option<u32> {
-        // Nearly every search is for a new tag, and `contains` compares many at a time.
-        if tag == InitiatorTaskTag::RESERVED || !self.tags.contains(&tag.0) {
+        // Nearly every search is for a new tag. Without an early exit, many are compared at a time.
+        if tag == InitiatorTaskTag::RESERVED
+            || !self.tags.iter().fold(false, |any, used| any | (*used == tag.0))
+        {
             return None;
         }
         self.tags.iter().position(|used| *used == tag.0).map(|slot| slot as u32)
@@ -200,7 +207,7 @@ impl Tasks {
 
     /// Slots in use.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Task)> {
-        self.slots.iter().enumerate().filter_map(|(slot, entry)| Some((slot as u32, entry.task.as_ref()?)))
+        self.slots.iter().enumerate().filter_map(|(slot, entry)| Some((slot as u32, entry.task.as_deref()?)))
     }
 
     /// Slots whose command satisfies `is_meant`.

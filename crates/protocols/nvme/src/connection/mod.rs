@@ -115,6 +115,11 @@ enum Stage {
     Executing,
 }
 
+/// [`Connection::complete`] for a successful read.
+pub fn complete_read(connection: &mut Connection, id: u16, data: &[Bytes]) {
+    connection.complete_with(id, &Reply::with_pieces(Vec::new()), data);
+}
+
 impl Connection {
     /// A connection that was just accepted, and whose host must be admitted by `deadline`. After `waker`, call
     /// [`Self::handle_wake`].
@@ -187,15 +192,22 @@ impl Connection {
 
     /// Completes a request.
     pub fn complete(&mut self, id: u16, reply: Reply) {
+        self.complete_with(id, &reply, &reply.data);
+    }
+
+    fn complete_with(&mut self, id: u16, reply: &Reply, data: &[Bytes]) {
         let Some(task) = self.tasks.remove(&id) else { return };
         let Some(second) = task.partner.and_then(|id| self.tasks.remove(&id)) else {
-            return self.respond(task, reply);
+            return self.respond(task, reply, data);
         };
         let statuses = match reply.status {
             Status::COMPARE_FAILURE => [reply.status, Status::FAILED_FUSED_COMMAND],
             other => [other; 2],
         };
-        [task, second].into_iter().zip(statuses).for_each(|(task, status)| self.respond(task, status.into()));
+        [task, second]
+            .into_iter()
+            .zip(statuses)
+            .for_each(|(task, status)| self.respond(task, &status.into(), &[]));
     }
 
     /// Ends a request without an answer. A host uses its identifier again after a reset.
@@ -493,16 +505,15 @@ impl Connection {
         }
     }
 
-    fn respond(&mut self, task: Task, reply: Reply) {
+    fn respond(&mut self, task: Task, reply: &Reply, data: &[Bytes]) {
         let Some(format) = self.format.filter(|_| self.closing.is_none()) else { return };
-        let (id, bytes) = (task.entry.id(), reply.data.iter().map(Bytes::len).sum::<usize>());
+        let (id, bytes) = (task.entry.id(), data.iter().map(Bytes::len).sum::<usize>());
         if bytes > 0 && !task.entry.sends_data() {
             let header = pdu::transfer_header(id, 0, bytes as u32);
             format.put_lead(&mut self.transmitter.headers, (pdu::CONTROLLER_DATA, pdu::LAST), &header, bytes);
-            let digest = format
-                .data_digest
-                .then(|| reply.data.iter().fold(Crc32c::of(&[]), |sum, piece| sum.append(piece)));
-            reply.data.into_iter().for_each(|piece| self.transmitter.push_data(piece));
+            let digest =
+                format.data_digest.then(|| data.iter().fold(Crc32c::of(&[]), |sum, piece| sum.append(piece)));
+            data.iter().for_each(|piece| self.transmitter.push_data(piece.clone()));
             self.transmitter.headers.extend(digest.into_iter().flat_map(|digest| digest.0.to_le_bytes()));
         }
         let mut completion = [0; 16];

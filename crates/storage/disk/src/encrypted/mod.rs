@@ -296,12 +296,10 @@ impl Disk for EncryptedDisk {
     fn portable_read(&self, offset: u64) -> Option<PortableRead> {
         let read = self.disk.portable_read(offset + DATA_START).filter(|_| self.is_recorded.get())?;
         let cipher = self.cipher.clone();
-        Some(Box::new(move |buffer| {
-            Box::pin(async move {
-                let mut data = read(buffer).await?;
-                cipher.reveal(offset / BLOCK_SIZE as u64, &mut data);
-                Some(data)
-            })
+        Some(PortableRead::new(move |buffer| async move {
+            let mut data = read.start(buffer).await?;
+            cipher.reveal(offset / BLOCK_SIZE as u64, &mut data);
+            Some(data)
         }))
     }
 

@@ -3,7 +3,7 @@
 use gemel_array::superblock::{MIN_FORMAT, SHARING_FORMAT};
 use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
-use gemel_base::codec::{CutShort, Reader, Writer};
+use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 
 use super::{ENCODING_PLAIN, FIXED_BYTES, HeaderError, MAX_ADDRESS, used_bytes};
@@ -216,16 +216,6 @@ pub fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
         }
         Content::Page { checksum } => (TAG_PAGE, 1, checksum),
     };
-    let start = bytes.len();
-    bytes.put_u8(tag);
-    bytes.put_u8(ENCODING_PLAIN);
-    bytes.put_u16((BLOCK_SIZE / 512) as u16); // stored sectors
-    bytes.put_u32(checksum.0);
-    bytes.put_u32(entry.volume.0);
-    bytes.put_u32(entry.version.epoch);
-    bytes.put_u64(entry.version.sequence);
-    bytes.put_u64(entry.address.0);
-    bytes.put_u64(count);
     // The origin identity, to which the checksum is bound. Normally it is the block's own. For a deleted or cloned
     // snapshot it holds the snapshot's version and volume.
     let (origin, version) = match entry.content {
@@ -233,14 +223,25 @@ pub fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
         Content::Clone { origin, snapshot, .. } => (origin, snapshot),
         _ => (entry.volume, entry.version),
     };
-    bytes.put_u32(origin.0);
-    bytes.put_u32(version.epoch);
-    bytes.put_u64(version.sequence);
-    bytes.put_u64(entry.address.0);
-    debug_assert_eq!(bytes.len() - start, ENTRY_BYTES);
+    let pair = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
+    let stored_sectors = (BLOCK_SIZE / 512) as u8;
+    let words: [u64; ENTRY_BYTES / 8] = [
+        pair(u32::from_le_bytes([tag, ENCODING_PLAIN, stored_sectors, 0]), checksum.0),
+        pair(entry.volume.0, entry.version.epoch),
+        entry.version.sequence,
+        entry.address.0,
+        count,
+        pair(origin.0, version.epoch),
+        version.sequence,
+        entry.address.0,
+    ];
+    bytes.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
 }
 
+#[inline(always)]
 pub(super) fn read_entry(reader: &mut Reader<'_>) -> Result<Result<Entry, HeaderError>, CutShort> {
+    // With a known length, the fields need no checks.
+    let mut reader = Reader::new(reader.bytes(ENTRY_BYTES)?);
     let (tag, encoding, sectors) = (reader.u8()?, reader.u8()?, reader.u16()?);
     let checksum = Crc32(reader.u32()?);
     let volume = VolumeId(reader.u32()?);

@@ -223,11 +223,13 @@ impl BatchHeader {
 
     /// Every entry with the location of its payload, if it has one.
     pub fn entries_with_places(&self) -> impl Iterator<Item = (&Entry, Option<Location>)> {
-        let (mut position, layout) = (self.header_blocks(), self.layout());
+        let (mut position, layout, mut last) = (self.header_blocks(), self.layout(), None::<Location>);
         self.entries.iter().map(move |entry| {
-            let place = || block_place(layout, self.place.segment, self.first_row, self.height, position);
-            let place = entry.has_payload().then(place);
-            position += usize::from(entry.has_payload());
+            let place = entry.has_payload().then(|| match last {
+                Some(last) if last.row().wrapping_sub(self.first_row) < self.height - 1 => last.down(1),
+                _ => block_place(layout, self.place.segment, self.first_row, self.height, position),
+            });
+            (position, last) = (position + usize::from(place.is_some()), place.or(last));
             (entry, place)
         })
     }

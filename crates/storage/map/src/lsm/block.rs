@@ -21,17 +21,17 @@
 //! column. Its last field is the index of its first checksum. Data written in sequence thus takes little more than four
 //! bytes per block. A block has runs only if its entries would not fit otherwise. Callers see one row per entry.
 
-use std::ops::Range;
+mod packed;
 
-use gemel_array::Location;
 use gemel_base::checksum::Crc32;
-use gemel_base::codec::{CutShort, Reader, Writer};
-use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_base::codec::Writer;
+use gemel_base::units::BLOCK_SIZE;
 
 use super::super::MapValue;
-use super::super::bits::{self, BitWriter, Column};
-use super::record::{LogRecord, Row};
+use super::super::bits::{BitWriter, Column};
+use super::record::Row;
 use super::storage::TableId;
+pub(super) use packed::{Head, decode};
 
 /// The checksum of a block's bytes after the first four.
 fn checksum(table: TableId, number: u32, rest: &[u8]) -> u32 {
@@ -93,24 +93,11 @@ fn fields_of(row: &Row) -> Fields {
     ]
 }
 
-#[inline(always)]
-fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
-    let [start, length, epoch, sequence, _, kind, segment, slot, sectors, sector, checksum] = *fields;
-    let place =
-        Location::from_bits(segment << 32 | slot << 24 | sectors.wrapping_mul(SECTORS).wrapping_add(sector));
-    let value = MapValue::of_parts(kind as u8 & 3, place, Crc32(checksum as u32))?;
-    let record = LogRecord {
-        version: Version { epoch: epoch as u32, sequence },
-        value,
-        is_move: kind & 4 != 0,
-        counts: kind & 8 != 0,
-    };
-    Some(Row { volume, start, end: start.checked_add(length)?.checked_add(1)?, order: 0, record })
-}
-
 /// Collects the rows of a block.
 pub(super) struct BlockBuilder {
     rows: Vec<Row>,
+    /// The fields of each row.
+    fields: Vec<Fields>,
     /// Maximum rows in a block.
     limit: usize,
     /// The minimum and maximum of each column. Locations and checksums count only for rows that have them.
@@ -120,6 +107,8 @@ pub(super) struct BlockBuilder {
     widest: Fields,
     /// The number of rows that fit with these widths.
     room: usize,
+    /// All columns have values, and hold only numbers below 2^63.
+    is_narrow: bool,
     /// The size of the block with runs, if they are allowed.
     runs: Option<Runs>,
 }
@@ -169,11 +158,13 @@ impl BlockBuilder {
         let (rows, limit) = (Vec::new(), limit.clamp(1, MAX_ROWS));
         Self {
             rows,
+            fields: Vec::new(),
             limit,
             smallest: [u64::MAX; COLUMNS],
             greatest: [0; COLUMNS],
             widest: [0; COLUMNS],
             room: 0,
+            is_narrow: false,
             runs: may_have_runs.then(Runs::default),
         }
     }
@@ -182,28 +173,43 @@ impl BlockBuilder {
         &self.rows
     }
 
-    /// Widens the columns for a row's fields. Returns false if the block has no space for one more row.
+    /// Counts the last row if it needs no other layout. Most rows have data, and differ from all earlier ones only by a greater address.
     #[inline(always)]
-    fn widen(&mut self, row: &Row) -> bool {
-        // Most rows have data, and differ from all earlier ones only by a greater address.
-        let fields = fields_of(row);
-        let is_between = |at: usize| self.smallest[at] <= fields[at] && fields[at] <= self.greatest[at];
-        let is_usual = self.rows.len() < self.room
+    fn holds_last(&mut self) -> bool {
+        let ([.., before, row], [.., fields]) = (&self.rows[..], &self.fields[..]) else { return false };
+        // Of numbers below 2^63, a difference has the top bit only if it is negative.
+        let signs = |at: usize| {
+            fields[at].wrapping_sub(self.smallest[at]) | self.greatest[at].wrapping_sub(fields[at])
+        };
+        let is_usual = self.is_narrow
             && row.record.place().is_some()
             && (self.greatest[START]..=self.widest[START]).contains(&row.start)
-            && (START + 1..COLUMNS).all(is_between);
-        if !is_usual {
-            return self.widen_any(row);
+            && (START + 1..COLUMNS).fold(0, |any, at| any | signs(at)) >> 63 == 0;
+        let has_room =
+            |runs: &Runs| Runs { count: runs.count + 1, checksums: runs.checksums + 1, ..*runs }.fits();
+        if !(is_usual && (self.rows.len() <= self.room || self.runs.as_ref().is_some_and(has_room))) {
+            return false;
         }
         self.greatest[START] = row.start;
         if let Some(runs) = &mut self.runs {
-            runs.add(self.rows.last(), row);
+            runs.add(Some(before), row);
         }
         true
     }
 
+    /// Takes the last row back, and adds it if the columns can be widened for it.
     #[inline(never)]
-    fn widen_any(&mut self, row: &Row) -> bool {
+    fn push_again(&mut self) -> bool {
+        let row = self.rows.pop().filter(|row| self.widen_any(*row));
+        self.rows.extend(row);
+        self.fields.truncate(self.rows.len());
+        row.is_some()
+    }
+
+    /// Widens the columns for a row's fields. Returns false if the block has no space for one more row.
+    #[inline(never)]
+    fn widen_any(&mut self, row: Row) -> bool {
+        let row = &row;
         let (fields, mut runs) = (fields_of(row), self.runs);
         runs.iter_mut().for_each(|runs| runs.add(self.rows.last(), row));
         match row.record.place() {
@@ -243,6 +249,8 @@ impl BlockBuilder {
         let has_room = self.rows.len() < room || runs.is_some_and(|runs| runs.fits());
         if has_room {
             (self.smallest, self.widest, self.room) = (smallest, columns.map(Column::greatest), room);
+            self.is_narrow =
+                (0..COLUMNS).fold(0, |any, at| any | self.smallest[at] | self.widest[at]) >> 63 == 0;
         }
         has_room
     }
@@ -253,10 +261,15 @@ impl BlockBuilder {
         if self.rows.first().is_some_and(|first| first.volume != row.volume) {
             return false;
         }
-        if self.rows.len() == self.limit || !self.widen(&row) {
+        if self.rows.len() == self.limit {
             return false;
         }
+        // Both are stored first, so that the fields need not stay in registers.
+        self.fields.push(fields_of(&row));
         self.rows.push(row);
+        if !self.holds_last() {
+            return self.push_again();
+        }
         true
     }
 
@@ -264,10 +277,10 @@ impl BlockBuilder {
     pub(super) fn extend(&mut self, index: usize, end: u64) -> bool {
         let row = Row { end, ..self.rows[index] };
         // This counts the row twice, which wastes the space of one row.
-        if !self.widen(&row) {
+        if !self.widen_any(row) {
             return false;
         }
-        self.rows[index] = row;
+        (self.rows[index], self.fields[index]) = (row, fields_of(&row));
         // The count of runs now has this row last.
         self.runs.iter_mut().for_each(|runs| runs.last_length = MAX_RUN_BLOCKS);
         true
@@ -275,7 +288,7 @@ impl BlockBuilder {
 
     /// Encodes the block, which must have rows.
     pub(super) fn finish(&mut self, table: TableId, number: u32) -> (Vec<u8>, Vec<Row>) {
-        let rows = std::mem::take(&mut self.rows);
+        let (rows, mut all) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.fields));
         let mut columns = columns_between(&self.smallest, &self.greatest);
         let has_runs = rows.len() > self.room;
         *self =
@@ -285,17 +298,10 @@ impl BlockBuilder {
         }
         // A row without a location has the bases in those columns.
         let bases = columns.map(|column| column.base);
-        let stored = |row: &Row| {
-            let mut fields = fields_of(row);
-            if row.record.place().is_none() {
-                fields[FIRST_LOCATION_COLUMN..].copy_from_slice(&bases[FIRST_LOCATION_COLUMN..]);
-            }
-            fields
-        };
-        let (all, checksums) = match has_runs {
-            true => join_runs(&rows, stored),
-            false => (rows.iter().map(stored).collect(), Vec::new()),
-        };
+        for (_, fields) in rows.iter().zip(&mut all).filter(|(row, _)| row.record.place().is_none()) {
+            fields[FIRST_LOCATION_COLUMN..].copy_from_slice(&bases[FIRST_LOCATION_COLUMN..]);
+        }
+        let checksums = if has_runs { join_runs(&rows, &mut all) } else { Vec::new() };
         let mut bytes = Vec::with_capacity(BLOCK_SIZE);
         bytes.put_u32(0);
         bytes.put_u8(if has_runs { RUNS_FORMAT } else { FORMAT });
@@ -307,8 +313,15 @@ impl BlockBuilder {
         for (column, Column { base, width }) in
             columns.into_iter().enumerate().filter(|(_, column)| column.width > 0)
         {
-            writer.put_all(all.iter().map(|fields| fields[column] - base), width);
+            match width {
+                ..=8 => put_column::<8>(&mut writer, &all, column, (base, width)),
+                9..=16 => put_column::<4>(&mut writer, &all, column, (base, width)),
+                17..=32 => put_column::<2>(&mut writer, &all, column, (base, width)),
+                _ => writer.put_all(all.iter().map(|fields| fields[column] - base), width),
+            }
         }
+        all.clear();
+        self.fields = all;
         let mut bytes = writer.finish();
         bytes.extend(checksums);
         assert!(bytes.len() <= BLOCK_SIZE, "the rows fit the block");
@@ -335,177 +348,41 @@ fn widths_of(columns: &[Column; COLUMNS]) -> (usize, usize) {
     (BLOCK_SIZE - head_bytes, columns.iter().map(|column| column.width as usize).sum())
 }
 
-/// The fields of each run, and the encoded checksums.
-fn join_runs(rows: &[Row], stored: impl Fn(&Row) -> Fields) -> (Vec<Fields>, Vec<u8>) {
-    let (mut all, mut checksums) = (Vec::new(), Vec::with_capacity(BLOCK_SIZE));
+/// Appends a column of which `GROUP` values fit in a word.
+#[inline(never)]
+fn put_column<const GROUP: usize>(
+    writer: &mut BitWriter,
+    all: &[Fields],
+    column: usize,
+    (base, width): (u64, u32),
+) {
+    assert!(column < COLUMNS);
+    let (groups, rest) = all.as_chunks::<GROUP>();
+    let word = |group: &[Fields; GROUP]| {
+        group.iter().rfold(0, |word, fields| word << width | (fields[column] - base))
+    };
+    writer.put_all(groups.iter().map(word), width * GROUP as u32);
+    writer.put_all(rest.iter().map(|fields| fields[column] - base), width);
+}
+
+/// Replaces the fields of the rows with those of each run, and returns the encoded checksums.
+fn join_runs(rows: &[Row], all: &mut Vec<Fields>) -> Vec<u8> {
+    let (mut checksums, mut taken, mut joined) = (Vec::with_capacity(BLOCK_SIZE), 0, 0);
     for run in rows.chunk_by(continues).flat_map(|run| run.chunks(MAX_RUN_BLOCKS as usize)) {
-        let mut fields = stored(&Row { end: run[run.len() - 1].end, ..run[0] });
+        all[joined] = all[taken];
+        all[joined][LENGTH] = run[run.len() - 1].end - run[0].start - 1;
         if run[0].record.place().is_some() {
-            fields[CHECKSUM] = (checksums.len() / CHECKSUM_BYTES) as u64;
+            all[joined][CHECKSUM] = (checksums.len() / CHECKSUM_BYTES) as u64;
         }
-        all.push(fields);
+        (taken, joined) = (taken + run.len(), joined + 1);
         for row in run {
             if let MapValue::Data { checksum, .. } = row.record.value {
                 checksums.put_u32(checksum.0);
             }
         }
     }
-    (all, checksums)
-}
-
-/// Decodes a block whose checksum has been verified; `None` if it is invalid.
-pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
-    let packed = Packed::new(bytes)?;
-    let mut rows = Vec::with_capacity(packed.count);
-    if packed.checksums.is_none() {
-        packed.unpack(0..packed.count, |row| rows.push(row))?;
-        return Some(rows);
-    }
-    for index in 0..packed.count {
-        packed.entries(index..index + 1, &(0..u64::MAX), |row| rows.push(row))?;
-        (rows.len() <= MAX_ROWS).then_some(())?;
-    }
-    Some(rows)
-}
-
-/// Calls `found` for each row that overlaps `addresses`, in order, without unpacking the others. `None` if the block is
-/// invalid.
-pub(super) fn rows_overlapping(
-    bytes: &[u8],
-    addresses: &Range<u64>,
-    mut found: impl FnMut(Row),
-) -> Option<()> {
-    let packed = Packed::new(bytes)?;
-    let first = packed.rows_before(addresses.start.saturating_sub(packed.columns[LENGTH].greatest()));
-    let mut inside = first..first;
-    for index in first..packed.count {
-        match packed.field(START, index)? {
-            start if start >= addresses.end => break,
-            start if start >= addresses.start => inside.end += 1,
-            start => {
-                inside = index + 1..index + 1;
-                if start.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
-                    packed.entries(index..index + 1, addresses, &mut found)?;
-                }
-            }
-        }
-    }
-    packed.entries(inside, addresses, found)
-}
-
-/// A block in its packed form.
-struct Packed<'a> {
-    volume: VolumeId,
-    count: usize,
-    columns: [Column; COLUMNS],
-    /// The bit offset of each column.
-    begins: [usize; COLUMNS],
-    bits: &'a [u8],
-    /// In a block with runs: what follows the columns.
-    checksums: Option<&'a [[u8; CHECKSUM_BYTES]]>,
-}
-
-impl<'a> Packed<'a> {
-    #[inline(always)]
-    fn new(bytes: &'a [u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes.get(4..)?);
-        let (volume, count, columns) = read_head(&mut reader).ok()??;
-        let bits = &bytes[bytes.len() - reader.remaining()..];
-        let (mut begins, mut end) = ([0; COLUMNS], 0);
-        for (begin, column) in begins.iter_mut().zip(&columns) {
-            *begin = end;
-            end += column.width as usize * count;
-        }
-        let checksums = Some(bits.get(end.div_ceil(8)..)?.as_chunks().0).filter(|_| bytes[4] == RUNS_FORMAT);
-        Some(Self { volume, count, columns, begins, bits, checksums })
-    }
-
-    #[inline(always)]
-    fn field(&self, column: usize, row: usize) -> Option<u64> {
-        let Column { base, width } = self.columns[column];
-        base.checked_add(bits::get(self.bits, self.begins[column] + row * width as usize, width))
-    }
-
-    /// The number of rows that start before an address. Rows are sorted by their first block.
-    fn rows_before(&self, address: u64) -> usize {
-        let Column { base, width } = self.columns[START];
-        let (mut low, mut high, offset) = (0, self.count, address.saturating_sub(base));
-        while low < high {
-            let middle = (low + high) / 2;
-            if bits::get(self.bits, self.begins[START] + middle * width as usize, width) < offset {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
-    }
-
-    /// Like [`Self::unpack`], but a run gives one row for each of its blocks that is among `addresses`.
-    fn entries(&self, rows: Range<usize>, addresses: &Range<u64>, mut found: impl FnMut(Row)) -> Option<()> {
-        let Some(checksums) = self.checksums else { return self.unpack(rows, found) };
-        let mut is_valid = true;
-        self.unpack(rows, |run| {
-            let MapValue::Data { place, checksum: Crc32(index) } = run.record.value else {
-                return found(run);
-            };
-            let own =
-                checksums.get(index as usize..).and_then(|own| own.get(..(run.end - run.start) as usize));
-            let Some(own) = own else { return is_valid = false };
-            for start in run.start.max(addresses.start)..run.end.min(addresses.end) {
-                let offset = start - run.start;
-                let place = Location::from_bits(place.bits().wrapping_add(offset * SECTORS));
-                let value =
-                    MapValue::Data { place, checksum: Crc32(u32::from_le_bytes(own[offset as usize])) };
-                found(Row { start, end: start + 1, record: LogRecord { value, ..run.record }, ..run });
-            }
-        })?;
-        is_valid.then_some(())
-    }
-
-    /// Calls `found` for each of these rows.
-    fn unpack(&self, rows: Range<usize>, found: impl FnMut(Row)) -> Option<()> {
-        match rows.len() {
-            0..4 => self.unpack_groups::<1>(rows, found),
-            _ => self.unpack_groups::<ROWS_AT_A_TIME>(rows, found),
-        }
-    }
-
-    /// Unpacks `GROUP` rows at a time, column by column as stored. Constant columns are set only once.
-    fn unpack_groups<const GROUP: usize>(
-        &self,
-        rows: Range<usize>,
-        mut found: impl FnMut(Row),
-    ) -> Option<()> {
-        let mut some = [self.columns.map(|column| column.base); GROUP];
-        for first in rows.clone().step_by(GROUP) {
-            let some = &mut some[..GROUP.min(rows.end - first)];
-            for (index, column) in self.columns.iter().enumerate().filter(|(_, column)| column.width > 0) {
-                let at = self.begins[index] + first * column.width as usize;
-                column.read_all(self.bits, at, some.iter_mut().map(|fields| &mut fields[index]))?;
-            }
-            for fields in &*some {
-                found(row_of(self.volume, fields)?);
-            }
-        }
-        Some(())
-    }
-}
-
-type Head = (VolumeId, usize, [Column; COLUMNS]);
-
-#[inline(always)]
-fn read_head(reader: &mut Reader<'_>) -> Result<Option<Head>, CutShort> {
-    if !matches!((reader.u8()?, reader.u8()?), (FORMAT | RUNS_FORMAT, 0)) {
-        return Ok(None);
-    }
-    let (count, volume) = (usize::from(reader.u16()?), VolumeId(reader.u32()?));
-    let mut columns = [Column::default(); COLUMNS];
-    for column in &mut columns {
-        let Some(found) = Column::read_head(reader)? else { return Ok(None) };
-        *column = found;
-    }
-    Ok(Some((volume, count, columns)))
+    all.truncate(joined);
+    checksums
 }
 
 const FORMAT: u8 = 1;
@@ -520,7 +397,6 @@ const FIRST_LOCATION_COLUMN: usize = 6;
 const CHECKSUM: usize = 10;
 const CHECKSUM_BYTES: usize = 4;
 const FIXED_BYTES: usize = 12;
-const ROWS_AT_A_TIME: usize = 32;
 /// A limit is needed because identical rows take no space.
 pub(super) const MAX_ROWS: usize = 2048;
 const SECTORS: u64 = (BLOCK_SIZE / 512) as u64;

@@ -6,9 +6,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use foldhash::HashMap;
 
-use super::block;
+use super::block::{self, Head};
 use super::index::Index;
 use super::record::Row;
 use super::storage::{TableId, TableStorage};
@@ -19,6 +18,9 @@ use gemel_store_api::StoreError;
 
 pub(super) type BlockKey = (TableId, u32);
 
+/// Hosts do not choose these keys, and an empty map with a fixed seed costs a lookup nothing.
+pub(super) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
+
 /// A cache of blocks and indexes with a size limit and second-chance (CLOCK) eviction. Blocks get the space that indexes leave.
 pub(super) struct Cache {
     capacity: usize,
@@ -27,8 +29,7 @@ pub(super) struct Cache {
     extra_bytes: usize,
     /// About twice the size of the map, once that is known. More blocks would only be those of replaced tables.
     pub(super) max_blocks: usize,
-    /// Each block, and whether it was used since it was last considered for eviction.
-    blocks: HashMap<BlockKey, (Bytes, bool)>,
+    blocks: HashMap<BlockKey, CachedBlock>,
     eviction_order: VecDeque<BlockKey>,
     /// Tables whose indexes are in memory, and how many bytes those take.
     indexed: VecDeque<(Weak<Table>, usize)>,
@@ -39,6 +40,13 @@ pub(super) struct Cache {
     /// The blocks that caching lookups have found, and those that they had to read.
     pub(super) hits: u64,
     pub(super) misses: u64,
+}
+
+struct CachedBlock {
+    bytes: Bytes,
+    head: Box<Head>,
+    /// Since it was last considered for eviction.
+    is_used: bool,
 }
 
 impl Cache {
@@ -77,15 +85,17 @@ impl Cache {
     }
 
     /// A cached block. With `is_use`, it counts as a hit and stays longer.
-    fn get(&mut self, key: BlockKey, is_use: bool) -> Option<&Bytes> {
-        let (bytes, is_used) = self.blocks.get_mut(&key)?;
-        *is_used |= is_use;
+    #[inline]
+    fn get(&mut self, key: BlockKey, is_use: bool) -> Option<&CachedBlock> {
+        let block = self.blocks.get_mut(&key)?;
+        block.is_used |= is_use;
         self.hits += u64::from(is_use);
-        Some(bytes)
+        Some(block)
     }
 
     fn put(&mut self, key: BlockKey, bytes: Bytes) {
-        if self.blocks.insert(key, (bytes, false)).is_none() {
+        let Some(head) = Head::of(&bytes).map(Box::new) else { return };
+        if self.blocks.insert(key, CachedBlock { bytes, head, is_used: false }).is_none() {
             self.eviction_order.push_back(key);
             self.bound_blocks();
         }
@@ -98,7 +108,7 @@ impl Cache {
                 > self.capacity.saturating_sub(self.index_bytes) + self.extra_bytes
         {
             let Some(key) = self.eviction_order.pop_front() else { break };
-            match self.blocks.get_mut(&key).is_some_and(|(_, is_used)| std::mem::take(is_used)) {
+            match self.blocks.get_mut(&key).is_some_and(|block| std::mem::take(&mut block.is_used)) {
                 true => self.eviction_order.push_back(key),
                 false => _ = self.blocks.remove(&key),
             }
@@ -153,6 +163,7 @@ pub(super) struct Pins {
 }
 
 impl Pins {
+    #[inline]
     pub(super) fn new(cache: Rc<RefCell<Cache>>, is_cached: bool) -> Self {
         let (rows, blocks, indexes) = Default::default();
         Self { cache, rows, blocks, indexes, is_cached }
@@ -253,13 +264,27 @@ impl Pins {
         self.blocks.borrow_mut().insert(key, block);
     }
 
-    /// Passes a data block to `read`; `None` if it must be read first. Most lookups end in their first attempt, so a cached
+    /// Passes a table's index to `read`; `None` if it must be read first.
+    #[inline]
+    pub(super) fn with_index<T>(&self, table: &Table, read: impl FnOnce(&Arc<Index>) -> T) -> Option<T> {
+        table.used.set(1);
+        // An index read for this lookup stays available to it after eviction.
+        let own = self.indexes.borrow();
+        table.index.borrow().as_ref().or_else(|| own.get(&table.meta.id)).map(read)
+    }
+
+    /// Passes a data block to `read`; `None` if it is invalid, or must be read first. Most lookups end in their first attempt, so a cached
     /// block is pinned only once another has been read.
-    pub(super) fn with_block<T>(&self, key: BlockKey, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
+    pub(super) fn with_block<T>(&self, key: BlockKey, read: impl FnOnce(&Head, &[u8]) -> T) -> Option<T> {
         if self.blocks.borrow().is_empty() {
-            return self.cache.borrow_mut().get(key, self.is_cached).map(|bytes| read(bytes));
+            return self
+                .cache
+                .borrow_mut()
+                .get(key, self.is_cached)
+                .map(|block| read(&block.head, &block.bytes));
         }
-        self.block(key).map(|bytes| read(&bytes))
+        let bytes = self.block(key)?;
+        Some(read(&Head::of(&bytes)?, &bytes))
     }
 
     /// A data block; `None` if it must be read first.
@@ -267,14 +292,14 @@ impl Pins {
         if let Some(bytes) = self.blocks.borrow().get(&key) {
             return Some(bytes.clone());
         }
-        let bytes = self.cache.borrow_mut().get(key, self.is_cached)?.clone();
+        let bytes = self.cache.borrow_mut().get(key, self.is_cached)?.bytes.clone();
         self.blocks.borrow_mut().insert(key, bytes.clone());
         Some(bytes)
     }
 }
 
 /// The memory that a cached block takes, including its bookkeeping.
-const CACHED_BLOCK_BYTES: usize = BLOCK_SIZE + 192;
+const CACHED_BLOCK_BYTES: usize = BLOCK_SIZE + size_of::<Head>() + 192;
 
 /// Part of a table is unreadable or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -299,9 +324,6 @@ impl Blocks<Rc<Table>> for Pins {
     }
 
     fn index(&self, table: &Rc<Table>) -> Option<Arc<Index>> {
-        table.used.set(1);
-        let index = table.index.borrow().clone();
-        // An index read for this lookup stays available to it after eviction.
-        index.or_else(|| self.indexes.borrow().get(&table.meta.id).cloned())
+        self.with_index(table, Arc::clone)
     }
 }

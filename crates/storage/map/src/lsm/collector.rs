@@ -24,7 +24,14 @@ pub(super) enum Wanted {
     From(Version),
 }
 
-/// The records gathered so far for a range of blocks.
+impl Default for Wanted {
+    fn default() -> Self {
+        Self::ShownAt(Version::GREATEST)
+    }
+}
+
+/// The records gathered so far for a range of blocks. One lookup after the other uses its memory.
+#[derive(Default)]
 pub(super) struct Collector {
     blocks: Range<u64>,
     wanted: Wanted,
@@ -42,6 +49,9 @@ pub(super) struct Collector {
     joining: Option<CoalescedRows>,
     /// Keyed by their first block. They do not overlap.
     joined: BTreeMap<u64, CoalescedRows>,
+    /// The records of one block, and what is left of them.
+    records: Vec<LogRecord>,
+    resolved: Resolved,
 }
 
 /// A record's sort key: its block's offset, its source, its order in that source, and its arrival.
@@ -79,34 +89,39 @@ impl CoalescedRows {
 }
 
 impl Collector {
-    pub(super) fn new(blocks: Range<u64>, wanted: Wanted) -> Self {
+    /// Forgets the last lookup, which may not have ended, and begins one.
+    #[inline]
+    pub(super) fn begin(&mut self, blocks: Range<u64>, wanted: Wanted) {
+        let is_large = self.floors.capacity().max(self.collected.capacity()) > MAX_KEPT_RECORDS;
+        if is_large || self.joining.is_some() || !self.joined.is_empty() {
+            *self = Self::default();
+        }
         let floor = match wanted {
             Wanted::ShownAt(_) => Version::default(),
             Wanted::From(version) => version,
         };
         let count = (blocks.end - blocks.start) as usize;
         let is_past = matches!(wanted, Wanted::ShownAt(at) if at != Version::GREATEST);
-        Self {
-            blocks,
-            wanted,
-            floors: vec![floor; count],
-            ceilings: vec![Version::GREATEST; if is_past { count } else { 0 }],
-            collected: Vec::with_capacity(count),
-            thinned_at: 4 * count + 64,
-            source: 0,
-            arrived: 0,
-            joining: None,
-            joined: BTreeMap::new(),
+        self.floors.clear();
+        self.floors.extend(std::iter::repeat_n(floor, count));
+        self.ceilings.clear();
+        if is_past {
+            self.ceilings.resize(count, Version::GREATEST);
         }
+        self.collected.clear();
+        (self.blocks, self.wanted, self.thinned_at, self.source, self.arrived) =
+            (blocks, wanted, 4 * count + 64, 0, 0);
     }
 
     /// Starts the next source, whose records are earlier in the log than all previous ones.
+    #[inline]
     pub(super) fn next_source(&mut self) {
         self.end_joining();
         self.source += 1;
     }
 
     /// The range of blocks for which a source with no version above `greatest` may have relevant records.
+    #[inline]
     pub(super) fn open_to(&self, greatest: Version) -> Range<u64> {
         let first = self.floors.iter().position(|floor| *floor <= greatest);
         let last = first.and_then(|_| self.floors.iter().rposition(|floor| *floor <= greatest));
@@ -150,8 +165,16 @@ impl Collector {
         self.keep_record(blocks, row.record, (source, row.order, self.arrived));
     }
 
-    /// Keeps the coalesced rows as an extent, if there are enough of them and they overlap no other extent.
+    #[inline]
     fn end_joining(&mut self) {
+        if self.joining.is_some() {
+            self.keep_joined();
+        }
+    }
+
+    /// Keeps the coalesced rows as an extent, if there are enough of them and they overlap no other extent.
+    #[inline(never)]
+    fn keep_joined(&mut self) {
         let Some(rows) = self.joining.take() else { return };
         let before = self.joined.range(..rows.end()).next_back();
         if rows.extent.blocks() < MIN_JOINED || before.is_some_and(|(_, other)| other.end() > rows.start) {
@@ -206,11 +229,7 @@ impl Collector {
 
     /// Takes the extents that no other record overlaps, each with its first block. The others are split.
     fn take_extents(&mut self) -> Vec<(u64, MapExtent)> {
-        self.end_joining();
         let mut joined = std::mem::take(&mut self.joined);
-        if joined.is_empty() {
-            return Vec::new();
-        }
         let collected = self.collected.iter().map(|((offset, ..), _)| self.blocks.start + u64::from(*offset));
         let take_met = |address| {
             let (start, rows) = joined.range(..=address).next_back()?;
@@ -225,13 +244,14 @@ impl Collector {
     /// Calls `found` with the wanted entries of each block that has any, sorted by version. Blocks in the returned
     /// extents are skipped, because the extent is their whole result. Only a view lookup returns extents.
     pub(super) fn resolve(
-        mut self,
+        &mut self,
         history: &History,
         mut found: impl FnMut(u64, &[LogRecord]),
     ) -> Vec<(u64, MapExtent)> {
-        let extents = self.take_extents();
+        self.end_joining();
+        let extents = if self.joined.is_empty() { Vec::new() } else { self.take_extents() };
         self.collected.sort_by_key(|(key, _)| *key);
-        let (mut records, mut resolved) = (Vec::new(), Resolved::default());
+        let (records, resolved) = (&mut self.records, &mut self.resolved);
         for of_block in self.collected.chunk_by(|(one, _), (other, _)| one.0 == other.0) {
             let ((offset, ..), ref first) = of_block[0];
             let address = self.blocks.start + u64::from(offset);
@@ -242,13 +262,15 @@ impl Collector {
             let all = of_block.iter().map(|(_, record)| *record);
             records.clear();
             records.extend(all.filter(|record| record.version >= self.floors[offset as usize]));
-            resolve(&mut records, history, true, &mut resolved);
+            resolve(records, history, true, resolved);
             found(address, &resolved.kept);
         }
         extents
     }
 }
 
+/// The memory for more is released at the next lookup.
+pub(super) const MAX_KEPT_RECORDS: usize = 1024;
 /// Fewer rows are not worth joining.
 const MIN_JOINED: u64 = 4;
 /// Rows for which there is room at first: a column of a batch.
@@ -269,7 +291,8 @@ mod tests {
         };
         for (at, shown) in [(Version::GREATEST, 2000), (version(1), 1), (version(1000), 1000)] {
             for is_newest_first in [false, true] {
-                let mut collector = Collector::new(blocks.clone(), Wanted::ShownAt(at));
+                let mut collector = Collector::default();
+                collector.begin(blocks.clone(), Wanted::ShownAt(at));
                 for order in 1..=2000 {
                     let version = version(u64::from(if is_newest_first { 2001 - order } else { order }));
                     let record = LogRecord { version, value: MapValue::Hole, is_move: false, counts: false };

@@ -29,6 +29,8 @@ struct Code {
     count: u16,
     last_high: u16,
     low_bits: u8,
+    /// The number of addresses below each further eighth of the high parts, where a search can begin.
+    skips: [u16; SKIPS],
 }
 
 impl Filter {
@@ -52,7 +54,10 @@ impl Filter {
         writer.put_all(distances.iter().map(|distance| distance & ((1 << low_bits) - 1)), low_bits);
         // The high parts stay below twice the count.
         let (offset, count) = (self.bits.len() as u32, distances.len() as u16);
-        self.blocks.push(Code { offset, count, last_high: high as u16, low_bits: low_bits as u8 });
+        let below = |high: u64| distances.partition_point(|distance| distance >> low_bits < high) as u16;
+        let skips =
+            std::array::from_fn(|index| below((index as u64 + 1) * u64::from(skip_step(high as u16))));
+        self.blocks.push(Code { offset, count, last_high: high as u16, low_bits: low_bits as u8, skips });
         self.bits.extend(writer.finish());
     }
 
@@ -67,7 +72,7 @@ impl Filter {
     }
 
     /// A block's distances that are at least `from`.
-    #[inline]
+    #[inline(always)]
     fn distances_from(&self, code: Code, from: u64) -> impl Iterator<Item = u64> {
         let (bytes, count, width) =
             (&self.bits[code.offset as usize..], usize::from(code.count), u32::from(code.low_bits));
@@ -76,7 +81,10 @@ impl Filter {
         };
         let (mut high, mut first) = (from >> width, count);
         if high <= code.last_high.into() {
-            let at = bits::after_ones(bytes, high as u32);
+            let step = skip_step(code.last_high);
+            let (skipped, ones) = (high as u32 / step, high as u32 % step);
+            let zeros = skipped.checked_sub(1).map_or(0, |index| code.skips[index as usize]);
+            let at = bits::after_ones(bytes, (skipped * step) as usize + usize::from(zeros), ones);
             first = at - high as usize;
             // A cluster of addresses shares one high part.
             let mut end = first + bits::count_zeros(bytes, at, count - first);
@@ -143,6 +151,11 @@ impl Filter {
     }
 }
 
+/// The high parts from one skip to the next.
+fn skip_step(last_high: u16) -> u32 {
+    u32::from(last_high) / (SKIPS as u32 + 1) + 1
+}
+
 /// The distances in a block's encoded part; `None` if they are unknown.
 fn distances_in(part: &[u8]) -> Option<Vec<u64>> {
     let [parameter @ 0..=MAX_LOW_BITS, low, high, gaps @ ..] = part else { return None };
@@ -157,6 +170,7 @@ fn distances_in(part: &[u8]) -> Option<Vec<u64>> {
     Some(distances)
 }
 
+const SKIPS: usize = 7;
 const MAX_LOW_BITS: u8 = 56;
 /// In the place of the Rice parameter: the block may hold any address.
 const MAYBE: u8 = 0xff;

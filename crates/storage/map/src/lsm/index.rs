@@ -114,6 +114,7 @@ impl Index {
     }
 
     /// The data blocks that may have rows for any of these addresses.
+    #[inline]
     pub(super) fn blocks_with(&self, volume: VolumeId, addresses: &Range<u64>) -> impl Iterator<Item = u32> {
         let (mut blocks, mut last) = self.search((volume, addresses.start));
         if addresses.end > addresses.start + 1 {
@@ -131,16 +132,30 @@ impl Index {
         let mut restart =
             self.restarts.partition_point(|restart| ordinal(restart.first) < ordinal(key)).saturating_sub(1);
         loop {
-            let (mut start, mut end, mut last) = (None, 0, NO_KEY);
-            self.walk(restart as u32 * RESTART_BLOCKS, |block, fence| {
+            let Some(Restart { before, offset, .. }) = self.restarts.get(restart) else {
+                return (0..0, NO_KEY);
+            };
+            let (mut start, mut end, mut last) = (None, restart as u32 * RESTART_BLOCKS, *before);
+            let mut rest = &self.fences[*offset as usize..];
+            while !rest.is_empty() {
+                // In the oldest run, nearly all fences take two bytes and have no flags.
+                let from = end;
+                while let [low, high @ ..0x80, behind @ ..] = rest
+                    && let address = last.1.wrapping_add(u64::from(low >> 3 & 0xf) | u64::from(*high) << 4)
+                    && (low & 0x87 == 0x80 && (address <= key.1 || last.0 < key.0))
+                    && last.0 <= key.0
+                {
+                    (end, last.1, rest) = (end + 1, address, behind);
+                }
+                start = if end > from { Some(end - 1) } else { start };
+                let Ok((fence, behind)) = read_fence(last, rest) else { break };
                 if ordinal(fence.key) > ordinal(key) {
-                    return false;
+                    break;
                 }
                 let is_reached = fence.reach == 2 || fence.reach == 1 && fence.key == key;
-                start = if is_reached { start } else { Some(block) };
-                (end, last) = (block + 1, fence.key);
-                true
-            });
+                start = if is_reached { start } else { Some(end) };
+                (end, last, rest) = (end + 1, fence.key, behind);
+            }
             match start {
                 Some(start) => return (start..end, last),
                 None if end == 0 || restart == 0 => return (0..end, last),
@@ -150,6 +165,7 @@ impl Index {
     }
 
     /// Whether a block may have rows for any of these addresses. `first` is its first key, if that is known.
+    #[inline]
     fn may_have(&self, block: u32, first: Option<Key>, volume: VolumeId, addresses: &Range<u64>) -> bool {
         if self.filter.is_empty() {
             return true;
@@ -208,7 +224,7 @@ impl Index {
 
 #[inline(always)]
 fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
-    // Most fences are in the same volume as the previous one, and take up to three bytes.
+    // Most fences take up to three bytes.
     let (value, rest) = match bytes {
         [only @ 0..0x80, rest @ ..] => (u64::from(*only), rest),
         [low @ 0x80..=0xff, high @ 0..0x80, rest @ ..] => {
@@ -219,8 +235,12 @@ fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
         }
         _ => return read_any_fence(before, bytes),
     };
-    let fence = Fence { key: (before.0, before.1.wrapping_add(value >> 3)), reach: (value >> 1 & 3) as u8 };
-    if value & 1 == 0 { Ok((fence, rest)) } else { read_any_fence(before, bytes) }
+    let reach = (value >> 1 & 3) as u8;
+    if value & 1 == 0 {
+        return Ok((Fence { key: (before.0, before.1.wrapping_add(value >> 3)), reach }, rest));
+    }
+    let (volume, rest) = rest.split_first_chunk().ok_or(CutShort)?;
+    Ok((Fence { key: (VolumeId(u32::from_le_bytes(*volume)), value >> 3), reach }, rest))
 }
 
 #[cold]

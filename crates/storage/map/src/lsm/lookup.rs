@@ -7,23 +7,21 @@
 mod scans;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use futures::future::join_all;
 
 use super::super::{Layers, Lineage, MapEntry, MapExtent, View};
-use super::cache::{Cache, Pins, Unreadable};
-use super::collector::{Collector, Wanted};
-use super::index::Index;
+use super::Entries;
+use super::block::Head;
+use super::cache::{Cache, HashMap, Pins, Unreadable};
+use super::collector::{Collector, MAX_KEPT_RECORDS, Wanted};
 use super::record::{Key, LogRecord, Row, shown_at};
 use super::storage::{TableId, TableStorage};
-use super::sweep::{Blocks, Missing};
+use super::sweep::Missing;
 use super::table::Table;
-use super::tree::{BOTTOM, State};
-use super::{Entries, block};
+use super::tree::State;
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::yield_now;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
@@ -34,6 +32,9 @@ pub(super) struct Tree<S> {
     pub(super) storage: S,
     pub(super) state: RefCell<State>,
     pub(super) cache: Rc<RefCell<Cache>>,
+    /// Memory that each attempt uses again.
+    pub(super) collector: RefCell<Collector>,
+    pub(super) shown: RefCell<Vec<VisibleBlock>>,
 }
 
 /// The result of a lookup for one block, with the volume that owns the entry.
@@ -71,7 +72,7 @@ enum Stop {
 struct Attempt<'t, S> {
     tree: &'t Tree<S>,
     pins: Pins,
-    bad: BTreeMap<(TableId, Option<u32>), Option<StoreError>>,
+    bad: HashMap<(TableId, Option<u32>), Option<StoreError>>,
 }
 
 impl<S: TableStorage> Tree<S> {
@@ -81,7 +82,7 @@ impl<S: TableStorage> Tree<S> {
         mut attempt: impl FnMut(&State, &Attempt<'_, S>) -> Result<T, Stop>,
     ) -> Result<T, StoreError> {
         let pins = Pins::new(self.cache.clone(), true);
-        let mut this = Attempt { tree: self, pins, bad: BTreeMap::new() };
+        let mut this = Attempt { tree: self, pins, bad: HashMap::default() };
         loop {
             let tried = attempt(&self.state.borrow(), &this);
             match tried {
@@ -105,6 +106,22 @@ impl<S: TableStorage> Tree<S> {
             shown => Ok((shown?, None)),
         })
         .await
+    }
+
+    /// Implements [`super::LsmMap::try_show`].
+    pub(super) fn try_show(
+        &self,
+        lineage: &Lineage,
+        blocks: Range<u64>,
+        found: impl FnMut(VisibleBlock),
+    ) -> bool {
+        let attempt =
+            Attempt { tree: self, pins: Pins::new(self.cache.clone(), true), bad: HashMap::default() };
+        let mut all = self.shown.borrow_mut();
+        let is_complete = attempt.show_in(&self.state.borrow(), lineage, blocks, &mut all).is_ok();
+        all.drain(..).filter(|_| is_complete).for_each(found);
+        all.shrink_to(MAX_KEPT_RECORDS);
+        is_complete
     }
 
     /// Implements [`super::LsmMap::look_up`].
@@ -153,21 +170,26 @@ impl<S: TableStorage> Tree<S> {
         let mut attempt = Attempt {
             tree: self,
             pins: Pins::new(self.cache.clone(), self.cache.borrow().holds_map()),
-            bad: BTreeMap::new(),
+            bad: HashMap::default(),
         };
         let (mut found, mut open) = (vec![None; blocks.len()], Vec::from_iter(0..blocks.len()));
         while !open.is_empty() {
             let mut missing = Vec::new();
             for index in std::mem::take(&mut open) {
                 let BlockIdentity { volume, address, version } = blocks[index];
-                match attempt.entries(&self.state.borrow(), (volume, address.0), version) {
-                    Ok(kept) => {
-                        let is_older = kept.iter().any(|kept| kept.version > version);
-                        found[index] = kept
-                            .iter()
-                            .find(|kept| kept.version == version)
-                            .map(|kept| (kept.entry(), is_older));
-                    }
+                let keep = |_, kept: &[LogRecord]| {
+                    let is_older = kept.iter().any(|kept| kept.version > version);
+                    found[index] =
+                        kept.iter().find(|kept| kept.version == version).map(|kept| (kept.entry(), is_older));
+                };
+                match attempt.gather(
+                    &self.state.borrow(),
+                    volume,
+                    address.0..address.0 + 1,
+                    Wanted::From(version),
+                    keep,
+                ) {
+                    Ok(_) => {}
                     Err(Stop::Failed(error)) => return Err(error),
                     Err(Stop::Missing(more)) => {
                         missing.extend(more);
@@ -178,27 +200,6 @@ impl<S: TableStorage> Tree<S> {
             attempt.fetch(missing).await;
         }
         Ok(found)
-    }
-
-    /// Implements [`LsmMap::may_be_overwritten`](super::LsmMap::may_be_overwritten).
-    pub(super) fn may_be_overwritten(&self, block: BlockIdentity) -> bool {
-        let BlockIdentity { volume, address, version } = block;
-        let (state, blocks) = (self.state.borrow(), address.0..address.0 + 1);
-        let mut is_in_memory = false;
-        for memtable in state.memtables() {
-            memtable.rows_overlapping(volume, &blocks, |row| is_in_memory |= row.record.version > version);
-        }
-        let may_have_newer = |table: &Rc<Table>| {
-            let lists_it = |index: &Arc<Index>| index.blocks_with(volume, &blocks).next().is_some();
-            table.meta.summary(volume).is_some_and(|summary| summary.greatest > version)
-                && table.index.borrow().as_ref().is_some_and(lists_it)
-        };
-        let upper = state.runs.iter().skip(1).filter(|run| run.level != BOTTOM);
-        let mut is_newer = is_in_memory;
-        for run in upper {
-            run.for_tables_of(volume, &blocks, |table, _| is_newer = is_newer || may_have_newer(table));
-        }
-        is_newer
     }
 
     /// The version of the block's entry that follows `version`.
@@ -347,7 +348,19 @@ impl<S: TableStorage> Attempt<'_, S> {
 
     /// For each block, the entry from the first view that has one.
     fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Vec<VisibleBlock>, Stop> {
-        let mut all: Vec<VisibleBlock> = blocks.clone().map(|_| VisibleBlock::Nothing).collect();
+        let mut all = Vec::new();
+        self.show_in(state, lineage, blocks, &mut all).map(|()| all)
+    }
+
+    /// The same into an empty list.
+    fn show_in(
+        &self,
+        state: &State,
+        lineage: &Lineage,
+        blocks: Range<u64>,
+        all: &mut Vec<VisibleBlock>,
+    ) -> Result<(), Stop> {
+        all.extend(blocks.clone().map(|_| VisibleBlock::Nothing));
         for (View { volume, at }, floor) in lineage.layers() {
             let unknown = all
                 .iter()
@@ -376,7 +389,7 @@ impl<S: TableStorage> Attempt<'_, S> {
                 }
             }
         }
-        Ok(all)
+        Ok(())
     }
 
     /// Fails unless the view at `at` shows an entry after `through`, which no lost row can have hidden.
@@ -431,7 +444,8 @@ impl<S: TableStorage> Attempt<'_, S> {
         found: impl FnMut(u64, &[LogRecord]),
     ) -> Result<Vec<(u64, MapExtent)>, Stop> {
         let Some(volume_state) = state.volumes.get(&volume) else { return Ok(Vec::new()) };
-        let (mut collector, mut missing) = (Collector::new(blocks.clone(), wanted), Vec::new());
+        let (mut collector, mut missing) = (self.tree.collector.borrow_mut(), Vec::new());
+        collector.begin(blocks.clone(), wanted);
         for memtable in state.memtables() {
             memtable.rows_overlapping(volume, &blocks, |row| collector.take(&row, &blocks));
             collector.next_source();
@@ -442,7 +456,7 @@ impl<S: TableStorage> Attempt<'_, S> {
                 let open = collector.open_to(summary.greatest);
                 let open = open.start.max(here.start)..open.end.min(here.end);
                 if !open.is_empty() {
-                    missing.extend(self.rows_in(table, volume, &open, |row| collector.take(&row, &open)));
+                    self.rows_in(table, (volume, &open), &mut collector, &mut missing);
                 }
             });
             collector.next_source();
@@ -462,28 +476,30 @@ impl<S: TableStorage> Attempt<'_, S> {
         Ok(collector.resolve(&volume_state.history, found))
     }
 
-    /// Calls `found` for the rows of a table that overlap `blocks`. Returns the reads needed to get all of them.
+    /// Collects the rows of a table that overlap `blocks`, and the reads needed to get all of them.
     fn rows_in(
         &self,
         table: &Rc<Table>,
-        volume: VolumeId,
-        blocks: &Range<u64>,
-        mut found: impl FnMut(Row),
-    ) -> Vec<Missing> {
-        let Some(index) = self.pins.index(table) else { return vec![Missing::Index(table.clone())] };
-        let mut missing = Vec::new();
-        for number in index.blocks_with(volume, blocks) {
-            let of_volume = |row: Row| {
-                if row.volume == volume {
-                    found(row);
-                }
-            };
-            let read = |bytes: &[u8]| block::rows_overlapping(bytes, blocks, of_volume);
-            if self.pins.with_block((table.meta.id, number), read).flatten().is_none() {
-                missing.push(Missing::Blocks(table.clone(), number..number + 1));
+        (volume, blocks): (VolumeId, &Range<u64>),
+        collector: &mut Collector,
+        missing: &mut Vec<Missing>,
+    ) {
+        let mut of_volume = |row: Row| {
+            if row.volume == volume {
+                collector.take(&row, blocks);
             }
+        };
+        let searched = self.pins.with_index(table, |index| {
+            for number in index.blocks_with(volume, blocks) {
+                let read = |head: &Head, bytes: &[u8]| head.rows_overlapping(bytes, blocks, &mut of_volume);
+                if self.pins.with_block((table.meta.id, number), read).flatten().is_none() {
+                    missing.push(Missing::Blocks(table.clone(), number..number + 1));
+                }
+            }
+        });
+        if searched.is_none() {
+            missing.push(Missing::Index(table.clone()));
         }
-        missing
     }
 }
 

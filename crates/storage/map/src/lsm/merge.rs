@@ -288,6 +288,9 @@ pub(super) fn forget_dropped(state: &mut State) {
 
 /// Starts the merges that are due.
 pub(super) fn begin(state: &mut State) {
+    if state.runs.len() < state.options.tier_runs.min(state.options.last_tier_runs) {
+        return;
+    }
     let free = |state: &State, run: &Run| {
         !state.jobs.iter().any(|job| job.output == run.number || job.inputs.contains(&run.number))
     };

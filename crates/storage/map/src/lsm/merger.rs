@@ -14,7 +14,7 @@ use super::block;
 use super::cache::BlockKey;
 use super::index::Index;
 use super::reclaimable::Hints;
-use super::record::{END_OF_KEYS, History, Key, LogRecord, Resolved, Row, resolve};
+use super::record::{END_OF_KEYS, History, Key, LogRecord, Resolved, Row, resolve, resolve_chain};
 use super::storage::TableId;
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::{TableBuilder, TableMeta};
@@ -246,27 +246,43 @@ impl Merger {
         Ok(count)
     }
 
-    /// Copies the next rows of the group's volume that need no resolving, until the table is full. Returns their number.
+    /// Takes the next blocks of the group's volume that are simple to resolve, until the table is full. Returns their number.
+    #[inline(never)]
     fn take_plain(&mut self) -> u64 {
-        let (volume, builder, limits) = (self.group.volume, &mut self.builder, self.limits);
-        if !matches!(self.histories.get(&volume), Some(Some(_))) {
-            return 0;
-        }
+        let (volume, builder, limits, lost) =
+            (self.group.volume, &mut self.builder, self.limits, &mut self.found.lost);
+        let Some(Some(history)) = self.histories.get(&volume) else { return 0 };
         let (mut taken, mut counted, mut savings) = (0, 0, 0);
-        self.sweep.take_plain(|row| {
-            let takes = row.volume == volume && builder.blocks() < limits.table_blocks;
-            if takes {
-                let record = row.record.alone(limits.is_all);
-                counted += i64::from(record.counts) - i64::from(row.record.counts);
-                if record.place().is_some_and(Location::is_packed) {
-                    savings +=
-                        record.savings() - if limits.kind == Kind::Flush { 0 } else { row.record.savings() };
-                }
-                builder.push(Row { order: 0, record, ..*row }, false);
+        self.sweep.take_plain(
+            &mut self.group.records,
+            #[inline(always)]
+            |(own, start), records| {
+                let record = match records {
+                    _ if own != volume || builder.blocks() >= limits.table_blocks => return false,
+                    [only] if !only.is_move => {
+                        let record = only.alone(limits.is_all);
+                        counted += i64::from(record.counts) - i64::from(only.counts);
+                        if record.place().is_some_and(Location::is_packed) {
+                            savings += record.savings()
+                                - if limits.kind == Kind::Flush { 0 } else { only.savings() };
+                        }
+                        record
+                    }
+                    _ => {
+                        let Some((record, change)) = resolve_chain(records, history, limits.is_all) else {
+                            return false;
+                        };
+                        lost.extend(records[..records.len() - 1].iter().filter_map(LogRecord::place));
+                        counted += change;
+                        record
+                    }
+                };
+                builder.push(Row { volume, start, end: start + 1, order: 0, record }, false);
                 taken += 1;
-            }
-            takes
-        });
+                true
+            },
+        );
+        self.release();
         if counted != 0 {
             *self.counted.entry(volume).or_default() += counted;
         }

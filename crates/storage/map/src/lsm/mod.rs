@@ -27,6 +27,7 @@ mod manifest;
 mod memtable;
 mod merge;
 mod merger;
+mod overwrites;
 mod queries;
 mod range_merge;
 mod reclaimable;
@@ -59,6 +60,7 @@ use lookup::Tree;
 pub use lookup::VisibleBlock;
 pub use manifest::TAG_TREE;
 pub use merge::MergeStep;
+pub use overwrites::Overwrites;
 pub use reclaimable::Effort;
 use record::LogRecord;
 pub use record::{ALL_KEYS, Key, keys_of};
@@ -124,7 +126,8 @@ impl<S: TableStorage> LsmMap<S> {
     pub fn new(storage: S, options: TreeOptions) -> Self {
         let cache = Rc::new(RefCell::new(Cache::new(options.cache_bytes, options.index_bytes)));
         let state = State::new(options);
-        Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache }) }
+        let (collector, shown) = Default::default();
+        Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache, collector, shown }) }
     }
 
     /// The records in memory, in units of full memtables. At one or more, a flush is due.

@@ -40,6 +40,11 @@ impl<S: TableStorage> LsmMap<S> {
         }
     }
 
+    /// One attempt at [`Self::show`]. Returns false, and finds nothing, if that would have to read or would fail.
+    pub fn try_show(&self, lineage: &Lineage, blocks: Range<u64>, found: impl FnMut(VisibleBlock)) -> bool {
+        self.tree.try_show(lineage, blocks, found)
+    }
+
     /// The entry of a block with exactly this version, if it is kept.
     pub fn look_up_version(
         &self,
@@ -118,12 +123,6 @@ impl<S: TableStorage> LsmMap<S> {
     ) -> impl Future<Output = Result<(), StoreError>> + use<S> {
         let tree = self.tree.clone();
         async move { tree.learn_space((volume, address.0), count).await }
-    }
-
-    /// Whether a lookup is likely to find a newer version that no merge has applied to this one yet. It reads nothing:
-    /// it consults the memtables, and those filters that are in memory. The answer may be wrong either way.
-    pub fn may_be_overwritten(&self, block: BlockIdentity) -> bool {
-        self.tree.may_be_overwritten(block)
     }
 
     /// Every block version whose data is in a segment. The cleaner uses it when the segment's own headers are lost.

@@ -173,9 +173,43 @@ pub(super) fn resolve(records: &mut [LogRecord], history: &History, is_all: bool
         let kept = only.alone(is_all);
         found.counted = i64::from(kept.counts) - i64::from(only.counts);
         found.kept.push(kept);
+    } else if let Some((kept, counted)) = resolve_chain(records, history, is_all) {
+        found.lost.extend(records[..records.len() - 1].iter().filter_map(LogRecord::place));
+        found.counted = counted;
+        found.kept.push(kept);
     } else {
         resolve_several(records, history, is_all, found);
     }
+}
+
+/// The usual case of [`resolve`]: all records have plain data, and each overwrites or moves the one before. Only the last location
+/// then survives. Returns its record, and the change in the count of used blocks.
+#[inline]
+pub(super) fn resolve_chain(
+    records: &[LogRecord],
+    history: &History,
+    is_all: bool,
+) -> Option<(LogRecord, i64)> {
+    let checksum_of = |record: &LogRecord| match record.value {
+        MapValue::Data { place, checksum } if !place.is_packed() => Some(checksum),
+        _ => None,
+    };
+    let (&(mut kept), later) = records.split_first()?;
+    let (mut checksum, mut before) = (checksum_of(&kept)?, i64::from(kept.counts));
+    if kept.is_move && (is_all || mutant::is(Mutant::WaitingMoveForgotten)) {
+        return None;
+    }
+    for next in later {
+        let is_same_data = std::mem::replace(&mut checksum, checksum_of(next)?) == checksum;
+        let replaces = match next.is_move {
+            true => next.version == kept.version && is_same_data,
+            false => next.version > kept.version && !is_kept(&history.snapshots, kept.version, next.version),
+        };
+        kept = replaces.then_some(LogRecord { is_move: kept.is_move && next.is_move, ..*next })?;
+        before += i64::from(next.counts);
+    }
+    kept.counts = !kept.is_move && (is_all || before > 0);
+    Some((kept, i64::from(kept.counts) - before))
 }
 
 fn resolve_several(records: &mut [LogRecord], history: &History, is_all: bool, found: &mut Resolved) {
@@ -265,4 +299,37 @@ pub(super) fn is_kept(snapshots: &[Version], entry: Version, next: Version) -> b
 /// The entry that the view at `at` shows, given the result of resolving all records.
 pub(super) fn shown_at(kept: &[LogRecord], at: Version) -> Option<&LogRecord> {
     kept.iter().rev().find(|record| record.version <= at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_array::{SegmentIndex, Slot};
+    use gemel_base::checksum::Crc32;
+    use gemel_testkit::random::Random;
+
+    #[test]
+    fn a_chain_resolves_as_any_records_do() {
+        let (random, mut chains) = (Random::new(1), 0);
+        let version = || Version { epoch: 1, sequence: random.below(4) };
+        for _ in 0..50_000 {
+            let record = |row| {
+                let place = Location::of_row(SegmentIndex(1), Slot(0), row);
+                let value = MapValue::Data { place, checksum: Crc32(random.below(2) as u32) };
+                LogRecord { version: version(), value, is_move: random.coin(), counts: random.coin() }
+            };
+            let (mut records, is_all) =
+                (Vec::from_iter((0..=random.below(4) as u32).map(record)), random.coin());
+            let history =
+                History { snapshots: Vec::from_iter(random.coin().then(version)), ..History::default() };
+            chains += usize::from(records.len() > 2 && resolve_chain(&records, &history, is_all).is_some());
+            let [mut found, mut expected] = [(); 2].map(|()| Resolved::default());
+            resolve(&mut records.clone(), &history, is_all, &mut found);
+            resolve_several(&mut records, &history, is_all, &mut expected);
+            found.lost.sort();
+            expected.lost.sort();
+            assert_eq!(format!("{found:?}"), format!("{expected:?}"), "{records:?}");
+        }
+        assert!(chains > 100, "{chains}");
+    }
 }

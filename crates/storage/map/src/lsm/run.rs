@@ -89,11 +89,16 @@ impl Run {
         blocks: &Range<u64>,
         mut each: impl FnMut(&Rc<Table>, Range<u64>),
     ) {
-        for part in self.parts((volume, blocks.start)..(volume, blocks.end)) {
+        let keys = (volume, blocks.start)..(volume, blocks.end);
+        let mut within = |part: Range<Key>| {
             self.tables[self.overlapping(&part)]
                 .iter()
                 .for_each(|table| each(table, part.start.1..part.end.1));
+        };
+        if self.gaps.is_empty() && ordinal(self.from) <= ordinal(keys.start) && !blocks.is_empty() {
+            return within(keys);
         }
+        self.parts(keys).for_each(within);
     }
 
     /// Takes the rows for `keys` out of force. Returns the tables that have none left, and are removed.

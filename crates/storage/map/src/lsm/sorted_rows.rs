@@ -12,8 +12,8 @@ use gemel_base::units::VolumeId;
 /// The single-block rows of a memtable.
 pub(super) struct SortedRows {
     chunks: Vec<Chunk>,
-    /// Maps the first key of each chunk to its index.
-    order: BTreeMap<Key, usize>,
+    /// Maps the ordinal of the first key of each chunk to its index.
+    order: BTreeMap<u128, usize>,
     /// The chunk that was changed last.
     last: usize,
     count: usize,
@@ -28,7 +28,7 @@ struct Chunk {
 impl Default for SortedRows {
     fn default() -> Self {
         let all = Chunk { keys: (VolumeId(0), 0)..END_OF_KEYS, rows: Vec::new() };
-        Self { order: BTreeMap::from([(all.keys.start, 0)]), chunks: vec![all], last: 0, count: 0 }
+        Self { order: BTreeMap::from([(0, 0)]), chunks: vec![all], last: 0, count: 0 }
     }
 }
 
@@ -40,7 +40,7 @@ impl SortedRows {
     /// The rows from a key on.
     pub(super) fn from(&self, key: Key) -> impl Iterator<Item = &Row> {
         let first = &self.chunks[self.chunk_of(key)];
-        let later = std::iter::once(first.keys.end).flat_map(|end| self.order.range(end..));
+        let later = std::iter::once(first.keys.end).flat_map(|end| self.order.range(ordinal(end)..));
         let here = &first.rows[first.rows.partition_point(|row| ordinal(row.key()) < ordinal(key))..];
         here.iter().chain(later.flat_map(|(_, chunk)| &self.chunks[*chunk].rows))
     }
@@ -81,7 +81,7 @@ impl SortedRows {
         if self.chunks[self.last].keys.contains(&key) {
             return self.last;
         }
-        self.order.range(..=key).next_back().map_or(0, |(_, chunk)| *chunk)
+        self.order.range(..=ordinal(key)).next_back().map_or(0, |(_, chunk)| *chunk)
     }
 
     /// Splits the chunk that `key` is about to go to: at its end if `key` follows its last block, otherwise in the
@@ -101,7 +101,7 @@ impl SortedRows {
             behind.reserve_exact(CHUNK_ROWS / 2);
         }
         let keys = start..std::mem::replace(&mut keys.end, start);
-        self.order.insert(start, self.chunks.len());
+        self.order.insert(ordinal(start), self.chunks.len());
         self.chunks.push(Chunk { keys, rows: behind });
     }
 }

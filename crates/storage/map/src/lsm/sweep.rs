@@ -261,9 +261,14 @@ impl<T: TableHandle> Sweep<T> {
         self.active.retain(|(rank, _)| *rank == 0);
     }
 
-    /// The fast path: takes rows for as long as each is the only record for its block, has data, and is not a move.
-    /// Such rows need no resolving, and they are the majority. `each` returns whether it accepted the row.
-    pub(super) fn take_plain(&mut self, mut each: impl FnMut(&Row) -> bool) {
+    /// The fast path: takes blocks for as long as no source has a hole or a second row for them, which holds for the majority.
+    /// `each` gets a block's records in log order, and returns whether it has accepted them.
+    #[inline(always)]
+    pub(super) fn take_plain(
+        &mut self,
+        records: &mut Vec<LogRecord>,
+        mut each: impl FnMut(Key, &[LogRecord]) -> bool,
+    ) {
         if self.taking || !self.active.is_empty() || !self.unsettled.is_empty() {
             return;
         }
@@ -277,26 +282,39 @@ impl<T: TableHandle> Sweep<T> {
                     others = others.min(head);
                 }
             }
-            let source = &mut self.sources[rank];
-            let (rows, end) = (&source.rows[source.position..], ordinal(source.keys.end));
-            let (mut taken, mut is_stopped) = (0, false);
-            // The last buffered row is left out, because its successor is unknown.
-            for pair in rows.windows(2).take_while(|pair| ordinal(pair[0].key()) < others) {
-                let (row, next) = (&pair[0], ordinal(pair[1].key()));
-                let is_plain =
-                    ordinal(row.key()) < next && next < end && row.record.is_mapped() && !row.record.is_move;
-                is_stopped = !is_plain || !each(row);
-                if is_stopped {
-                    break;
+            if smallest < others {
+                let source = &mut self.sources[rank];
+                let (mut rows, end) = (&source.rows[source.position..], ordinal(source.keys.end));
+                while let Some((row, next)) = plain_row(rows, end).filter(|_| smallest < others)
+                    && each(row.key(), std::slice::from_ref(&row.record))
+                {
+                    (rows, smallest, self.heads[rank]) = (&rows[1..], ordinal(next), next);
                 }
-                taken += 1;
+                source.position = source.rows.len() - rows.len();
+                if smallest < others {
+                    return;
+                }
             }
-            if taken > 0 {
-                self.heads[rank] = rows[taken].key();
-                source.position += taken;
+            // Usually the others' block is also in the source that has just been passed.
+            let key = (VolumeId((others >> 64) as u32), others as u64);
+            records.clear();
+            for (source, _) in
+                self.sources.iter().zip(&self.heads).filter(|(_, head)| ordinal(**head) == others)
+            {
+                let Some((row, _)) = plain_row(&source.rows[source.position..], ordinal(source.keys.end))
+                else {
+                    return;
+                };
+                records.push(row.record);
             }
-            if is_stopped || taken == 0 {
+            if !each(key, records) {
                 return;
+            }
+            for (source, head) in
+                self.sources.iter_mut().zip(&mut self.heads).filter(|(_, head)| ordinal(**head) == others)
+            {
+                source.position += 1;
+                *head = source.rows[source.position].key();
             }
         }
     }
@@ -359,6 +377,14 @@ impl<T: TableHandle> Sweep<T> {
         group.records.clear();
         group.records.extend(self.points.iter().map(|(_, row)| row.record));
     }
+}
+
+/// The first row and the key of the second, if the first has data, and the second is for a later block before `end`.
+#[inline(always)]
+fn plain_row(rows: &[Row], end: u128) -> Option<(&Row, Key)> {
+    let [row, next, ..] = rows else { return None };
+    let is_later = ordinal(row.key()) < ordinal(next.key()) && ordinal(next.key()) < end;
+    (is_later && row.record.is_mapped()).then_some((row, next.key()))
 }
 
 /// Rows taken from a memtable at a time.

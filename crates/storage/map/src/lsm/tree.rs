@@ -328,6 +328,7 @@ impl State {
         }
         let limit = self.options.mixed_regions;
         let state = self.volumes.get_or_default(volume);
+        let mixed = state.space.mixed();
         let marks_hold = state.space.holds_under(state.history.newest_snapshot());
         for (address, mut record) in (first..).zip(records) {
             let is_late = state.observe(record.version, snapshots);
@@ -360,7 +361,9 @@ impl State {
             state.in_memory = state.in_memory.saturating_add_signed(self.found.counted);
             self.found.lost.iter().for_each(|place| references.lost(*place));
         }
-        self.bound_space();
+        if state.space.mixed() > mixed {
+            self.bound_space();
+        }
     }
 
     /// Applies an extent: as a whole if all its blocks are accounted in the same way, otherwise block by block.

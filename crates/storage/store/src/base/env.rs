@@ -23,7 +23,7 @@ pub(crate) struct Env {
     pub(crate) options: StoreOptions,
     pub(crate) statistics: Statistics,
     pub(crate) budget: Rc<Budget>,
-    /// Notified when batches settle, segments are freed, or the store stops.
+    /// Notified when batches settle, segments are freed, or the store stops. Small host writes may delay it until the next seal.
     pub(crate) progress: Signal,
     /// Wakes the log's writer. Notify it when what kept a batch from starting has changed.
     pub(crate) work: Signal,

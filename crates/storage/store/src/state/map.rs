@@ -97,23 +97,25 @@ impl StoreMap {
         let mut runs = Runs::new(lineage.volume());
         let (looking, uses) = (self.tree.show(lineage, address, count), self.uses.clone());
         async move {
-            for (block, shown) in (address.0..).map(BlockAddress).zip(looking.await?) {
-                match shown {
-                    VisibleBlock::Nothing => runs.push(block, None),
-                    VisibleBlock::Entry(volume, entry) => {
-                        runs.push(block, Some((volume, uses.find_entry(entry))))
-                    }
-                    VisibleBlock::Extent(volume, extent) => match uses.found(extent.place) {
-                        Some(place) => runs.push_extent(block, volume, MapExtent { place, ..*extent }),
-                        None => (0..).zip(extent.entries()).for_each(|(offset, entry)| {
-                            runs.push(block.offset(offset), Some((volume, uses.find_entry(entry))));
-                        }),
-                    },
-                    VisibleBlock::InExtent => {}
-                }
-            }
+            (address.0..)
+                .zip(looking.await?)
+                .for_each(|(block, shown)| push_shown(&mut runs, &uses, BlockAddress(block), shown));
             Ok(runs)
         }
+    }
+
+    /// Adds the same to `runs`. Returns false instead if the map has to be read first.
+    pub(crate) fn try_runs(
+        &self,
+        lineage: &Lineage,
+        mut address: BlockAddress,
+        count: u64,
+        runs: &mut Runs,
+    ) -> bool {
+        self.tree.try_show(lineage, address.0..address.0 + count, |shown| {
+            push_shown(runs, &self.uses, address, shown);
+            address.0 += 1;
+        })
     }
 
     /// The next few thousand kept versions with data of a volume's blocks, and the address at which to continue.
@@ -229,6 +231,21 @@ impl StoreMap {
     /// Counts the tree's references in `segments`.
     pub(crate) fn counting<'a>(&'a self, segments: &'a mut SegmentTable) -> impl References {
         TranslatedReferences { references: segments, uses: &self.uses }
+    }
+}
+
+#[inline]
+fn push_shown(runs: &mut Runs, uses: &SegmentGenerations, block: BlockAddress, shown: VisibleBlock) {
+    match shown {
+        VisibleBlock::Nothing => runs.push(block, None),
+        VisibleBlock::Entry(volume, entry) => runs.push(block, Some((volume, uses.find_entry(entry)))),
+        VisibleBlock::Extent(volume, extent) => match uses.found(extent.place) {
+            Some(place) => runs.push_extent(block, volume, MapExtent { place, ..*extent }),
+            None => (0..).zip(extent.entries()).for_each(|(offset, entry)| {
+                runs.push(block.offset(offset), Some((volume, uses.find_entry(entry))));
+            }),
+        },
+        VisibleBlock::InExtent => {}
     }
 }
 

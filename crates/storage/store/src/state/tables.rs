@@ -250,6 +250,11 @@ impl PoolTables {
         retired.len()
     }
 
+    /// The retired tables that a checkpoint has begun to free.
+    pub(crate) fn retired(&self) -> usize {
+        self.0.retired.borrow().len()
+    }
+
     /// Removes the first `count` retired tables, and returns their segments. Call it once the checkpoint for which
     /// [`Self::retire`] returned `count` is durable.
     pub(crate) fn forget_retired(&self, count: usize) -> Vec<SegmentIndex> {

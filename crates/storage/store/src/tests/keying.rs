@@ -34,8 +34,11 @@ use crate::services::relocation::{self, Round};
 fn no_reader_or_mover_takes_an_old_page_for_the_right_one() {
     let plan = |pool: &Pool| {
         let read = pool.block_on(pool.store.fetch(VOLUME, BlockAddress(5), 1, ReadMode::Planned));
-        let Ok(Fetched::Plan(plan)) = read else { panic!("no plan") };
-        assert!(pool.block_on(plan.transfer.run(pool.store.array().buffers().clone())).is_err());
+        let Ok(Fetched::Plan(mut plan)) = read else { panic!("no plan") };
+        assert!(
+            pool.block_on(std::mem::take(&mut plan.transfer).run(pool.store.array().buffers().clone()))
+                .is_err()
+        );
     };
     for work in [(|_| ()) as fn(&Pool), clean, compress, plan] {
         for pool in pools() {

@@ -41,6 +41,7 @@ pub(super) async fn run<P: Pool>(view: Rc<View<P>>, transport: Placement<Connect
         drain: None,
     };
     std::future::poll_fn(|context| {
+        let _turn = crate::clock::Turn::begin();
         task.transport.begin_turn(context);
         let progress = task.poll(context);
         task.transport.end_turn();
@@ -184,7 +185,9 @@ impl<P: Pool> QueueTask<P> {
 
     fn poll_executions(&mut self, context: &mut Context<'_>) -> bool {
         let mut any = false;
-        while let Poll::Ready(Some(done)) = self.executions.poll_next_unpin(context) {
+        while !self.executions.is_empty()
+            && let Poll::Ready(Some(done)) = self.executions.poll_next_unpin(context)
+        {
             any = true;
             // Before the host learns of it, and sends more.
             if let Some(purpose) = self.queue.purpose().filter(|_| !self.is_admitted) {

@@ -31,6 +31,10 @@ impl Machine for Connection {
         Instruction::Complete(task, Some(Reply::with_pieces(data)))
     }
 
+    fn complete_read(&mut self, task: u16, data: &[Bytes], _: Instant) {
+        gemel_nvme::connection::complete_read(self, task, data);
+    }
+
     fn apply(&mut self, instruction: Instruction, now: Instant) {
         match instruction {
             Instruction::Admit(throttle) => self.admit(throttle),

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::MapEntry;
+use crate::lsm::record::LogRecord;
+use gemel_array::Location;
 use gemel_array::{SegmentIndex, Slot};
+use gemel_base::units::{Version, VolumeId};
 use gemel_testkit::random::Random;
 
 fn random_row(random: &Random, start: u64) -> Row {
@@ -78,7 +81,7 @@ fn rows_come_back_and_blocks_are_full() {
             let about = |row: &&Row| row.start < addresses.end && addresses.start < row.end;
             let about: Vec<Row> = expected.iter().filter(about).copied().collect();
             let mut found = Vec::new();
-            rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
+            Head::of(&bytes).unwrap().rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
             assert_eq!(found, about, "seed {seed}, {addresses:?}");
         }
         assert_eq!(decode(&bytes), Some(expected), "seed {seed}");
@@ -95,7 +98,7 @@ fn arbitrary_bytes_do_not_panic() {
         bytes[5] = 0;
         bytes.iter_mut().skip(12).take(60).for_each(|byte| *byte %= 70);
         let _ = decode(&bytes);
-        let _ = rows_overlapping(&bytes, &(random.next()..u64::MAX), drop);
+        let _ = Head::of(&bytes).map(|head| head.rows_overlapping(&bytes, &(random.next()..u64::MAX), drop));
     }
 }
 

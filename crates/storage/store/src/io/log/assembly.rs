@@ -42,6 +42,8 @@ pub(super) struct Assembly<'a> {
     layout: StripeLayout,
     /// The index in the stripe of the next payload block.
     position: usize,
+    /// Its location, and the rows from there to the end of its column, unless it begins a column.
+    next: Option<(Location, u32)>,
     pub(super) payload: Vec<Bytes>,
     pub(super) settling: Vec<Settling>,
     /// The format version that its records need.
@@ -60,6 +62,7 @@ impl<'a> Assembly<'a> {
             header,
             layout: header.layout(),
             position: header_blocks(entries),
+            next: None,
             payload,
             settling,
             format: MIN_FORMAT,
@@ -134,8 +137,15 @@ impl<'a> Assembly<'a> {
     /// Takes the next `count` blocks of the stripe, and returns the location of the first.
     fn place(&mut self, count: usize) -> Location {
         let BatchHeader { place, first_row, height, .. } = *self.header;
+        let (first, left) = self.next.unwrap_or_else(|| {
+            (
+                block_place(self.layout, place.segment, first_row, height, self.position),
+                height - self.position as u32 % height,
+            )
+        });
         self.position += count;
-        block_place(self.layout, place.segment, first_row, height, self.position - count)
+        self.next = (left > count as u32).then(|| (first.down(count as u32), left - count as u32));
+        first
     }
 }
 

@@ -17,7 +17,7 @@ use gemel_format::batch::{BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, header
 use gemel_format::mac::{Authenticator, KeyRecord, MAC_ENTRIES};
 use gemel_format::root::LogPosition;
 use gemel_format::stripe::NewStripe;
-use gemel_space::{CLEANING, FOREGROUND, HeadReserves};
+use gemel_space::{CLEANING, FOREGROUND};
 use gemel_store_api::StoreError;
 
 use super::assembly::{Assembly, Settling};
@@ -106,8 +106,8 @@ pub(super) struct BatchResources<'a> {
     pub(super) allows_dense_format: bool,
     /// Whether a batch of moves beside host writes is limited to [`SHORT_MOVE_BLOCKS`].
     pub(super) has_short_moves: bool,
-    /// Free segments that each head has to leave for others.
-    pub(super) reserves: HeadReserves,
+    /// Whether a head may take a free segment, or has to leave them for others.
+    pub(super) may_allocate: &'a dyn Fn(usize) -> bool,
     pub(super) now: Instant,
 }
 

@@ -140,9 +140,7 @@ impl Heads {
     /// Allocates the next segment of `head` if it has none yet.
     fn name_next(&mut self, head: usize, resources: &BatchResources<'_>) {
         let is_fast = head == FOREGROUND && resources.has_fast_room;
-        if self.heads[head].next.is_none()
-            && (is_fast || resources.reserves.may_allocate(head, resources.segments.table().free_count()))
-        {
+        if self.heads[head].next.is_none() && (is_fast || (resources.may_allocate)(head)) {
             let tier = if is_fast { Tier::Fast } else { Tier::Capacity };
             self.heads[head].next =
                 resources.segments.allocate(tier, SegmentState::Open, resources.members[tier as usize]);

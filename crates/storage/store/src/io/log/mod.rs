@@ -73,6 +73,10 @@ part! {
         /// In nanoseconds.
         flush_latency: RefCell<Histogram>,
         log_bytes: Cell<u64>,
+        /// The blocks of host writes that have settled since progress was last signalled.
+        unsignalled: Cell<usize>,
+        /// The last batch whose progress must be signalled at once.
+        awaited: Cell<u64>,
     }
     uses { env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, tiers: Tiers }
     given { chain: RefCell<Chain> }

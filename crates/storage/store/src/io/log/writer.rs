@@ -4,6 +4,7 @@
 //! written batches durable with a single flush (group commit). Only then are they applied to the map and acknowledged,
 //! in order.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use futures::FutureExt;
@@ -62,6 +63,10 @@ impl Log {
                         |since: &mut _| self.env.runtime.now().since(*since) >= self.env.options.seal_delay;
                     if quiet_since.take_if(is_due).is_some() {
                         self.seal();
+                        // The seal may have found no space.
+                        if self.unsignalled.get() > 0 {
+                            self.signal_progress();
+                        }
                     }
                 }
             } else if let Some(hold) = self.pacing.hold(self.env.runtime.now()) {
@@ -122,10 +127,11 @@ impl Log {
         if self.env.array.is_offline() {
             return false;
         }
-        let (members, reserves) = (self.space.members_for_writing(), self.space.head_reserves());
+        let members = self.space.members_for_writing();
+        let may_allocate =
+            |head| self.space.head_reserves().may_allocate(head, self.segments.table().free_count());
         let (now, fast) = (self.env.runtime.now(), self.tiers.state());
-        let may_bypass =
-            fast.is_writable && reserves.may_allocate(FOREGROUND, self.segments.table().free_count());
+        let may_bypass = fast.is_writable && may_allocate(FOREGROUND);
         let is_left = |head, segment, members| {
             // A disk that has joined lacks the segment's contents.
             self.env.array.is_unproven(segment)
@@ -148,7 +154,7 @@ impl Log {
             members: by_tier,
             parity: self.env.array.parity(),
             live: self.env.array.live(),
-            reserves,
+            may_allocate: &may_allocate,
             now,
             is_left: &is_left,
             is_fast_writable: fast.is_writable,
@@ -235,8 +241,14 @@ impl Log {
     /// Applies and acknowledges the batches up to `through`, in order. A batch counts as durable only when all of it has
     /// been applied, so no checkpoint starts in the middle of one.
     async fn settle(&self, through: u64) {
+        let (mut has_only_data, before) = (true, self.durable());
         loop {
             let Some(items) = self.chain.borrow_mut().begin_settling(through) else { break };
+            has_only_data &= !items.is_empty()
+                && items.iter().all(|item| matches!(item.entry.content, Content::Data { .. }));
+            self.unsignalled.update(|blocks| {
+                blocks + items.iter().map(|item| item.checksums.len().max(1)).sum::<usize>()
+            });
             let mut index = 0;
             while index < items.len() {
                 if let Some((extent, records)) = leading_extent(&items[index..]) {
@@ -270,8 +282,25 @@ impl Log {
             let trackers = self.chain.borrow_mut().finish_settling(self.env.runtime.now());
             trackers.iter().for_each(|tracker| tracker.part_settled());
         }
-        self.env.progress.notify();
+        // Waking every background task costs as much as a small write. If no more writes come, the seal does it.
+        let max_blocks = MAX_UNSIGNALLED_BLOCKS.min(self.env.array.geometry().rows as usize / 4);
+        let is_awaited =
+            self.is_paused.get() || self.stalled.iter().any(Cell::get) || self.awaited.get() > before;
+        if !has_only_data || is_awaited || self.unsignalled.get() >= max_blocks {
+            self.signal_progress();
+        }
         self.env.work.notify();
+    }
+
+    fn signal_progress(&self) {
+        self.unsignalled.take();
+        self.env.progress.notify();
+    }
+
+    /// Waits until batch `number` has settled, or the store has stopped.
+    pub(crate) async fn until_durable(&self, number: u64) {
+        self.awaited.update(|awaited| awaited.max(number));
+        self.env.progress.until(|| self.durable() >= number || self.env.is_stopped()).await;
     }
 
     /// Fails all pending appends when the array goes offline or the store stops.
@@ -286,7 +315,8 @@ impl Log {
 
 /// The extent that the first records form, if it is long enough to be worth applying as one, and their number.
 fn leading_extent(items: &[Settling]) -> Option<(MapExtent, usize)> {
-    let (first, place, mut blocks) = (&items[0].entry, items[0].place?, 0u32);
+    let (first, place, mut blocks) =
+        (&items[0].entry, items[0].place.filter(|_| !items[0].checksums.is_empty())?, 0u32);
     let continues = |item: &&Settling| {
         let Entry { volume, address, version, .. } = item.entry;
         let is_next = !item.checksums.is_empty()
@@ -310,3 +340,5 @@ fn release_reservation(space: &Space, items: &[Settling]) {
         space.release(items[0].entry.volume, blocks);
     }
 }
+
+const MAX_UNSIGNALLED_BLOCKS: usize = 64;

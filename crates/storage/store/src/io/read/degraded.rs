@@ -49,7 +49,7 @@ impl BlockReader {
                 stripe: array.parity().stripe(segment, members.union(own), 0),
                 inputs: missing.fold(members, MemberSet::without),
                 narrow_key: narrow::are_possible(array, members).then(|| array.log_key()),
-                checksums: checksums.clone(),
+                checksums: checksums.to_vec(),
             })
         };
         let wanted: Vec<Option<Wanted>> =

@@ -9,7 +9,7 @@ mod fetch;
 mod plan;
 mod row_locks;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -21,7 +21,7 @@ use gemel_base::event::Severity;
 use gemel_base::read_plan::{Fetched, Outcome, ReadMode, ReadPlan};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_format::narrow;
-use gemel_format::runs::{MAX_RUN_BLOCKS, Run, Source};
+use gemel_format::runs::{MAX_RUN_BLOCKS, Run, Runs, Source};
 use gemel_message::message;
 use gemel_read_cache::{ReadCache, Rows};
 use gemel_store_api::StoreError;
@@ -44,6 +44,9 @@ part! {
         /// Data that hosts have read.
         pub(crate) cache: RefCell<ReadCache>,
         read_ahead: ReadAhead,
+        /// The emptied lists of earlier reads.
+        spare_runs: Cell<Vec<Run>>,
+        spare_parts: RefCell<Vec<Vec<Part>>>,
         pub(crate) row_locks: RowLocks,
     }
     uses {
@@ -74,11 +77,10 @@ impl BlockReader {
             if mode == ReadMode::Planned
                 && let Some(transfer) = plan.transfer()
             {
-                let finish = Box::new(move |outcome: &Outcome| {
+                return Ok(Fetched::Plan(ReadPlan::new(transfer, move |outcome: &Outcome| {
+                    let _timed = &command;
                     plan.finish_transfer(outcome);
-                    drop(command);
-                });
-                return Ok(Fetched::Plan(ReadPlan { transfer, finish }));
+                })));
             }
             Box::pin(self.fetch(volume, &mut plan.parts)).await;
         }
@@ -181,10 +183,18 @@ impl BlockReader {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Run>, StoreError> {
-        let mut runs =
-            contents::query(&self.contents, volume, at, |map, lineage| map.runs(lineage, address, count))
-                .await?
-                .all;
+        let mut runs = Runs::new(volume);
+        runs.all = self.spare_runs.take();
+        let is_found = {
+            let contents = self.contents.borrow();
+            contents.map.try_runs(&contents.lineage(volume, at)?, address, count, &mut runs)
+        };
+        let mut runs = runs.all;
+        if !is_found {
+            let reading =
+                contents::query(&self.contents, volume, at, |map, lineage| map.runs(lineage, address, count));
+            runs = Box::pin(reading).await?.all;
+        }
         let geometry = self.env.array.geometry();
         // The locations in a table are not checked when it is loaded.
         for run in &mut runs {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Tier};
+use gemel_base::checksum::Checksums;
 use gemel_base::read_plan::{self, Failure, Outcome, ReadMode, Transfer};
 use gemel_format::runs::{Run, Source};
 use gemel_format::stripe::zero_block;
@@ -41,7 +42,7 @@ pub(super) enum RunData {
 }
 
 impl Plan {
-    pub(super) fn new(reader: &Rc<BlockReader>, runs: Vec<Run>, mode: ReadMode) -> Self {
+    pub(super) fn new(reader: &Rc<BlockReader>, mut runs: Vec<Run>, mode: ReadMode) -> Self {
         let mut cache = reader.cache.borrow_mut();
         let uses_cache = mode != ReadMode::Stored && cache.is_on();
         let blocks = runs.iter().map(|run| u64::from(run.count)).sum();
@@ -52,7 +53,10 @@ impl Plan {
             let pin = rows.map(|(place, _)| reader.segments.pin_owned(place.segment()));
             Part { run, cached, data: None, _pin: pin }
         };
-        Self { reader: reader.clone(), parts: runs.into_iter().map(part).collect(), blocks, uses_cache }
+        let mut parts = reader.spare_parts.borrow_mut().pop().unwrap_or_default();
+        parts.extend(runs.drain(..).map(part));
+        reader.spare_runs.set(runs);
+        Self { reader: reader.clone(), parts, blocks, uses_cache }
     }
 
     pub(super) fn uncached(&self) -> impl Iterator<Item = &Run> + Clone {
@@ -73,31 +77,35 @@ impl Plan {
         if !self.parts.iter().filter(|part| part.is_missing()).all(is_portable) {
             return None;
         }
-        let mut parts = Vec::with_capacity(self.parts.len());
+        let mut transfer = Transfer { keeps_data: self.uses_cache, ..Transfer::default() };
         for part in &self.parts {
-            parts.extend(part.in_memory().map(read_plan::Part::InMemory));
-            let Some((place, rows)) = part.run.source.rows().filter(|_| part.is_missing()) else { continue };
+            let Some((place, rows)) = part.run.source.rows().filter(|_| part.is_missing()) else {
+                transfer.parts.extend(part.in_memory().map(read_plan::Part::InMemory));
+                continue;
+            };
             let (read, key) = (array.portable_read(place)?, array.block_key().clone());
-            parts.push(match &part.run.source {
+            transfer.parts.push(match &part.run.source {
                 Source::Compressed(frames) => {
                     let frames = frames.clone();
                     let decode: read_plan::Decode =
                         Box::new(move |stored, buffers| frames.decode(stored, &key, buffers));
                     read_plan::Part::Encoded(read, rows as usize, decode)
                 }
-                source => read_plan::Part::OnDisk(read, key, source.checksums().to_vec()),
+                source => read_plan::Part::OnDisk(read, key, Checksums::from_slice(source.checksums())),
             });
         }
-        Some(Transfer { parts, keeps_data: self.uses_cache })
+        Some(transfer)
     }
 
     /// Counts the disk reads of the transfer, and offers their data to the cache.
-    pub(super) fn finish_transfer(self, outcome: &Outcome) {
+    pub(super) fn finish_transfer(&self, outcome: &Outcome) {
         let (env, mut index) = (&self.reader.env, 0);
         add(&env.statistics.read_blocks, if outcome.is_ok() { self.blocks } else { 0 });
         for part in &self.parts {
-            index += part.in_memory().count();
-            let Some((place, _)) = part.run.source.rows().filter(|_| part.is_missing()) else { continue };
+            let Some((place, _)) = part.run.source.rows().filter(|_| part.is_missing()) else {
+                index += part.in_memory().count();
+                continue;
+            };
             match outcome {
                 Ok(read) => {
                     env.array.note_portable_read(place.slot(), read.elapsed);
@@ -118,11 +126,15 @@ impl Plan {
     pub(super) fn finish(mut self) -> Result<Vec<Bytes>, StoreError> {
         add(&self.reader.env.statistics.read_blocks, self.blocks);
         let mut pieces = Vec::with_capacity(self.parts.len());
-        for part in std::mem::take(&mut self.parts) {
+        for index in 0..self.parts.len() {
+            let part = &mut self.parts[index];
             assert!(!part.is_missing(), "every run has been fetched");
-            pieces.extend(part.in_memory());
-            let Some(data) = part.data.transpose()? else { continue };
-            self.offer(&part.run, || data.to_buffer(&self.reader.env.array));
+            match part.cached.take() {
+                Some(cached) => pieces.push(cached),
+                None => pieces.extend(part.in_memory()),
+            }
+            let Some(data) = part.data.take().transpose()? else { continue };
+            self.offer(&self.parts[index].run, || data.to_buffer(&self.reader.env.array));
             match data {
                 RunData::Buffer(buffer) => pieces.push(buffer),
                 RunData::Slices(slices) => pieces.extend(slices),
@@ -136,6 +148,19 @@ impl Plan {
             && let Some(rows) = self.reader.cached_rows(run)
         {
             self.reader.cache.borrow_mut().offer(rows, self.blocks, data);
+        }
+    }
+}
+
+impl Drop for Plan {
+    fn drop(&mut self) {
+        /// Together less than a megabyte.
+        const MAX_SPARES: usize = 1024;
+        const MAX_SPARE_PARTS: usize = 4;
+        self.parts.clear();
+        let mut spares = self.reader.spare_parts.borrow_mut();
+        if spares.len() < MAX_SPARES && self.parts.capacity() <= MAX_SPARE_PARTS {
+            spares.push(std::mem::take(&mut self.parts));
         }
     }
 }

@@ -111,8 +111,7 @@ impl Checkpoints {
         }
         let position = self.log.position();
         let log_bytes = self.log.log_bytes();
-        let reached = || self.log.durable() >= position.last_number || self.env.is_stopped();
-        self.env.progress.until(reached).await;
+        self.log.until_durable(position.last_number).await;
         if self.env.is_stopped() && self.log.durable() < position.last_number {
             return Err(StoreError::Offline);
         }
@@ -164,6 +163,7 @@ impl Checkpoints {
             }
         }
         add(&self.env.statistics.checkpoints, 1);
+        tracing::debug!(runs = map.tree.run_count(), "wrote a checkpoint");
         if mutant::is(Mutant::TablesFreedTooEarly) {
             retired = map.tables().retire(map.tree.take_retired());
         }

@@ -120,6 +120,8 @@ impl Relocator {
                 None => lost.push(*block),
             }
         }
+        // The order in which they will be written.
+        referenced.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address));
         let (more, unverified) = self.copy_out(&image, info.members, &referenced).await;
         lost.extend(self.look_up(&unverified).await?.0);
         moves.extend(more.into_iter().chain(lost.iter().map(|block| block.item(Content::Lost, None))));
@@ -155,12 +157,22 @@ impl Relocator {
 
     /// Drops referenced blocks that are dead, although no merge has released them yet. Only the likely ones are looked up.
     async fn without_overwritten(&self, blocks: &[Block]) -> Vec<Block> {
-        let is_likely = |block: &Block| self.contents.borrow().tree().may_be_overwritten(block.identity);
-        let (mut kept, mut likely) = (Vec::with_capacity(blocks.len()), Vec::new());
-        for some in blocks.chunks(BLOCKS_PER_SLICE) {
-            for block in some {
-                if is_likely(block) { likely.push(*block) } else { kept.push(*block) }
-            }
+        let (tree, runtime) = (self.contents.borrow().tree().clone(), &*self.env.runtime);
+        let (mut kept, mut likely, in_tables) =
+            (Vec::with_capacity(blocks.len()), Vec::new(), Arc::new(tree.overwrites()));
+        for some in blocks.chunks(if runtime.offloads(BLOCKS_PER_JOB * BLOCK_SIZE) {
+            BLOCKS_PER_JOB
+        } else {
+            BLOCKS_PER_SLICE
+        }) {
+            let (mut others, in_tables) = (some.to_vec(), in_tables.clone());
+            likely.extend(others.extract_if(.., |block| tree.is_overwritten_in_memory(block.identity)));
+            let search = move || {
+                (Vec::from_iter(others.extract_if(.., |block| in_tables.may_have(block.identity))), others)
+            };
+            let (more, others) = compute(runtime, some.len() * BLOCK_SIZE, search).await;
+            likely.extend(more);
+            kept.extend(others);
             self.env.runtime.give_way().await;
         }
         // If the map is unreadable there, they can still be moved.
@@ -170,7 +182,9 @@ impl Relocator {
 
     /// Those of `blocks` that the map has at their location, and those among them that have a newer version.
     async fn look_up(&self, blocks: &[Block]) -> Result<(Vec<Block>, Vec<Block>), StoreError> {
-        let (mut live, mut older) = (Vec::new(), Vec::new());
+        let (mut live, mut older, mut blocks) = (Vec::new(), Vec::new(), blocks.to_vec());
+        // Neighbours share their reads of the map.
+        blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
         for some in blocks.chunks(BLOCKS_PER_SLICE) {
             let lookups = self
                 .contents
@@ -256,7 +270,7 @@ impl Relocator {
     }
 }
 
-/// The blocks that the segment's headers list, in address order, and whether every header and directory was found.
+/// The blocks that the segment's headers list, and whether every header and directory was found.
 fn list(image: &SegmentImage, segment: &Segment, end: End, live: MemberSet) -> (Vec<Block>, bool) {
     let batches = image.batches(&[segment.members, live], |header| sparse::is_of(segment, header));
     let compressed =
@@ -266,10 +280,10 @@ fn list(image: &SegmentImage, segment: &Segment, end: End, live: MemberSet) -> (
     (blocks_of(&batches, compressed.into_iter().flatten().flatten().collect()), is_all)
 }
 
-/// The blocks that headers list, together with `compressed`, in address order.
-fn blocks_of(batches: &[BatchHeader], compressed: Vec<Block>) -> Vec<Block> {
-    let mut blocks: Vec<Block> = batches.iter().flat_map(Block::listed_in).chain(compressed).collect();
-    blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
+/// The blocks that headers list, after the compressed `blocks`.
+fn blocks_of(batches: &[BatchHeader], mut blocks: Vec<Block>) -> Vec<Block> {
+    blocks.reserve(batches.iter().map(|header| header.entries.len()).sum());
+    batches.iter().for_each(|header| blocks.extend(Block::listed_in(header)));
     blocks
 }
 

@@ -88,7 +88,7 @@ impl PoolState for OpenPool {
         let (for_flush, for_all) = contents.tree().tables_to_write();
         TableSegments {
             used,
-            retired: contents.retired_tables(),
+            retired: contents.retired_tables() + contents.map.tables().retired(),
             for_flush,
             for_step: for_all.min(MAX_STEP_SEGMENTS),
         }

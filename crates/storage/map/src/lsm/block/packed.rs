@@ -1,0 +1,236 @@
+//! Reads rows from a data block in its packed form. No bytes cause a panic.
+
+use std::ops::Range;
+
+use gemel_array::Location;
+use gemel_base::checksum::Crc32;
+use gemel_base::codec::Reader;
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+
+use super::{CHECKSUM_BYTES, COLUMNS, FORMAT, Fields, LENGTH, MAX_ROWS, RUNS_FORMAT, SECTORS, START};
+use crate::MapValue;
+use crate::bits::{self, Column, WORD_BITS};
+use crate::lsm::record::{LogRecord, Row};
+
+/// The parsed head of a block. The cache keeps it beside the block.
+pub(in crate::lsm) struct Head {
+    volume: VolumeId,
+    count: u16,
+    bases: Fields,
+    widths: [u8; COLUMNS],
+    /// The bit at which each column begins.
+    begins: [u16; COLUMNS],
+    /// In a block with runs: the byte at which the checksums begin.
+    checksums_at: Option<u16>,
+    /// Some field does not fit one load, or could overflow.
+    is_wide: bool,
+}
+
+type Block = [u8; BLOCK_SIZE];
+
+/// Decodes a block whose checksum has been verified; `None` if it is invalid.
+pub(in crate::lsm) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
+    let (head, block) = (Head::of(bytes)?, bytes.try_into().ok()?);
+    let mut rows = Vec::with_capacity(head.count.into());
+    head.unpack(
+        block,
+        0..head.count.into(),
+        #[inline(always)]
+        |row| {
+            head.entries(block, row, &(0..u64::MAX), &mut |row| rows.push(row))?;
+            (rows.len() <= MAX_ROWS).then_some(())
+        },
+    )?;
+    Some(rows)
+}
+
+impl Head {
+    /// `None` if the block is invalid.
+    pub(in crate::lsm) fn of(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes.get(4..BLOCK_SIZE)?);
+        let [format @ (FORMAT | RUNS_FORMAT), 0] = reader.array().ok()? else { return None };
+        let (count, volume) = (reader.u16().ok()?, VolumeId(reader.u32().ok()?));
+        let (bases, widths, begins) = Default::default();
+        let mut head = Self { volume, count, bases, widths, begins, checksums_at: None, is_wide: false };
+        for at in 0..COLUMNS {
+            let column = Column::read_head(&mut reader).ok()??;
+            (head.bases[at], head.widths[at]) = (column.base, column.width as u8);
+            head.is_wide |= column.width > WORD_BITS || column.base > u64::MAX >> 1;
+        }
+        let mut end = (BLOCK_SIZE - reader.remaining()) * 8;
+        for (begin, width) in head.begins.iter_mut().zip(head.widths) {
+            *begin = end as u16;
+            end += usize::from(width) * usize::from(count);
+        }
+        head.checksums_at = (format == RUNS_FORMAT).then_some(end.div_ceil(8) as u16);
+        (end <= BLOCK_SIZE * 8).then_some(head)
+    }
+
+    /// Calls `found` for each row that overlaps `addresses`, in order, without unpacking the others. `None` if the block is
+    /// invalid.
+    pub(in crate::lsm) fn rows_overlapping(
+        &self,
+        bytes: &[u8],
+        addresses: &Range<u64>,
+        mut found: impl FnMut(Row),
+    ) -> Option<()> {
+        let block = bytes.try_into().ok()?;
+        let longest = Column { base: self.bases[LENGTH], width: self.widths[LENGTH].into() }.greatest();
+        for index in self.rows_before(block, addresses.start.saturating_sub(longest))..self.count.into() {
+            let start = self.field(block, START, index)?;
+            if start >= addresses.end {
+                break;
+            }
+            if start >= addresses.start && addresses.end - start >= MIN_GROUP_ROWS {
+                let rest = index..self.rows_before(block, addresses.end);
+                return self.unpack(block, rest, |row| self.entries(block, row, addresses, &mut found));
+            }
+            if start.saturating_add(self.field(block, LENGTH, index)?) >= addresses.start {
+                self.entries(block, self.row(block, index)?, addresses, &mut found)?;
+            }
+        }
+        Some(())
+    }
+
+    #[inline(always)]
+    fn field(&self, block: &Block, column: usize, row: usize) -> Option<u64> {
+        self.bases[column].checked_add(self.offset(block, column, row))
+    }
+
+    /// A field as it is stored.
+    #[inline(always)]
+    fn offset(&self, block: &Block, column: usize, row: usize) -> u64 {
+        match self.widths[column] {
+            0 => 0,
+            width => {
+                bits::get(block, usize::from(self.begins[column]) + row * usize::from(width), width.into())
+            }
+        }
+    }
+
+    fn row(&self, block: &Block, index: usize) -> Option<Row> {
+        let mut fields = self.bases;
+        for (column, field) in fields.iter_mut().enumerate() {
+            let width = usize::from(self.widths[column]);
+            if self.is_wide {
+                *field = self.field(block, column, index)?;
+            } else if width > 0 {
+                let at = usize::from(self.begins[column]) + index * width;
+                let first = (at / 8).min(BLOCK_SIZE - 8);
+                *field += u64::from_le_bytes(*block[first..].first_chunk()?) >> (at - first * 8)
+                    & !(u64::MAX << width);
+            }
+        }
+        row_of(self.volume, &fields)
+    }
+
+    /// The number of rows that start before an address. Rows are sorted by their first block.
+    fn rows_before(&self, block: &Block, address: u64) -> usize {
+        let (mut low, mut high, offset) =
+            (0, usize::from(self.count), address.saturating_sub(self.bases[START]));
+        let is_before = |row| self.offset(block, START, row) < offset;
+        // The oldest run mostly has one row for every address.
+        if (1..high as u64).contains(&offset) && is_before(offset as usize - 1) && !is_before(offset as usize)
+        {
+            return offset as usize;
+        }
+        while low < high {
+            let middle = (low + high) / 2;
+            if is_before(middle) { low = middle + 1 } else { high = middle }
+        }
+        low
+    }
+
+    /// Passes on a stored row. A run gives one row for each of its blocks that is among `addresses`.
+    #[inline(always)]
+    fn entries(
+        &self,
+        block: &Block,
+        run: Row,
+        addresses: &Range<u64>,
+        found: &mut impl FnMut(Row),
+    ) -> Option<()> {
+        let (Some(at), MapValue::Data { place, checksum: Crc32(index) }) =
+            (self.checksums_at, run.record.value)
+        else {
+            found(run);
+            return Some(());
+        };
+        let checksums = block[at.into()..].as_chunks::<CHECKSUM_BYTES>().0;
+        let own = checksums.get(index as usize..)?.get(..(run.end - run.start) as usize)?;
+        for start in run.start.max(addresses.start)..run.end.min(addresses.end) {
+            let offset = start - run.start;
+            let place = Location::from_bits(place.bits().wrapping_add(offset * SECTORS));
+            let value = MapValue::Data { place, checksum: Crc32(u32::from_le_bytes(own[offset as usize])) };
+            found(Row { start, end: start + 1, record: LogRecord { value, ..run.record }, ..run });
+        }
+        Some(())
+    }
+
+    /// Unpacks stored rows in groups, column by column. Constant columns are set only once.
+    #[inline(never)]
+    fn unpack(
+        &self,
+        block: &Block,
+        mut rows: Range<usize>,
+        mut found: impl FnMut(Row) -> Option<()>,
+    ) -> Option<()> {
+        if self.is_wide {
+            return rows.try_for_each(|index| found(self.row(block, index)?));
+        }
+        let mut group = [self.bases; GROUP_ROWS];
+        for first in rows.clone().step_by(GROUP_ROWS) {
+            for (column, width) in self.widths.into_iter().enumerate() {
+                match width {
+                    0 => {}
+                    1..=7 => self.unpack_column::<8>(block, (column, first), &mut group),
+                    8..=14 => self.unpack_column::<4>(block, (column, first), &mut group),
+                    15..=28 => self.unpack_column::<2>(block, (column, first), &mut group),
+                    _ => self.unpack_column::<1>(block, (column, first), &mut group),
+                }
+            }
+            for fields in &group[..GROUP_ROWS.min(rows.end - first)] {
+                found(row_of(self.volume, fields)?)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Unpacks a column of which one load gives `LOADED` values. Those beyond the last row mean nothing.
+    #[inline(never)]
+    fn unpack_column<const LOADED: usize>(
+        &self,
+        block: &Block,
+        (column, first): (usize, usize),
+        group: &mut [Fields; GROUP_ROWS],
+    ) {
+        let (base, width) = (self.bases[column], usize::from(self.widths[column]));
+        let (mut at, mask) = (usize::from(self.begins[column]) + first * width, (1 << width) - 1);
+        for some in group.as_chunks_mut::<LOADED>().0 {
+            let mut word = bits::get(block, at, WORD_BITS);
+            for fields in some {
+                (fields[column], word) = (base + (word & mask), word >> width);
+            }
+            at += LOADED * width;
+        }
+    }
+}
+
+#[inline(always)]
+fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
+    let [start, length, epoch, sequence, _, kind, segment, slot, sectors, sector, checksum] = *fields;
+    let place =
+        Location::from_bits(segment << 32 | slot << 24 | sectors.wrapping_mul(SECTORS).wrapping_add(sector));
+    let value = MapValue::of_parts(kind as u8 & 3, place, Crc32(checksum as u32))?;
+    let record = LogRecord {
+        version: Version { epoch: epoch as u32, sequence },
+        value,
+        is_move: kind & 4 != 0,
+        counts: kind & 8 != 0,
+    };
+    Some(Row { volume, start, end: start.checked_add(length)?.checked_add(1)?, order: 0, record })
+}
+
+const GROUP_ROWS: usize = 32;
+/// Fewer rows are unpacked faster one by one.
+const MIN_GROUP_ROWS: u64 = 12;
