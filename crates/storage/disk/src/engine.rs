@@ -206,6 +206,11 @@ impl SharedDisk {
     }
 }
 
+/// Whether a flush would have nothing to do.
+pub fn is_flushed(disk: &SharedDisk) -> bool {
+    disk.file.cache.unflushed().is_none()
+}
+
 /// The read behind a [`PortableRead`](gemel_base::read_plan::PortableRead). The future keeps `disk`.
 #[inline]
 pub fn read_shared(

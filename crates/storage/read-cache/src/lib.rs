@@ -8,7 +8,8 @@
 
 mod history;
 
-use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::cell::Cell;
+use std::collections::{BTreeSet, VecDeque, hash_map};
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -24,7 +25,9 @@ use history::History;
 #[derive(Default)]
 pub struct ReadCache {
     /// By segment, because rehashing one table of millions of entries would stall all I/O.
-    entries: HashMap<SegmentIndex, BTreeMap<Location, Entry>>,
+    entries: HashMap<SegmentIndex, HashMap<Location, Entry>>,
+    /// The entries that can also be found by a row other than their first.
+    long: BTreeSet<Location>,
     /// Each entry is in one of them.
     queues: [Queue; 2],
     history: History,
@@ -47,7 +50,7 @@ struct Entry {
     checksums: Checksums,
     generation: u64,
     /// The hits that will each save it from eviction once.
-    hits: u8,
+    hits: Cell<u8>,
     queue: u8,
 }
 
@@ -84,7 +87,7 @@ impl ReadCache {
         let bytes = rows.checksums.len() * BLOCK_SIZE;
         let data = self.find(rows).map(|(entry, skipped)| {
             // Reading a large entry in parts is one use.
-            entry.hits = (entry.hits + u8::from(skipped == 0)).clamp(1, MAX_HITS);
+            entry.hits.update(|hits| (hits + u8::from(skipped == 0)).clamp(1, MAX_HITS));
             entry.data.slice(skipped * BLOCK_SIZE..skipped * BLOCK_SIZE + bytes)
         });
         *if data.is_some() { &mut self.usage.hit_bytes } else { &mut self.usage.missed_bytes } +=
@@ -101,16 +104,25 @@ impl ReadCache {
             return self.history.add(rows.place, rows.generation, cost);
         }
         let Rows { place, generation, checksums } = rows;
+        // Compressed blocks are found only by the first of an entry.
+        if checksums.len() > 1 && !place.is_packed() {
+            self.long.insert(place);
+        }
         let queue = if is_repeated { MAIN } else { SMALL };
-        let mut entry =
-            Entry { data: data(), checksums: Checksums::from_slice(checksums), generation, hits: 0, queue };
+        let mut entry = Entry {
+            data: data(),
+            checksums: Checksums::from_slice(checksums),
+            generation,
+            hits: Cell::new(0),
+            queue,
+        };
         let entry = match self.entries.entry(place.segment()).or_default().entry(place) {
-            btree_map::Entry::Occupied(mut replaced) => {
+            hash_map::Entry::Occupied(mut replaced) => {
                 entry.queue = replaced.get().queue;
                 self.queues[usize::from(replaced.get().queue)].bytes -= replaced.insert(entry).cost();
                 replaced.into_mut()
             }
-            btree_map::Entry::Vacant(vacant) => {
+            hash_map::Entry::Vacant(vacant) => {
                 self.queues[usize::from(queue)].places.push_back(place);
                 vacant.insert(entry)
             }
@@ -120,19 +132,20 @@ impl ReadCache {
     }
 
     /// The entry that has the rows, and the number of its rows before them.
-    fn find(&mut self, rows: Rows<'_>) -> Option<(&mut Entry, usize)> {
+    fn find(&self, rows: Rows<'_>) -> Option<(&Entry, usize)> {
         let Rows { place, generation, checksums } = rows;
-        // Compressed blocks are found only by the first of an entry.
-        let column =
-            if place.is_packed() { place } else { Location::of_row(place.segment(), place.slot(), 0) }
-                ..=place;
-        let before = self.entries.get_mut(&place.segment())?.range_mut(column).rev();
-        before.take(MAX_CANDIDATES).find_map(|(first, entry)| {
-            let skipped = (place.row() - first.row()) as usize;
+        let entries = self.entries.get(&place.segment())?;
+        let within = |first: &Location| {
+            let (entry, skipped) = (entries.get(first)?, (place.row() - first.row()) as usize);
             let is_it = entry.generation == generation
                 && entry.data.len() >= (skipped + checksums.len()) * BLOCK_SIZE
                 && entry.checksums[skipped..].starts_with(checksums);
             is_it.then_some((entry, skipped))
+        };
+        within(&place).or_else(|| {
+            let column = (!place.is_packed() && !self.long.is_empty())
+                .then(|| Location::of_row(place.segment(), place.slot(), 0))?;
+            self.long.range(column..place).rev().take(MAX_CANDIDATES).find_map(within)
         })
     }
 
@@ -149,19 +162,23 @@ impl ReadCache {
             let queue = &mut self.queues[usize::from(if is_small { SMALL } else { MAIN })];
             let place = queue.places.pop_front().expect("a queue that has bytes has entries");
             let entries = self.entries.get_mut(&place.segment()).expect("a queued entry exists");
-            let btree_map::Entry::Occupied(mut found) = entries.entry(place) else {
+            let hash_map::Entry::Occupied(mut found) = entries.entry(place) else {
                 unreachable!("a queued entry exists")
             };
             let entry = found.get_mut();
             let (cost, generation) = (entry.cost(), entry.generation);
             queue.bytes -= cost;
-            if entry.hits > 0 && chances > 0 {
-                (entry.hits, entry.queue, chances) = (entry.hits - 1, MAIN, chances - 1);
+            if entry.hits.get() > 0 && chances > 0 {
+                (entry.hits, entry.queue, chances) = (Cell::new(entry.hits.get() - 1), MAIN, chances - 1);
                 self.queues[usize::from(MAIN)].places.push_back(place);
                 self.queues[usize::from(MAIN)].bytes += cost;
                 continue;
             }
             found.remove();
+            self.long.remove(&place);
+            if entries.len() < entries.capacity() / 3 {
+                entries.shrink_to(entries.len() + 4);
+            }
             if entries.is_empty() {
                 self.entries.remove(&place.segment());
             }
@@ -194,7 +211,7 @@ const SMALL_PART: u64 = 10;
 const MAX_HITS: u8 = 3;
 /// The entries that one eviction may pass over.
 const MAX_CHANCES: u32 = 1024;
-/// Entries may overlap. A lookup tries this many that begin at or before its first row.
+/// Entries may overlap. A lookup tries this many that begin before its first row.
 const MAX_CANDIDATES: usize = 4;
 /// Reads from 128 KiB on are mostly parts of a scan.
 const LARGE_BLOCKS: u64 = 32;
@@ -282,7 +299,7 @@ mod tests {
             let first = (random >> 40) as u32 % 4096;
             read(&mut cache, first, (1 + (random >> 33) as u32 % 5).min(256 - first % 256));
         }
-        let entries = || cache.entries.values().flat_map(BTreeMap::values);
+        let entries = || cache.entries.values().flat_map(HashMap::values);
         assert_eq!(entries().map(Entry::cost).sum::<u64>(), cache.used_bytes());
         assert_eq!(entries().count(), cache.queues.iter().map(|queue| queue.places.len()).sum::<usize>());
     }

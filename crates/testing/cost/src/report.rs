@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::counts::{Counts, INSTRUCTIONS, NAMES};
+use crate::counts::{Counts, INSTRUCTIONS, MISSES, NAMES};
 use crate::dump::Dump;
 
 /// The cases that were counted.
@@ -22,7 +22,7 @@ impl Report {
     /// Adds a case with the dumps of its threads.
     ///
     /// # Errors
-    /// If they lack a kind of count, for example because a function has another name.
+    /// If they lack a kind of count other than cache misses, for example because a function has another name.
     pub fn add<'a>(
         &mut self,
         name: &str,
@@ -38,7 +38,9 @@ impl Report {
                 ordering += counts * f64::from(dump.thread == "data");
             }
         }
-        if let Some((missing, _)) = NAMES.iter().zip(total.0).find(|(_, count)| *count == 0.0) {
+        if let Some((missing, _)) =
+            NAMES.iter().zip(total.0).find(|(kind, count)| *count == 0.0 && **kind != NAMES[MISSES])
+        {
             return Err(format!("{name}: the dumps show no {missing}"));
         }
         self.0.push(Case { name: name.to_owned(), by_crate, total, ordering });

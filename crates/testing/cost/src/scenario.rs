@@ -80,7 +80,7 @@ pub const SCENARIOS: &[Scenario] = &[
 const READ: Case = Case::new("read-4k-32", Workload::random(0, 4096, 32), Length::Commands(3072));
 const CACHED_READ: Case = Case { name: "cached-4k-32", range_bytes: 1 << 20, ..READ };
 const WRITE: Case = Case::new("write-4k-32", Workload::random(100, 4096, 32), Length::Cycles(2));
-const LARGE_WRITE: Case = Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), Length::Cycles(1));
+const LARGE_WRITE: Case = Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), Length::Cycles(6));
 const LONE_WRITE: Case = Case::new("write-8k-1", Workload::random(100, 8192, 1), Length::Cycles(1));
 
 impl Case {

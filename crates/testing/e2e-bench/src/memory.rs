@@ -26,7 +26,6 @@ pub const MIRRORED_8K_1: Case = Case::new("mirrored-8k-1", Workload::random(100,
 
 /// The map fits in its cache. With more memory, earlier releases would not store it as tables.
 const POOL: &str = "map_memory = \"12M\"\nspin_us = 0\ndefragment = false";
-const VOLUME_BYTES: u64 = 1536 << 20;
 const CACHED_BYTES: u64 = 128 << 20;
 const FOLDER: &str = "/dev/shm";
 
@@ -54,10 +53,19 @@ fn run_nodes(suite: &mut Suite, folder: &Path, releases: &Releases) -> Result<()
         let mut site =
             Site::start(&folder.join(name), &Shape { program: program.clone(), ..Shape::default() })?;
         site.set(POOL)?;
-        let portal = site.filled_volume("bench", VOLUME_BYTES)?;
-        aged::age(suite, name, &site, &portal)?;
-        volumes.push(Volume::new(name, portal).variant(name, Condition::Aged { rounds: suite.rounds }));
         sites.push(site);
+    }
+    // Releases differ in capacity.
+    let bytes = (sites.iter().map(Site::capacity_bytes).min().unwrap_or(0) / 4 * 3) >> 20 << 20;
+    for (site, (name, _)) in sites.iter().zip(releases) {
+        suite.note(&format!(
+            "{name}: a pool of {} MiB, a volume of {} MiB",
+            site.capacity_bytes() >> 20,
+            bytes >> 20
+        ));
+        let portal = site.filled_volume("bench", bytes)?;
+        aged::age(suite, name, site, &portal)?;
+        volumes.push(Volume::new(name, portal).variant(name, Condition::Aged { rounds: suite.rounds }));
     }
     compare(suite, &[RANDOM_READ_32, RANDOM_WRITE_32, WRITE_64K], &mut volumes)?;
     for (site, volume) in sites.iter_mut().zip(&mut volumes) {

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use super::driver::{self, Kick};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::read_plan::PortableRead;
-use gemel_disk::engine::read_shared;
+use gemel_disk::engine::{is_flushed, read_shared};
 use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine, EnginePreference, Inspect, Prepare, SharedDisk};
 use gemel_threads::IoThreads;
 
@@ -113,6 +113,9 @@ impl Disk for DrivenDisk {
     }
 
     fn flush(&self) -> DiskFuture<()> {
+        if self.shared.as_deref().is_some_and(is_flushed) {
+            return Box::pin(poll_fn(|_| Poll::Ready(Ok(()))));
+        }
         self.issue(0, |disk| disk.flush())
     }
 

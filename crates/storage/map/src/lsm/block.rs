@@ -178,13 +178,16 @@ impl BlockBuilder {
     fn holds_last(&mut self) -> bool {
         let ([.., before, row], [.., fields]) = (&self.rows[..], &self.fields[..]) else { return false };
         // Of numbers below 2^63, a difference has the top bit only if it is negative.
-        let signs = |at: usize| {
-            fields[at].wrapping_sub(self.smallest[at]) | self.greatest[at].wrapping_sub(fields[at])
-        };
+        let mut any = 0;
+        for ((field, smallest), greatest) in
+            fields[LENGTH..].iter().zip(&self.smallest[LENGTH..]).zip(&self.greatest[LENGTH..])
+        {
+            any |= field.wrapping_sub(*smallest) | greatest.wrapping_sub(*field);
+        }
         let is_usual = self.is_narrow
             && row.record.place().is_some()
             && (self.greatest[START]..=self.widest[START]).contains(&row.start)
-            && (START + 1..COLUMNS).fold(0, |any, at| any | signs(at)) >> 63 == 0;
+            && any >> 63 == 0;
         let has_room =
             |runs: &Runs| Runs { count: runs.count + 1, checksums: runs.checksums + 1, ..*runs }.fits();
         if !(is_usual && (self.rows.len() <= self.room || self.runs.as_ref().is_some_and(has_room))) {

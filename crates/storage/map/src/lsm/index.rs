@@ -1,7 +1,8 @@
 //! The index of an SSTable: the first key of each data block (fence pointers) and, above the bottom level, a filter of
 //! the addresses that have rows.
 //!
-//! Keys are delta-encoded, at about two bytes per block. The [filter](super::filter) is exact, so a lookup reads only the
+//! Keys take about two bytes per block on disk, where they are delta-encoded, and four in memory.
+//! The [filter](super::filter) is exact, so a lookup reads only the
 //! runs that do have the block.
 
 use std::ops::Range;
@@ -15,18 +16,17 @@ use super::record::{Key, Row, after, ordinal};
 /// Finds the data blocks of a table that have rows for a volume's block.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
-    fences: Vec<u8>,
-    restarts: Vec<Restart>,
-    count: u32,
+    /// For each block: its distance from its group's key, and its reach in the low two bits.
+    fences: Vec<u32>,
+    groups: Vec<Group>,
     filter: Filter,
 }
 
-/// A restart point, one per [`RESTART_BLOCKS`] blocks: the previous key, and the offset at which the fences continue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Restart {
-    before: Key,
-    first: Key,
-    offset: u32,
+/// Consecutive blocks of one volume whose distances fit in 30 bits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Group {
+    key: Key,
+    blocks: Range<u32>,
 }
 
 /// The first key of a block, and how far the rows of earlier blocks reach: short of that key, to it, or beyond it.
@@ -41,55 +41,27 @@ impl Index {
     pub(super) fn push(&mut self, rows: &[Row], end: Key, has_presence: bool) {
         let Some(first) = rows.first() else { return };
         let key = (first.volume, first.start);
-        let before = self.last_key();
         let reach = match end {
             end if end > (key.0, key.1 + 1) => 2,
             end => u8::from(end > key),
         };
-        self.put_fence(before, Fence { key, reach });
+        self.put_fence(Fence { key, reach });
         if has_presence {
             self.filter.push(rows);
         }
     }
 
-    fn last_key(&self) -> Key {
-        let mut last = NO_KEY;
-        let from = self.count.saturating_sub(1) / RESTART_BLOCKS * RESTART_BLOCKS;
-        self.walk(from, |_, fence| {
-            last = fence.key;
-            true
+    fn put_fence(&mut self, Fence { key, reach }: Fence) {
+        let (block, is_near) = (self.block_count(), |group: &&mut Group| {
+            group.key.0 == key.0
+                && key.1.checked_sub(group.key.1).is_some_and(|distance| distance <= MAX_DISTANCE)
         });
-        last
-    }
-
-    fn put_fence(&mut self, before: Key, fence: Fence) {
-        if self.count.is_multiple_of(RESTART_BLOCKS) {
-            let offset = self.fences.len() as u32;
-            self.restarts.push(Restart { before, first: fence.key, offset });
+        if let Some(group) = self.groups.last_mut().filter(is_near) {
+            group.blocks.end += 1;
+            return self.fences.push(((key.1 - group.key.1) as u32) << 2 | u32::from(reach));
         }
-        let (volume, address) = fence.key;
-        let is_same = volume == before.0 && address >= before.1;
-        let flags = u64::from(fence.reach) << 1 | u64::from(!is_same);
-        if is_same {
-            put_varint(&mut self.fences, u128::from(address - before.1) << 3 | u128::from(flags));
-        } else {
-            put_varint(&mut self.fences, u128::from(address) << 3 | u128::from(flags));
-            self.fences.put_u32(volume.0);
-        }
-        self.count += 1;
-    }
-
-    /// Iterates over the fences from the restart point of block `from`, while `each` returns true.
-    fn walk(&self, from: u32, mut each: impl FnMut(u32, Fence) -> bool) {
-        let Some(restart) = self.restarts.get((from / RESTART_BLOCKS) as usize) else { return };
-        let (mut before, mut rest) = (restart.before, &self.fences[restart.offset as usize..]);
-        for block in from / RESTART_BLOCKS * RESTART_BLOCKS..self.count {
-            let Ok((fence, behind)) = read_fence(before, rest) else { return };
-            if !each(block, fence) {
-                return;
-            }
-            (before, rest) = (fence.key, behind);
-        }
+        self.groups.push(Group { key, blocks: block..block + 1 });
+        self.fences.push(reach.into());
     }
 
     /// The data blocks that would hold the rows for a key. Later blocks hold greater keys.
@@ -109,7 +81,7 @@ impl Index {
     /// The keys whose lookups may need a data block. Without an end, they reach to the end of the table.
     pub(super) fn keys_of(&self, block: u32) -> (Key, Option<Key>) {
         let candidates =
-            (block + 1..self.count).map(|later| self.fence(later)).flat_map(|key| [key, after(key)]);
+            (block + 1..self.block_count()).map(|later| self.fence(later)).flat_map(|key| [key, after(key)]);
         (self.fence(block), { candidates }.find(|key| self.blocks_of(*key).start > block))
     }
 
@@ -129,39 +101,20 @@ impl Index {
 
     /// The result of [`Self::blocks_of`], and the first key of the last of these blocks.
     fn search(&self, key: Key) -> (Range<u32>, Key) {
-        let mut restart =
-            self.restarts.partition_point(|restart| ordinal(restart.first) < ordinal(key)).saturating_sub(1);
-        loop {
-            let Some(Restart { before, offset, .. }) = self.restarts.get(restart) else {
-                return (0..0, NO_KEY);
-            };
-            let (mut start, mut end, mut last) = (None, restart as u32 * RESTART_BLOCKS, *before);
-            let mut rest = &self.fences[*offset as usize..];
-            while !rest.is_empty() {
-                // In the oldest run, nearly all fences take two bytes and have no flags.
-                let from = end;
-                while let [low, high @ ..0x80, behind @ ..] = rest
-                    && let address = last.1.wrapping_add(u64::from(low >> 3 & 0xf) | u64::from(*high) << 4)
-                    && (low & 0x87 == 0x80 && (address <= key.1 || last.0 < key.0))
-                    && last.0 <= key.0
-                {
-                    (end, last.1, rest) = (end + 1, address, behind);
-                }
-                start = if end > from { Some(end - 1) } else { start };
-                let Ok((fence, behind)) = read_fence(last, rest) else { break };
-                if ordinal(fence.key) > ordinal(key) {
-                    break;
-                }
-                let is_reached = fence.reach == 2 || fence.reach == 1 && fence.key == key;
-                start = if is_reached { start } else { Some(end) };
-                (end, last, rest) = (end + 1, fence.key, behind);
-            }
-            match start {
-                Some(start) => return (start..end, last),
-                None if end == 0 || restart == 0 => return (0..end, last),
-                None => restart -= 1,
-            }
-        }
+        let before = self.groups.partition_point(|group| ordinal(group.key) <= ordinal(key));
+        let Some(Group { key: (volume, base), blocks }) = self.groups[..before].last() else {
+            return (0..0, NO_KEY);
+        };
+        let distance =
+            if *volume == key.0 { key.1.saturating_sub(*base).min(MAX_DISTANCE) } else { MAX_DISTANCE };
+        let later = &self.fences[blocks.start as usize + 1..blocks.end as usize];
+        let last = blocks.start + later.partition_point(|fence| fence >> 2 <= distance as u32) as u32;
+        let is_reached = |block: &u32| match self.fences[*block as usize] & 3 {
+            1 => self.fence(*block) == key,
+            reach => reach == 2,
+        };
+        let first = (1..last + 1).rfind(|block| !is_reached(block)).unwrap_or(0);
+        (first..last + 1, (*volume, base + u64::from(self.fences[last as usize] >> 2)))
     }
 
     /// Whether a block may have rows for any of these addresses. `first` is its first key, if that is known.
@@ -177,31 +130,43 @@ impl Index {
 
     /// The first key of a block.
     fn fence(&self, block: u32) -> Key {
-        let mut key = NO_KEY;
-        self.walk(block, |at, fence| {
-            key = fence.key;
-            at < block
-        });
-        key
+        let (Some(Group { key: (volume, base), .. }), Some(fence)) = (
+            self.groups.get(self.groups.partition_point(|group| group.blocks.end <= block)),
+            self.fences.get(block as usize),
+        ) else {
+            return NO_KEY;
+        };
+        (*volume, base + u64::from(fence >> 2))
     }
 
     /// The number of data blocks.
     pub(super) fn block_count(&self) -> u32 {
-        self.count
+        self.fences.len() as u32
     }
 
     /// Bytes that it takes in memory.
     pub(super) fn memory(&self) -> usize {
         size_of::<Self>()
-            + self.fences.len()
-            + self.restarts.len() * size_of::<Restart>()
+            + size_of_val(&self.fences[..])
+            + size_of_val(&self.groups[..])
             + self.filter.memory()
     }
 
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
-        bytes.put_u32(self.count);
-        bytes.put_u32(self.fences.len() as u32);
-        bytes.put(&self.fences);
+        let (mut fences, mut before) = (Vec::new(), NO_KEY);
+        for (block, fence) in (0..).zip(&self.fences) {
+            let ((volume, address), reach) = (self.fence(block), u128::from(fence & 3) << 1);
+            if volume == before.0 && address >= before.1 {
+                put_varint(&mut fences, u128::from(address - before.1) << 3 | reach);
+            } else {
+                put_varint(&mut fences, u128::from(address) << 3 | reach | 1);
+                fences.put_u32(volume.0);
+            }
+            before = (volume, address);
+        }
+        bytes.put_u32(self.block_count());
+        bytes.put_u32(fences.len() as u32);
+        bytes.put(&fences);
         self.filter.encode(bytes);
     }
 
@@ -213,38 +178,16 @@ impl Index {
         let mut before = NO_KEY;
         for _ in 0..count {
             let (fence, behind) = read_fence(before, rest)?;
-            index.put_fence(before, fence);
+            index.put_fence(fence);
             (before, rest) = (fence.key, behind);
         }
         index.fences.shrink_to_fit();
-        index.restarts.shrink_to_fit();
+        index.groups.shrink_to_fit();
         Ok(Filter::decode(reader, count)?.map(|filter| Self { filter, ..index }))
     }
 }
 
-#[inline(always)]
 fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
-    // Most fences take up to three bytes.
-    let (value, rest) = match bytes {
-        [only @ 0..0x80, rest @ ..] => (u64::from(*only), rest),
-        [low @ 0x80..=0xff, high @ 0..0x80, rest @ ..] => {
-            (u64::from(low & 0x7f) | u64::from(*high) << 7, rest)
-        }
-        [low @ 0x80..=0xff, middle @ 0x80..=0xff, high @ 0..0x80, rest @ ..] => {
-            (u64::from(low & 0x7f) | u64::from(middle & 0x7f) << 7 | u64::from(*high) << 14, rest)
-        }
-        _ => return read_any_fence(before, bytes),
-    };
-    let reach = (value >> 1 & 3) as u8;
-    if value & 1 == 0 {
-        return Ok((Fence { key: (before.0, before.1.wrapping_add(value >> 3)), reach }, rest));
-    }
-    let (volume, rest) = rest.split_first_chunk().ok_or(CutShort)?;
-    Ok((Fence { key: (VolumeId(u32::from_le_bytes(*volume)), value >> 3), reach }, rest))
-}
-
-#[cold]
-fn read_any_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
     let mut reader = Reader::new(bytes);
     let value = read_varint(&mut reader)?;
     let reach = (value >> 1 & 3) as u8;
@@ -276,7 +219,7 @@ fn read_varint(reader: &mut Reader<'_>) -> Result<u128, CutShort> {
     }
 }
 
-const RESTART_BLOCKS: u32 = 16;
+const MAX_DISTANCE: u64 = (1 << 30) - 1;
 const NO_KEY: Key = (VolumeId(0), 0);
 
 #[cfg(test)]
@@ -291,6 +234,16 @@ mod tests {
         let version = Version::default();
         let record = LogRecord { version, value: MapValue::Lost, is_move: false, counts: false };
         Row { volume: VolumeId(volume), start, end: start + 1, order: 0, record }
+    }
+
+    #[test]
+    fn fences_are_stored_as_differences_with_flags() {
+        let (mut index, mut bytes) = (Index::default(), Vec::new());
+        for (volume, address, end) in [(1, 5, 0), (1, 305, 306), (2, 0, 0)] {
+            index.push(&[row(volume, address)], (VolumeId(1), end), false);
+        }
+        index.encode(&mut bytes);
+        assert_eq!(bytes, [3, 0, 0, 0, 12, 0, 0, 0, 41, 1, 0, 0, 0, 0xe2, 0x12, 1, 2, 0, 0, 0, 0, 0, 0, 0]);
     }
 
     #[test]

@@ -446,10 +446,10 @@ impl<S: TableStorage> Attempt<'_, S> {
         let Some(volume_state) = state.volumes.get(&volume) else { return Ok(Vec::new()) };
         let (mut collector, mut missing) = (self.tree.collector.borrow_mut(), Vec::new());
         collector.begin(blocks.clone(), wanted);
-        for memtable in state.memtables() {
+        state.memtables().for_each(|memtable| {
             memtable.rows_overlapping(volume, &blocks, |row| collector.take(&row, &blocks));
             collector.next_source();
-        }
+        });
         for run in state.runs.iter().rev() {
             run.for_tables_of(volume, &blocks, |table, here| {
                 let Some(summary) = table.meta.summary(volume) else { return };

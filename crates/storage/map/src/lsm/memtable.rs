@@ -195,7 +195,9 @@ impl Presence {
 
 /// Resolves rows of one block. Each survivor takes the log position of the last row with its version and kind.
 fn kept_of(rows: &[Row], history: &History, found: &mut Resolved) -> Vec<Row> {
-    resolve(&mut Vec::from_iter(rows.iter().map(|row| row.record)), history, false, found);
+    let mut records = [rows[0].record; RESOLVED_TOGETHER];
+    records.iter_mut().zip(rows).for_each(|(record, row)| *record = row.record);
+    resolve(&mut records[..rows.len()], history, false, found);
     let mut rows = rows.to_vec();
     let row_of = |kept: &LogRecord| {
         let is_same = |row: &Row| (row.record.version, row.record.is_move) == (kept.version, kept.is_move);

@@ -522,7 +522,6 @@ impl<S: TableStorage> LsmMap<S> {
         references: &mut impl References,
     ) {
         let mut state = self.tree.state.borrow_mut();
-        state.volumes.get_or_default(volume).history.keyed_since = state.keyed_since;
         state.apply(
             (volume, address.0),
             [LogRecord { is_move: true, ..LogRecord::of(entry) }],

@@ -118,7 +118,7 @@ pub(super) struct History {
     pub(super) snapshots: Vec<Version>,
     /// The version of the newest change to the volume.
     pub(super) newest: Version,
-    /// The pool's, if the volume has any moves.
+    /// The pool's, at least if the volume has any moves.
     pub(super) keyed_since: KeyedSince,
 }
 

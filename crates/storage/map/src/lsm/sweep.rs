@@ -384,7 +384,7 @@ impl<T: TableHandle> Sweep<T> {
 fn plain_row(rows: &[Row], end: u128) -> Option<(&Row, Key)> {
     let [row, next, ..] = rows else { return None };
     let is_later = ordinal(row.key()) < ordinal(next.key()) && ordinal(next.key()) < end;
-    (is_later && row.record.is_mapped()).then_some((row, next.key()))
+    (is_later && row.record.place().is_some()).then_some((row, next.key()))
 }
 
 /// Rows taken from a memtable at a time.

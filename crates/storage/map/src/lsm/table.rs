@@ -216,15 +216,12 @@ impl TableBuilder {
     #[inline(always)]
     pub(super) fn push(&mut self, row: Row, is_older: bool) {
         self.sum_up(&row, is_older);
-        self.first.get_or_insert((row.volume, row.start));
-        if !row.record.is_mapped() && self.extend(&row) {
+        if !row.record.is_mapped() && self.extend(row) {
             return self.reach(&row);
         }
         self.rows += 1;
         if !self.block.push(row) {
-            self.cut();
-            let fits = self.block.push(row);
-            assert!(fits, "a row fits a blank block");
+            self.begin_block(row);
         }
         if !row.record.is_mapped() {
             self.open.push(self.block.rows().len() - 1);
@@ -245,7 +242,7 @@ impl TableBuilder {
     }
 
     /// Extends an identical hole that ends where this one begins.
-    fn extend(&mut self, row: &Row) -> bool {
+    fn extend(&mut self, row: Row) -> bool {
         let (rows, volume) = (self.block.rows(), row.volume);
         self.open.retain(|index| rows[*index].volume == volume && rows[*index].end >= row.start);
         let same = |index: &&usize| rows[**index].end == row.start && rows[**index].record == row.record;
@@ -257,6 +254,7 @@ impl TableBuilder {
     fn sum_up(&mut self, row: &Row, is_older: bool) {
         let version = row.record.version;
         if self.volumes.last().is_none_or(|last| last.volume != row.volume) {
+            self.first.get_or_insert(row.key());
             self.volumes.push(Summary {
                 volume: row.volume,
                 smallest: version,
@@ -277,6 +275,13 @@ impl TableBuilder {
             summary.counted += u64::from(row.record.counts);
             summary.older += u64::from(is_older);
         }
+    }
+
+    #[cold]
+    fn begin_block(&mut self, row: Row) {
+        self.cut();
+        let fits = self.block.push(row);
+        assert!(fits, "a row fits a blank block");
     }
 
     /// Finishes the current block.

@@ -328,6 +328,7 @@ impl State {
         }
         let limit = self.options.mixed_regions;
         let state = self.volumes.get_or_default(volume);
+        state.history.keyed_since = self.keyed_since;
         let mixed = state.space.mixed();
         let marks_hold = state.space.holds_under(state.history.newest_snapshot());
         for (address, mut record) in (first..).zip(records) {

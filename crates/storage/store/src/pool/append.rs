@@ -129,8 +129,7 @@ impl Store {
         let mut unknown: Vec<Range<u64>> = Vec::new();
         let contents = self.parts().contents.borrow();
         let all: u64 = written.clone().map(|blocks| blocks.end - blocks.start).sum();
-        // A few blocks are cheaper to look up than the free space is to compute.
-        if all == 0 || all > 2 && self.parts().space.admits(volume, all + margin) {
+        if all == 0 || self.parts().space.admits(volume, all + margin) {
             return unknown;
         }
         let Some(state) = contents.volumes.get(&volume) else { return unknown };

@@ -130,7 +130,7 @@ mod tests {
         let place = |segment, row| Location::of_row(SegmentIndex(segment), Slot(1), row);
         let checksums = |count: u32| (0..count).map(Crc32).collect::<Vec<_>>();
         let run = |count, source| Run { first: BlockAddress(0), count, source };
-        let rows = |place, count| run(count, Source::Rows { place, checksums: checksums(count) });
+        let rows = |place, count| run(count, Source::Rows { place, checksums: Vec::into(checksums(count)) });
         let runs = vec![rows(place(1, 9), 1500), run(3, Source::Zeros), rows(place(2, 0), 2)];
         let blocks = SharedBlocks {
             source: VolumeId(1),

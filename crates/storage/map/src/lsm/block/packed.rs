@@ -1,5 +1,6 @@
 //! Reads rows from a data block in its packed form. No bytes cause a panic.
 
+use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 
 use gemel_array::Location;
@@ -24,6 +25,9 @@ pub(in crate::lsm) struct Head {
     checksums_at: Option<u16>,
     /// Some field does not fit one load, or could overflow.
     is_wide: bool,
+    /// Whether no row ends before the previous one. Finding that out pays from the second search on.
+    are_ends_sorted: OnceCell<bool>,
+    was_searched: Cell<bool>,
 }
 
 type Block = [u8; BLOCK_SIZE];
@@ -50,8 +54,18 @@ impl Head {
         let mut reader = Reader::new(bytes.get(4..BLOCK_SIZE)?);
         let [format @ (FORMAT | RUNS_FORMAT), 0] = reader.array().ok()? else { return None };
         let (count, volume) = (reader.u16().ok()?, VolumeId(reader.u32().ok()?));
-        let (bases, widths, begins) = Default::default();
-        let mut head = Self { volume, count, bases, widths, begins, checksums_at: None, is_wide: false };
+        let (bases, widths, begins, are_ends_sorted, was_searched) = Default::default();
+        let mut head = Self {
+            volume,
+            count,
+            bases,
+            widths,
+            begins,
+            checksums_at: None,
+            is_wide: false,
+            are_ends_sorted,
+            was_searched,
+        };
         for at in 0..COLUMNS {
             let column = Column::read_head(&mut reader).ok()??;
             (head.bases[at], head.widths[at]) = (column.base, column.width as u8);
@@ -75,8 +89,7 @@ impl Head {
         mut found: impl FnMut(Row),
     ) -> Option<()> {
         let block = bytes.try_into().ok()?;
-        let longest = Column { base: self.bases[LENGTH], width: self.widths[LENGTH].into() }.greatest();
-        for index in self.rows_before(block, addresses.start.saturating_sub(longest))..self.count.into() {
+        for index in self.first_candidate(block, addresses.start)..self.count.into() {
             let start = self.field(block, START, index)?;
             if start >= addresses.end {
                 break;
@@ -90,6 +103,23 @@ impl Head {
             }
         }
         Some(())
+    }
+
+    /// A row before which none reaches an address.
+    #[inline(always)]
+    fn first_candidate(&self, block: &Block, address: u64) -> usize {
+        let longest = Column { base: self.bases[LENGTH], width: self.widths[LENGTH].into() }.greatest();
+        let last_of = |row| self.field(block, START, row)?.checked_add(self.field(block, LENGTH, row)?);
+        let are_ends_sorted = || (0..self.count.into()).map(last_of).is_sorted();
+        if longest == 0
+            || !self.was_searched.replace(true)
+            || !self.are_ends_sorted.get_or_init(are_ends_sorted)
+        {
+            return self.rows_before(block, address.saturating_sub(longest));
+        }
+        (0..self.rows_before(block, address))
+            .rfind(|row| last_of(*row) < Some(address))
+            .map_or(0, |row| row + 1)
     }
 
     #[inline(always)]
@@ -109,34 +139,46 @@ impl Head {
     }
 
     fn row(&self, block: &Block, index: usize) -> Option<Row> {
-        let mut fields = self.bases;
-        for (column, field) in fields.iter_mut().enumerate() {
-            let width = usize::from(self.widths[column]);
-            if self.is_wide {
-                *field = self.field(block, column, index)?;
-            } else if width > 0 {
-                let at = usize::from(self.begins[column]) + index * width;
-                let first = (at / 8).min(BLOCK_SIZE - 8);
-                *field += u64::from_le_bytes(*block[first..].first_chunk()?) >> (at - first * 8)
-                    & !(u64::MAX << width);
-            }
-        }
-        row_of(self.volume, &fields)
+        let field = std::convert::identity(
+            #[inline(always)]
+            |column| self.field(block, column, index),
+        );
+        // Written out, so that the fields stay in registers. The fifth is unused.
+        let [start, length, epoch, sequence, kind] = [field(0)?, field(1)?, field(2)?, field(3)?, field(5)?];
+        row_of(
+            self.volume,
+            &[
+                start,
+                length,
+                epoch,
+                sequence,
+                0,
+                kind,
+                field(6)?,
+                field(7)?,
+                field(8)?,
+                field(9)?,
+                field(10)?,
+            ],
+        )
     }
 
     /// The number of rows that start before an address. Rows are sorted by their first block.
     fn rows_before(&self, block: &Block, address: u64) -> usize {
-        let (mut low, mut high, offset) =
-            (0, usize::from(self.count), address.saturating_sub(self.bases[START]));
+        let (count, offset) = (usize::from(self.count), address.saturating_sub(self.bases[START]));
         let is_before = |row| self.offset(block, START, row) < offset;
         // The oldest run mostly has one row for every address.
-        if (1..high as u64).contains(&offset) && is_before(offset as usize - 1) && !is_before(offset as usize)
+        if (1..count as u64).contains(&offset)
+            && is_before(offset as usize - 1)
+            && !is_before(offset as usize)
         {
             return offset as usize;
         }
-        while low < high {
-            let middle = (low + high) / 2;
-            if is_before(middle) { low = middle + 1 } else { high = middle }
+        let (mut low, mut size) = (0, count + 1);
+        while size > 1 {
+            let middle = low + size / 2;
+            (low, size) =
+                (std::hint::select_unpredictable(is_before(middle - 1), middle, low), size - size / 2);
         }
         low
     }

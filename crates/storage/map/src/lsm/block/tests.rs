@@ -76,12 +76,13 @@ fn rows_come_back_and_blocks_are_full() {
         assert!(seed % 2 == 0 || bytes[BLOCK_SIZE * 3 / 4..].iter().any(|byte| *byte != 0), "seed {seed}");
         assert!(is_intact(TableId(9), 3, &bytes), "seed {seed}");
         assert!(!is_intact(TableId(9), 4, &bytes) && !is_intact(TableId(8), 3, &bytes));
+        let head = Head::of(&bytes).unwrap();
         for address in expected.iter().flat_map(|row| [row.start, row.start + 1, row.end]) {
             let addresses = address..address + 1 + random.below(1 << random.below(32));
             let about = |row: &&Row| row.start < addresses.end && addresses.start < row.end;
             let about: Vec<Row> = expected.iter().filter(about).copied().collect();
             let mut found = Vec::new();
-            Head::of(&bytes).unwrap().rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
+            head.rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
             assert_eq!(found, about, "seed {seed}, {addresses:?}");
         }
         assert_eq!(decode(&bytes), Some(expected), "seed {seed}");

@@ -120,7 +120,7 @@ impl<'a> Round<'a> {
         let mut moves = std::mem::take(&mut self.moves);
         let lost = moves.iter().filter(|item| item.entry.content == Content::Lost);
         let lost: Vec<_> = lost.map(|item| (item.entry.volume, item.entry.address)).collect();
-        moves.sort_by_key(|item| (item.entry.volume, item.entry.address, item.entry.version));
+        moves.sort_by_cached_key(|item| (item.entry.volume, item.entry.address, item.entry.version));
         let count = moves.len();
         add(&relocator.env.statistics.moved_blocks, count as u64);
         let done = relocator.log.append_moves(CLEANING, moves);

@@ -29,20 +29,19 @@ pub(crate) struct CopyPin {
 impl Segments {
     /// Pins a segment for a read. The caller must know that it is in use.
     pub(crate) fn pin(&self, segment: SegmentIndex) -> SegmentPin<'_> {
-        self.table.borrow_mut().get_mut(segment).readers += 1;
+        self.table.borrow_mut().add_readers(segment, 1);
         SegmentPin { segments: self, segment }
     }
 
     /// Like [`Self::pin`].
     pub(crate) fn pin_owned(self: &Rc<Self>, segment: SegmentIndex) -> OwnedPin {
-        self.table.borrow_mut().get_mut(segment).readers += 1;
+        self.table.borrow_mut().add_readers(segment, 1);
         OwnedPin { segments: self.clone(), segment }
     }
 
     fn unpin(&self, segment: SegmentIndex) {
         let mut table = self.table.borrow_mut();
-        let info = table.get_mut(segment);
-        info.readers -= 1;
+        let info = table.add_readers(segment, -1);
         if info.readers == 0 && info.is_empty() {
             self.progress.notify(); // a checkpoint can free it now
         }

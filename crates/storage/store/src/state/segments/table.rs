@@ -403,6 +403,16 @@ impl SegmentTable {
             .0
     }
 
+    /// Changes the number of a segment's readers, on which `reclaimable` does not depend.
+    #[inline]
+    pub(super) fn add_readers(&mut self, segment: SegmentIndex, change: i32) -> &Segment {
+        let info = &mut Rc::make_mut(&mut self.chunks[segment.index() / CHUNK_SEGMENTS])
+            [segment.index() % CHUNK_SEGMENTS]
+            .0;
+        info.readers = info.readers.checked_add_signed(change).expect("each pin is released once");
+        info
+    }
+
     /// Brings `reclaimable` up to date.
     fn list_changed(&mut self) {
         let Some((index, is_listed)) = self.changed.take() else { return };
