@@ -508,7 +508,8 @@ impl Connection {
                 Err(_) => return self.refuse_login(&header, LoginFault::Malformed),
             },
         };
-        if self.is_paused() {
+        // A text request pauses a moved connection only once it is pending.
+        if self.is_paused() || matches!(meaning, PduClass::Request(..)) {
             return self.channel.receiver.begin(lengths, destination, meaning);
         }
         match self.channel.receiver.take_whole(lengths, destination) {
