@@ -125,12 +125,14 @@ impl Engine {
     }
 
     fn begin(&self, file: Arc<OpenFile>, registered: Option<Rc<RegisteredFile>>, work: Work) -> Reply {
-        let (done, reply) = reply::channel();
         match self {
-            Self::Uring(engine) => engine.begin((file, registered), work, done),
-            Self::Threads(engine) => engine.begin(file, work, done),
+            Self::Uring(engine) => {
+                let (done, reply) = reply::channel();
+                engine.begin((file, registered), work, done);
+                reply
+            }
+            Self::Threads(engine) => engine.begin(file, work),
         }
-        reply
     }
 }
 

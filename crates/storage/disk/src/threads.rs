@@ -13,16 +13,17 @@ use std::rc::Rc;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
+use futures::channel::oneshot;
 use slab::Slab;
 
 use super::engine::park;
 use super::reply;
-use super::request::{DiscardMethod, OpenFile, Progress, Segments, Work};
+use super::request::{DiscardMethod, Finished, OpenFile, Progress, Segments, Work};
 
 /// The thread engine of one data-path thread.
 pub struct ThreadEngine {
     pool: Pool,
-    waiting: RefCell<Slab<reply::Sender>>,
+    waiting: RefCell<Slab<oneshot::Sender<Finished>>>,
 }
 
 impl ThreadEngine {
@@ -40,7 +41,8 @@ impl ThreadEngine {
         let count = finished.len();
         for job in finished {
             let waiting = self.waiting.borrow_mut().remove(job.number);
-            waiting.send(job.work.finish(job.outcome));
+            // The caller may have stopped waiting. The operation is complete regardless.
+            let _ = waiting.send(job.work.finish(job.outcome));
         }
         count
     }
@@ -51,9 +53,11 @@ impl ThreadEngine {
         self.waiting.borrow().len()
     }
 
-    pub(super) fn begin(&self, file: Arc<OpenFile>, work: Work, done: reply::Sender) {
+    pub(super) fn begin(&self, file: Arc<OpenFile>, work: Work) -> reply::Reply {
+        let (done, reply) = reply::sendable_channel();
         let number = self.waiting.borrow_mut().insert(done);
         self.pool.push(Job { number, file, work, outcome: Ok(()) });
+        reply
     }
 }
 
