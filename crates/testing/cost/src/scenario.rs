@@ -33,6 +33,8 @@ enum Length {
     /// From the end of one merge into the map's oldest run to the end of a later one. Writes thus pay for exactly their share of
     /// cleaning, checkpoints and merges.
     Cycles(usize),
+    /// The same for writes that keep the merges busy. Waiting for the node to rest would count another merge, or not.
+    BusyCycles(usize),
     /// This many commands while the map has two runs, after as many to fill the caches.
     Commands(u64),
 }
@@ -70,17 +72,23 @@ pub const SCENARIOS: &[Scenario] = &[
             (Iscsi, CACHED_READ),
             (Iscsi, WRITE),
             (Nvme, WRITE),
-            (Iscsi, LONE_WRITE),
+            (Iscsi, Case { length: Length::Cycles(4), ..LONE_WRITE }),
             (Iscsi, LARGE_WRITE),
         ],
     },
-    Scenario { name: "threads", is_mirrored: false, io_threads: 2, cases: &[(Iscsi, READ), (Iscsi, WRITE)] },
+    Scenario {
+        name: "threads",
+        is_mirrored: false,
+        io_threads: 2,
+        cases: &[(Iscsi, READ), (Iscsi, Case { length: Length::Cycles(5), ..WRITE })],
+    },
 ];
 
 const READ: Case = Case::new("read-4k-32", Workload::random(0, 4096, 32), Length::Commands(3072));
 const CACHED_READ: Case = Case { name: "cached-4k-32", range_bytes: 1 << 20, ..READ };
 const WRITE: Case = Case::new("write-4k-32", Workload::random(100, 4096, 32), Length::Cycles(2));
-const LARGE_WRITE: Case = Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), Length::Cycles(6));
+const LARGE_WRITE: Case =
+    Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), Length::BusyCycles(12));
 const LONE_WRITE: Case = Case::new("write-8k-1", Workload::random(100, 8192, 1), Length::Cycles(1));
 
 impl Case {
@@ -129,14 +137,19 @@ pub fn run(folder: &Path, name: &str) -> Result<()> {
         std::fs::write(folder.join(format!("commands-{period}")), commands.to_string())
     };
     for (&(protocol, case), period) in cases() {
-        let Length::Cycles(cycles) = case.length else { continue };
+        let (Length::Cycles(cycles) | Length::BusyCycles(cycles)) = case.length else { continue };
         loads[protocol as usize].restart(case.workload, case.range_bytes, period.into());
+        if let Length::BusyCycles(_) = case.length {
+            lockstep::begin_period(WARM_UP_PERIOD);
+            write_cycles(&nodes, &mut loads[protocol as usize], case, 2)?;
+        }
         lockstep::begin_period(period);
         let commands = write_cycles(&nodes, &mut loads[protocol as usize], case, cycles)?;
         record(period, commands)?;
         progress(&format!("counted {commands} commands of {}", case.name));
     }
     lockstep::begin_period(WARM_UP_PERIOD);
+    lockstep::settle();
     write_second_run(&nodes, &mut loads)?;
     for (&(protocol, case), period) in cases() {
         let (Length::Commands(commands), load) = (case.length, &mut loads[protocol as usize]) else {
@@ -167,7 +180,9 @@ fn write_cycles(nodes: &Nodes, load: &mut Load, case: Case, cycles: usize) -> Re
     for steps in 1..=4 * VOLUME_MIB {
         run_commands(load, step)?;
         if nodes.cycles().iter().zip(&before).all(|(now, before)| now - before >= cycles) {
-            lockstep::settle();
+            if let Length::Cycles(_) = case.length {
+                lockstep::settle();
+            }
             return Ok(steps * step);
         }
     }
