@@ -140,7 +140,9 @@ impl Sites {
             }
             Some(())
         };
-        let changed = self.on(place, change).await;
+        // Only this task resumes a paused node, so it must not wait for one.
+        let is_paused = self.world(place).is_some_and(|world| world.is_paused());
+        let changed = if is_paused { None } else { self.on(place, change).await };
         self.cluster.clock.sleep(SECOND).await;
         changed
     }
@@ -245,4 +247,9 @@ fn create(is_third: bool, name: VolumeName, vm: u64, number: u64) -> Vec<Command
 fn describe(volume: VolumeName, vm: u64, number: u64) -> Command {
     let labels = [("platform".to_owned(), "pve".to_owned()), ("vm".to_owned(), vm.to_string())].into();
     Command::DescribeVolume { volume, description: Some(format!("change {number}")), labels }
+}
+
+#[test]
+fn a_platform_goes_on_while_a_node_is_paused() {
+    run(24).unwrap();
 }
