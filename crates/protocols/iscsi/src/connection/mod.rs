@@ -508,14 +508,7 @@ impl Connection {
                 Err(_) => return self.refuse_login(&header, LoginFault::Malformed),
             },
         };
-        // A text request pauses a moved connection only once it is pending.
-        if self.is_paused() || matches!(meaning, PduClass::Request(..)) {
-            return self.channel.receiver.begin(lengths, destination, meaning);
-        }
-        match self.channel.receiver.take_whole(lengths, destination) {
-            (destination, Some(is_intact)) => self.handle_whole(meaning, destination, is_intact),
-            (destination, None) => self.channel.receiver.begin(lengths, destination, meaning),
-        }
+        self.channel.receiver.begin(lengths, destination, meaning);
     }
 
     fn handle_whole(&mut self, meaning: PduClass, destination: Destination, is_intact: bool) {

@@ -174,46 +174,22 @@ impl<T> Receiver<T> {
         Ok(Some(Received::Headers { header, lengths, pdu }))
     }
 
-    /// Instead of [`Self::begin`]: receives the PDU's data if all of it has arrived. Also returns whether it is intact.
-    #[inline]
-    pub(super) fn take_whole(
-        &mut self,
-        lengths: PduLengths,
-        destination: Destination,
-    ) -> (Destination, Option<bool>) {
-        let mut incoming = Incoming { lengths, received: 0, destination, memory: () };
-        let is_intact =
-            (self.unread().len() >= lengths.data + lengths.trailer()).then(|| self.take_data(&mut incoming));
-        (incoming.destination, is_intact.flatten())
-    }
-
     fn poll_data(&mut self) -> Option<Received<T>> {
-        let mut incoming = self.incoming.take()?;
-        let Some(is_intact) = self.take_data(&mut incoming) else {
-            self.incoming = Some(incoming);
-            return None;
-        };
-        Some(Received::Whole { memory: incoming.memory, destination: incoming.destination, is_intact })
-    }
-
-    /// Whether the data is intact, once it is complete.
-    #[inline]
-    fn take_data<M>(&mut self, incoming: &mut Incoming<M>) -> Option<bool> {
+        let incoming = self.incoming.as_mut()?;
         let lengths = incoming.lengths;
-        let unread = self.unread();
+        let unread = self.ring.as_ref().map_or(&[][..], |ring| &ring[self.start..self.end]);
         let copied = unread.len().min(lengths.data - incoming.received);
         incoming.take(&unread[..copied]);
-        let is_complete = incoming.received == lengths.data;
-        let trailer = unread[copied..].get(..lengths.trailer()).filter(|_| is_complete);
-        let is_intact = trailer.map(|trailer| check_data(incoming.digest(), trailer, &lengths).is_ok());
-        let Some(is_intact) = is_intact else {
-            self.start += copied;
-            return None;
-        };
-        self.start += copied + lengths.trailer();
-        self.is_streaming &= lengths.data >= DIRECT_ABOVE;
+        self.start += copied;
+        let trailer =
+            unread[copied..].get(..lengths.trailer()).filter(|_| incoming.received == lengths.data)?;
         // Discarded data can't be checked, and needs no check.
-        Some(is_intact || matches!(incoming.destination, Destination::Discard))
+        let is_intact = matches!(incoming.destination, Destination::Discard)
+            || check_data(incoming.digest(), trailer, &lengths).is_ok();
+        self.start += lengths.trailer();
+        self.is_streaming &= lengths.data >= DIRECT_ABOVE;
+        let Incoming { memory, destination, .. } = self.incoming.take()?;
+        Some(Received::Whole { memory, destination, is_intact })
     }
 }
 
