@@ -59,3 +59,13 @@ pub(super) fn a_merge_leaves_the_segments_of_the_next_checkpoint() {
     assert_eq!(pool.block_on(parts.checkpoints.write()), Ok(()), "after {merged:?}");
     pool.read(0..768);
 }
+
+#[test]
+fn background_work_learns_of_a_last_small_write() {
+    let pool = Pool::new(4, 32, 200, StoreOptions::default());
+    pool.wait(Duration::from_secs(1));
+    let mut progress = Box::pin(pool.store.parts().env.progress.wait());
+    pool.write(VOLUME, 0..1).unwrap();
+    assert_eq!(futures::FutureExt::now_or_never(&mut progress), None, "the write itself wakes no task");
+    assert_eq!(pool.within(2 * pool.options.seal_delay, progress), Some(()));
+}
