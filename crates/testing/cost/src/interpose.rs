@@ -1,8 +1,10 @@
-//! Replaces the functions of libc through which timing reaches the data path. The linker prefers these definitions.
+//! Replaces the functions of libc through which timing and chance reach the data path. The linker prefers these definitions.
 //!
 //! Outside a lockstep, each makes the plain system call.
 
+use std::cell::Cell;
 use std::ffi::c_void;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 use libc::{c_int, c_long};
@@ -27,6 +29,23 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
     // SAFETY: the caller passes room for one timespec.
     unsafe { time.write(now) };
     0
+}
+
+/// The data path's random numbers are the same in every run. They decide hash tables' layouts and the order of ready tasks.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> isize {
+    thread_local!(static DRAWN: Cell<u64> = const { Cell::new(0) });
+    let Some(seed) = lockstep::seed() else {
+        let arguments = [buffer as c_long, length as c_long, flags.into(), 0, 0, 0];
+        return plain_syscall(libc::SYS_getrandom, arguments) as isize;
+    };
+    for index in 0..length {
+        let hash =
+            BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, DRAWN.replace(DRAWN.get() + 1)));
+        // SAFETY: the caller passes room for `length` bytes.
+        unsafe { buffer.wrapping_add(index).write(hash as u8) };
+    }
+    length as isize
 }
 
 /// An event loop of the data path waits for its turn.

@@ -81,6 +81,11 @@ pub fn now_ns() -> Option<u64> {
     ATTACHMENT.get().filter(|attachment| attachment.is_on_virtual_time).map(|_| table().now_ns.load(SeqCst))
 }
 
+/// The number so far. It shows where two runs begin to differ.
+pub fn disk_operations() -> u64 {
+    table().disk_operations.load(SeqCst)
+}
+
 pub fn count_disk_operation() {
     table().disk_operations.fetch_add(1, SeqCst);
     table().busy_turns.store(0, SeqCst);
@@ -105,6 +110,17 @@ fn advance(time_ns: u64) {
 /// Gives the calling thread the load's seat. From then on it must block only in `poll`.
 pub fn seat_load() {
     take(&table().seats[0]);
+    wait_for_whole_second();
+}
+
+/// The periods of the data path's timers divide a second. Work that begins now meets them at the same points in every run.
+fn wait_for_whole_second() {
+    wait(1000 - (table().now_ns.load(SeqCst) / TICK_NS % 1000) as c_int, |_| 0);
+}
+
+/// A number that is the same in every run, for a thread of the data path. It differs between threads, nodes and their starts.
+pub fn seed() -> Option<u64> {
+    Some(2 * seat_index()? as u64 + u64::from(callgrind::is_running()))
 }
 
 /// Frees all seats. Call it in the load's turn, after killing the nodes.
@@ -160,10 +176,18 @@ fn give_turns(table: &Table) -> ! {
 }
 
 fn seat_by_name() -> Option<&'static Seat> {
+    let seat = take(&table().seats[seat_index()?]);
+    wait_for_whole_second();
+    Some(seat)
+}
+
+fn seat_index() -> Option<usize> {
     let node = ATTACHMENT.get()?.node?;
-    let thread = std::thread::current();
-    let index = THREADS.iter().position(|name| thread.name() == Some(name))?;
-    Some(take(&table().seats[1 + node * THREADS.len() + index]))
+    // The allocator may be the caller, so this must not allocate.
+    let mut name = [0u8; 16];
+    plain_syscall(libc::SYS_prctl, [libc::PR_GET_NAME.into(), name.as_mut_ptr() as c_long, 0, 0, 0, 0]);
+    let name = name.split(|byte| *byte == 0).next()?;
+    Some(1 + node * THREADS.len() + THREADS.iter().position(|known| known.as_bytes() == name)?)
 }
 
 /// Returns in the seat's first turn.

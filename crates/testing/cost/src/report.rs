@@ -22,7 +22,7 @@ impl Report {
     /// Adds a case with the dumps of its threads.
     ///
     /// # Errors
-    /// If they lack a kind of count other than cache misses, for example because a function has another name.
+    /// If they lack a kind of count, for example because a function has another name.
     pub fn add<'a>(
         &mut self,
         name: &str,
@@ -38,8 +38,10 @@ impl Report {
                 ordering += counts * f64::from(dump.thread == "data");
             }
         }
+        // What a cached read touches fits in the simulated cache.
+        let may_lack = |kind: &str| kind == NAMES[MISSES] && name.contains("/cached-");
         if let Some((missing, _)) =
-            NAMES.iter().zip(total.0).find(|(kind, count)| *count == 0.0 && **kind != NAMES[MISSES])
+            NAMES.iter().zip(total.0).find(|(kind, count)| *count == 0.0 && !may_lack(kind))
         {
             return Err(format!("{name}: the dumps show no {missing}"));
         }
@@ -170,6 +172,15 @@ mod tests {
         assert_eq!(recorded.lines().count(), 3);
         assert_eq!(report("a/read", 200.0).unwrap().check(&recorded), Ok(()));
         assert_eq!(report("a/write", 300.0).unwrap().check(&recorded), Ok(()));
+    }
+
+    #[test]
+    fn only_a_cached_read_may_have_no_cache_misses() {
+        let by_crate = [("map".to_owned(), Counts([1000.0, 0.0, 1.0, 20.0, 4000.0]))].into();
+        let dumps = [Dump { period: 2, thread: "data".to_owned(), by_crate }];
+        let add = |name| Report::default().add(name, 10, dumps.iter());
+        assert_eq!(add("a/cached-4k"), Ok(()));
+        assert_eq!(add("a/read").unwrap_err(), "a/read: the dumps show no cache misses");
     }
 
     #[test]

@@ -116,13 +116,17 @@ pub fn counted(folder: &Path, period: u32) -> Result<u64> {
 pub fn run(folder: &Path, name: &str) -> Result<()> {
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).ok_or("unknown scenario")?;
     let began = Instant::now();
-    let progress = |what: &str| println!("[{:3} s] {name}: {what}", began.elapsed().as_secs());
+    let progress = |what: &str| {
+        let (seconds, operations) = (began.elapsed().as_secs(), lockstep::disk_operations());
+        println!("[{seconds:3} s, {operations:6} disk operations] {name}: {what}");
+    };
     lockstep::create(folder)?;
     let disks = tempfile::tempdir_in("/dev/shm")?;
     let mut nodes = Nodes::start(scenario, disks.path());
     let endpoints = nodes.create_volumes()?;
     progress("ageing");
     age(&mut log_in(&endpoints)?)?;
+    progress("aged");
     // Ageing under valgrind would take most of the time.
     std::fs::write(folder.join(AGED), "")?;
     nodes.restart();
