@@ -176,7 +176,7 @@ fn give_turns(table: &Table) -> ! {
 }
 
 fn seat_by_name() -> Option<&'static Seat> {
-    let seat = take(&table().seats[seat_index()?]);
+    let seat = seat_index().map(|index| take(&table().seats[index]))?;
     wait_for_whole_second();
     Some(seat)
 }

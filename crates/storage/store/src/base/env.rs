@@ -12,9 +12,9 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_message::Message;
 
-use crate::base::budget::Budget;
 use crate::base::options::StoreOptions;
 use crate::base::statistics::Statistics;
+use gemel_budget::Budget;
 
 /// The environment of a store's parts.
 pub(crate) struct Env {

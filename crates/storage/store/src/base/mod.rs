@@ -1,6 +1,5 @@
 //! What all layers use: the environment, settings, counters, and the way to declare a part.
 
-pub(crate) mod budget;
 pub(crate) mod env;
 pub mod mutant;
 pub(crate) mod options;

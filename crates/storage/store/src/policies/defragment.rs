@@ -16,7 +16,6 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_map::Lineage;
 use gemel_store_api::StoreError;
 
-use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::options::IdleThreshold;
 use crate::base::part;
@@ -26,6 +25,7 @@ use crate::services::relocation::{self, Destination, LookupTime, Relocator};
 use crate::state::contents::Contents;
 use crate::state::space::Space;
 use crate::state::tiers::Tiers;
+use gemel_budget::Share;
 
 part! {
     /// The task that defragments.

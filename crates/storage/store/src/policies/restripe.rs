@@ -14,7 +14,6 @@ use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::message;
 
-use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::mutant::{self, Mutant};
 use crate::base::part;
@@ -26,6 +25,7 @@ use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
 use crate::state::segments::{Segment, SegmentState, Segments};
 use crate::state::tiers::Tiers;
+use gemel_budget::Share;
 
 /// The progress of restriping, since it began or the pool was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,11 +14,11 @@ use gemel_store_api::outlook::{Compression, CompressionUsage};
 use gemel_store_api::pool::{MapDamage, RebuildPriority, TierPolicy};
 
 use super::Store;
-use crate::base::budget::Share;
 use crate::policies::restripe::RestripeProgress;
 use crate::policies::tiering::FastTierUsage;
 use crate::services::rebuild::RebuildProgress;
 use crate::services::scrub::ScrubReport;
+use gemel_budget::Share;
 
 impl Store {
     /// Known permanent damage to the map, if any.

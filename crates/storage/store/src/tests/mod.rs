@@ -2,7 +2,6 @@
 
 #[path = "../../../../testing/store-sim/src/audit.rs"]
 mod audit;
-mod budget;
 mod compaction;
 mod compression;
 mod damage;

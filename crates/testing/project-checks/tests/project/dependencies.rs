@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "initiator", "counterparts"],
     &["map"],
-    &["space", "read-cache", "map-model"],
+    &["space", "read-cache", "map-model", "budget"],
     &["format"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme"],

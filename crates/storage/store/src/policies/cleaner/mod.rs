@@ -14,7 +14,6 @@ use futures::future::{OptionFuture, join, select};
 use gemel_array::{SegmentIndex, Tier};
 use gemel_space::FOREGROUND;
 
-use crate::base::budget::{Share, Turn};
 use crate::base::env::Env;
 use crate::base::mutant::{self, Mutant};
 use crate::base::part;
@@ -24,6 +23,7 @@ use crate::services::relocation::{Relocator, Round};
 use crate::state::contents::Contents;
 use crate::state::segments::Segments;
 use crate::state::space::Space;
+use gemel_budget::{Share, Turn};
 use victims::Shortlist;
 
 part! {

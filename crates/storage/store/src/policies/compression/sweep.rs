@@ -18,8 +18,8 @@ use gemel_store_api::StoreError;
 use gemel_store_api::outlook::Compression;
 
 use super::{Compressor, Urgency};
-use crate::base::budget::Share;
 use crate::services::relocation::{Destination, LookupTime};
+use gemel_budget::Share;
 
 /// When a volume's generation was closed, and how long the pass before it took.
 #[derive(Clone, Copy)]

@@ -12,10 +12,10 @@ use gemel_store_api::StoreError;
 use gemel_store_api::pool::TierPolicy;
 
 use super::Tiering;
-use crate::base::budget::Share;
 use crate::base::statistics::add;
 use crate::services::relocation::{self, Destination, LookupTime};
 use crate::state::tiers::{REGION_BLOCKS, Region};
+use gemel_budget::Share;
 
 impl Tiering {
     pub(super) async fn run_promotion(self: Rc<Self>) {

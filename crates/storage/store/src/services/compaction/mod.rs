@@ -22,7 +22,6 @@ use gemel_message::message;
 use gemel_space::{FOREGROUND, PoolState};
 use gemel_store_api::StoreError;
 
-use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::part;
 use crate::io::log::Log;
@@ -33,6 +32,7 @@ use crate::state::segments::{SegmentState, Segments};
 use crate::state::space::Space;
 use crate::state::tables::{PoolTables, TableOwner};
 use crate::state::tiers::Tiers;
+use gemel_budget::Share;
 use ranges::RangeMerges;
 
 part! {

@@ -33,7 +33,6 @@ use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::message;
 
-use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::part;
 use crate::io::log::Log;
@@ -44,6 +43,7 @@ use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
 use crate::state::segments::{Segment, SegmentState, Segments};
 use crate::state::space::Space;
+use gemel_budget::Share;
 use segment::Outcome;
 
 /// The progress of a rebuild.

@@ -8,6 +8,9 @@
 //! - No task waits for another, and none rests for longer than [`MAX_REST`].
 //! - A rest ends as soon as the task's share becomes [`Share::ALL`].
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
@@ -20,8 +23,9 @@ use gemel_base::signal::Signal;
 use gemel_store_api::pool::RebuildPriority;
 
 /// The budget of background work.
-pub(crate) struct Budget {
-    pub(crate) priority: Cell<RebuildPriority>,
+pub struct Budget {
+    /// The administrator's choice between redundancy and the hosts' speed.
+    pub priority: Cell<RebuildPriority>,
     runtime: RuntimeHandle,
     /// Notified when a share may have changed.
     progress: Signal,
@@ -33,7 +37,7 @@ pub(crate) struct Budget {
 
 /// The part of the time that a task may work.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Share {
+pub enum Share {
     /// This much, or less if it slows hosts.
     UpTo(f64),
     /// This much in any case, because redundancy or the hosts' own speed depends on it.
@@ -42,11 +46,11 @@ pub(crate) enum Share {
 
 impl Share {
     /// For work that hosts are waiting for.
-    pub(crate) const ALL: Self = Self::Fixed(1.0);
+    pub const ALL: Self = Self::Fixed(1.0);
 }
 
 /// One step of a task. Drop it if there was nothing to do.
-pub(crate) struct Turn<'a> {
+pub struct Turn<'a> {
     budget: &'a Budget,
     began: Instant,
     /// It is in progress, and yields to hosts.
@@ -54,25 +58,26 @@ pub(crate) struct Turn<'a> {
 }
 
 /// Measures the latency of a host's command until it is dropped.
-pub(crate) struct HostCommand {
+pub struct HostCommand {
     budget: Rc<Budget>,
     began: Instant,
 }
 
 impl Budget {
-    pub(crate) fn new(runtime: RuntimeHandle, progress: Signal) -> Rc<Self> {
+    /// A budget whose rests are reviewed at each `progress` signal.
+    pub fn new(runtime: RuntimeHandle, progress: Signal) -> Rc<Self> {
         let (priority, is_stopped, tasks) = Default::default();
         let hosts = RefCell::new(HostSpeed { updated: runtime.now(), ..HostSpeed::default() });
         Rc::new(Self { priority, runtime, progress, is_stopped, tasks, hosts })
     }
 
     /// Ends all rests.
-    pub(super) fn stop(&self) {
+    pub fn stop(&self) {
         self.is_stopped.set(true);
     }
 
     /// The share that the rebuild priority gives a task. `kind` is a variant of [`Share`].
-    pub(crate) fn at_priority(&self, kind: fn(f64) -> Share) -> Share {
+    pub fn at_priority(&self, kind: fn(f64) -> Share) -> Share {
         match self.priority.get() {
             RebuildPriority::Low => kind(1.0 / 5.0),
             RebuildPriority::Normal => kind(2.0 / 3.0),
@@ -81,7 +86,7 @@ impl Budget {
     }
 
     /// Begins a step of a task that has `share` now.
-    pub(crate) fn turn(&self, share: Share) -> Turn<'_> {
+    pub fn turn(&self, share: Share) -> Turn<'_> {
         let (began, is_measured) = (self.runtime.now(), matches!(share, Share::UpTo(_)));
         self.tasks.update(|tasks| tasks + 1);
         self.hosts.borrow_mut().at(began).turns += u32::from(is_measured);
@@ -90,7 +95,7 @@ impl Budget {
 
     /// Counts a host's command. Only a few are timed, and only while there is background work.
     #[inline]
-    pub(crate) fn host_command(self: &Rc<Self>) -> Option<HostCommand> {
+    pub fn host_command(self: &Rc<Self>) -> Option<HostCommand> {
         let mut hosts = self.hosts.borrow_mut();
         hosts.commands += 1;
         (self.tasks.get() > 0 && hosts.commands.is_multiple_of(COMMANDS_PER_SAMPLE))
@@ -111,7 +116,7 @@ impl Budget {
 
 impl Turn<'_> {
     /// Ends the step, and waits until the task may take the next. The task must hold no lock, pin or reservation.
-    pub(crate) async fn rest(mut self, share: impl Fn() -> Share) {
+    pub async fn rest(mut self, share: impl Fn() -> Share) {
         self.end();
         let Budget { runtime, progress, is_stopped, .. } = self.budget;
         let ended = runtime.now();

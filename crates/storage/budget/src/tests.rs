@@ -10,7 +10,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::signal::Signal;
 use gemel_testkit::executor::Executor;
 
-use crate::base::budget::{Budget, Share};
+use crate::{Budget, Share};
 
 #[test]
 fn tasks_get_equal_time_and_less_the_more_they_slow_hosts() {
