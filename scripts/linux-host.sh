@@ -39,7 +39,7 @@ if [ "${1:-run}" = run ]; then
         -L "$tools/qemu/usr/share/qemu" -L "$tools/qemu/usr/share/seabios" \
         -kernel "$tools/vmlinuz" -initrd "$initrd" -append "console=ttyS0 panic=-1 mitigations=off quiet" \
         -serial "file:${CONSOLE:-/dev/null}" -serial stdio \
-        -netdev "user,id=net${FORWARD:+,hostfwd=tcp:127.0.0.1:$FORWARD-10.0.2.15:3260}" \
+        -netdev "user,id=net${FORWARD:+,hostfwd=tcp:${FORWARD_ADDRESS:-127.0.0.1}:$FORWARD-10.0.2.15:3260}" \
         -device virtio-net-pci,netdev=net,romfile=
 fi
 
@@ -95,7 +95,7 @@ cp /lib/udev/rules.d/*-dm*.rules /lib/udev/rules.d/*scsi*.rules /lib/udev/rules.
     /lib/udev/rules.d/60-persistent-storage.rules /lib/udev/rules.d/50-udev-default.rules root/usr/lib/udev/rules.d/
 
 modules="virtio_pci virtio_net iscsi_tcp sd_mod sg dm_multipath dm_service_time scsi_dh_alua ext4 crc32c_generic nbd
-    xfs loop overlay nvme_tcp sha512_generic dh_generic"
+    xfs loop overlay nvme_tcp sha512_generic dh_generic iscsi_target_mod target_core_file"
 [ -d host/lib/modules ] || { mkdir -p host/lib && mv host/usr/lib/modules host/lib; }
 version=$(ls host/lib/modules)
 depmod -b host "$version"

@@ -88,10 +88,11 @@ elif [ "$1" != demo ] && [ "$1" != site ]; then
     # For the Proxmox plugin.
     need perlcritic libperl-critic-perl
     /usr/bin/perl -MJSON -e 1 2>/dev/null || missing="$missing libjson-perl"
+    # The array that is migrated from, and the benchmarks' peer. The tests run the program directly.
+    need tgtd tgt
     # A mail server for alerts.
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || missing="$missing python3-aiosmtpd"
 fi
-[ "$1" != bench ] || need tgtd tgt
 # To let days pass in the site test.
 case "$1" in site | test) ls /usr/lib/*/faketime/libfaketimeMT.so.1 >/dev/null 2>&1 || missing="$missing libfaketime" ;; esac
 

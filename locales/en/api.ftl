@@ -80,3 +80,4 @@ scope-limit = raise or remove a volume's limits as an operator
 scope-other-volume = a volume outside the token's scope prevents this, such as a clone or the holder of a LUN
 event-severity-unknown = "{ $severity }" is no severity: use info, warning or error
 move-reason-rebalance = automatic rebalancing
+migration-plan-node-down = Node { $node } is not reachable, so its access to the source was not checked.

@@ -752,3 +752,27 @@ console-second-factor-show = Show the QR code and the key
 console-second-factor-is-on = Signing in needs a code from your authenticator app.
 console-second-factor-changed = The second factor has been changed. Your other sessions have ended.
 console-reset-second-factor = Remove second factor
+console-plan = Plan
+console-start-plan = Start
+console-nothing-changed-yet = Nothing has been changed yet
+console-migrate-title = Take over a disk
+console-migrate-help = Stop the disk's hosts first. The source is iscsi://HOST/TARGET/LUN, or a device or raw file on the nodes.
+console-migrate-local = Keep the volume on this node only
+console-migrate-force = Go on although the source shows another user, has unreadable areas or was written
+console-migration = Migration
+console-migration-settings = Change settings
+console-migration-source = Source
+console-migration-limit = Copy limit per second
+console-migration-copying = Copying
+console-migration-comparing = Comparing
+console-migration-finishing = Finishing
+console-migration-done = Done; the source can be unplugged
+console-source-user = CHAP user at the source
+console-source-secret = CHAP secret at the source
+console-mirror-on = Turn the mirror on
+console-mirror-off = Turn the mirror off
+console-done-migrate = Volume { $name } is usable. Its page shows the progress of the copy.
+console-pair-title = Form a pair
+console-pair-addresses = IP addresses of this node for the other machines
+console-pair-peer = Other node, as NAME=IP
+console-pair-witness = Witness, as NAME=IP

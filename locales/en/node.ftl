@@ -123,3 +123,4 @@ pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only cra
 post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume
 import-unfinished = the import into volume { $volume } has not finished
 move-reason-administrator = an administrator requested it
+pairing-addresses-invalid = each machine needs one or two addresses of its own; a node also uses the port two above

@@ -74,3 +74,5 @@ safe-host-key = No data is affected. The host keeps the sessions that it has.
 safe-duplicate-namespace = No data is affected while both mappings stay.
 safe-host-limit = No data is affected. Hosts that are logged in keep their sessions.
 safe-policy-failed = The volumes and their earlier snapshots are unaffected.
+safe-migrating = all that hosts have written to the volume, and all that is copied. The rest is only on the source.
+safe-migration-stopped = all that hosts have written to the volume. Reads of uncopied data wait or fail.

@@ -80,3 +80,4 @@ scope-limit = relever ou supprimer les limites d’un volume en tant qu’opéra
 scope-other-volume = un volume hors de la portée du jeton l’empêche, par exemple un clone ou le détenteur d’un LUN
 event-severity-unknown = « { $severity } » n’est pas une gravité : utilisez info, warning ou error
 move-reason-rebalance = rééquilibrage automatique
+migration-plan-node-down = Le nœud { $node } est injoignable ; son accès à la source n’a pas été vérifié.

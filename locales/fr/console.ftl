@@ -752,3 +752,27 @@ console-second-factor-show = Afficher le code QR et la clé
 console-second-factor-is-on = La connexion demande un code de votre application d’authentification.
 console-second-factor-changed = Le second facteur a été modifié. Vos autres sessions sont terminées.
 console-reset-second-factor = Retirer le second facteur
+console-plan = Plan
+console-start-plan = Démarrer
+console-nothing-changed-yet = Rien n’a encore été modifié
+console-migrate-title = Reprendre un disque
+console-migrate-help = Arrêtez d’abord les hôtes du disque. La source est iscsi://HÔTE/CIBLE/LUN, ou un périphérique ou fichier brut sur les nœuds.
+console-migrate-local = Garder le volume sur ce nœud seulement
+console-migrate-force = Continuer même si la source montre un autre utilisateur, a des zones illisibles ou a été modifiée
+console-migration = Migration
+console-migration-settings = Modifier les réglages
+console-migration-source = Source
+console-migration-limit = Limite de copie par seconde
+console-migration-copying = Copie
+console-migration-comparing = Comparaison
+console-migration-finishing = Finalisation
+console-migration-done = Terminé ; la source peut être débranchée
+console-source-user = Utilisateur CHAP de la source
+console-source-secret = Secret CHAP de la source
+console-mirror-on = Activer le miroir
+console-mirror-off = Désactiver le miroir
+console-done-migrate = Le volume { $name } est utilisable. Sa page montre la progression de la copie.
+console-pair-title = Former une paire
+console-pair-addresses = Adresses IP de ce nœud pour les autres machines
+console-pair-peer = Autre nœud, sous la forme NOM=IP
+console-pair-witness = Témoin, sous la forme NOM=IP

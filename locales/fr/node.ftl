@@ -123,3 +123,4 @@ pre-snapshot-command-failed = l’instantané { $snapshot } de { $volumes } n’
 post-snapshot-command-failed = la commande post-instantané a échoué pour l’instantané { $snapshot } de { $volumes } : { $reason }. Des hôtes sont peut-être encore figés : s’assurer qu’ils reprennent leur activité
 import-unfinished = l’import dans le volume { $volume } n’est pas terminé
 move-reason-administrator = un administrateur l’a demandé
+pairing-addresses-invalid = chaque machine a besoin d’une ou deux adresses propres ; un nœud utilise aussi le port supérieur de deux

@@ -74,3 +74,5 @@ safe-host-key = Aucune donnée n’est touchée. L’hôte garde ses sessions en
 safe-duplicate-namespace = Aucune donnée n’est touchée tant que les deux accès restent en place.
 safe-host-limit = Aucune donnée n’est touchée. Les hôtes connectés gardent leurs sessions.
 safe-policy-failed = Les volumes et leurs instantanés antérieurs ne sont pas touchés.
+safe-migrating = tout ce que les hôtes ont écrit dans le volume et tout ce qui est copié. Le reste n’est que sur la source.
+safe-migration-stopped = tout ce que les hôtes ont écrit dans le volume. Les lectures de données non copiées attendent ou échouent.

@@ -73,6 +73,65 @@ fn three_machines_become_a_cluster_that_hosts_use_and_either_node_manages() {
     site.wait_until_all_vote();
 }
 
+#[test]
+fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
+    use crate::support::host::{Host, Load};
+
+    let mut site = Site::new();
+    let words = |line: &str| Vec::from_iter(line.split(' ').map(str::to_owned));
+    succeed(gemel(&[words("cluster init main --name a --single"), site.local_options("a")].concat()));
+    site.format("a");
+    site.start("a");
+    site.wait_for("a");
+    let run = |site: &Site, node, line: &str| site.gemel(node, &Vec::from_iter(line.split(' ')));
+    let volume = |site: &Site, node| {
+        serde_json::from_str::<Value>(&succeed(run(site, node, "volume show data --json"))).unwrap()
+    };
+    succeed(run(&site, "a", "volume create data --size 8M"));
+    succeed(run(&site, "a", "access allow data *"));
+    set_chap(&site, "a");
+    let ([a, b, w], before) = (["a", "b", "w"].map(|machine| site.address(machine)), volume(&site, "a"));
+    let mut host = Host::new(
+        "load",
+        "iqn.2026-11.io.gemel:main:data",
+        [&a, &b].map(|own| format!("{own}:3260").parse().unwrap()),
+        0..256,
+    );
+    host.fill();
+    succeed(run(&site, "a", "snapshot create data@first"));
+    let load = Load::start(vec![host], || ());
+
+    assert!(
+        !run(&site, "a", &format!("cluster pair --address {a} --peer a={b} --witness w={w}"))
+            .status
+            .success()
+    );
+    let pair = format!("cluster pair --address {a} --peer b={b} --witness w={w} --json");
+    let tokens = succeed(run(&site, "a", &pair));
+    load.wait_for_more();
+    assert!(!run(&site, "a", &pair).status.success());
+    for (machine, line) in ["w", "b"].into_iter().zip(tokens.lines()) {
+        succeed(site.join(
+            machine,
+            serde_json::from_str::<Value>(line).unwrap()["token"].as_str().unwrap(),
+            machine == "w",
+        ));
+    }
+    site.format("b");
+    site.start("b");
+    site.start("w");
+    site.wait_until_all_vote();
+    succeed(run(&site, "a", "volume set data --mirror on"));
+    wait_until("the volume is in sync", || volume(&site, "a")["state"] == "in-sync");
+    site.kill("a");
+    load.finish();
+    log_in_by_chap(&site, "b");
+    assert_eq!(volume(&site, "b")["wwid"], before["wwid"]);
+    assert!(succeed(run(&site, "b", "snapshot list data")).contains("first"));
+    let log = std::fs::read(site.file("w", "state").join(gemel_peer::log_file::LOG_NAME)).unwrap();
+    assert!(!String::from_utf8_lossy(&log).contains(SECRET), "the witness gets only sealed secrets");
+}
+
 /// Sets a host's CHAP secret, which both nodes then require.
 fn set_chap(site: &Site, node: &str) {
     let file = site.folder.path().join("secret");

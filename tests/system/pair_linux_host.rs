@@ -134,3 +134,51 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
     );
     println!("{} files were written and are there", written(&mut host));
 }
+
+#[test]
+#[ignore = "emulates a machine for minutes; make test-full runs it"]
+fn a_file_system_moves_from_lio_through_an_outage_and_a_failover() {
+    let Some(rooms) = Rooms::build_or_skip() else { return };
+    let mut host = LinuxHost::serving_rooms(&rooms);
+    let cluster = Cluster::start_on(Network::Rooms(rooms), ClusterSettings::default());
+    host.read_until("ready");
+    host.run("ip route add 10.77.0.0/16 via 10.0.2.2");
+    let (target, array) = ("iqn.2003-01.org.linux-iscsi:old", "/sys/kernel/config/target");
+    let group = format!("{array}/iscsi/{target}/tpgt_1");
+    host.run(&format!(
+        "mkdir /tmp/files; for n in 1 2 3; do head -c 1m /dev/urandom >/tmp/files/old$n; done
+        mkfs.ext4 -q -d /tmp/files /tmp/old 32M; md5sum /tmp/old >/tmp/sum; mount -t configfs none /sys/kernel/config
+        mkdir -p {array}/core/fileio_0/old {group}/lun/lun_0 {group}/np/0.0.0.0:3260; cd {array}/core/fileio_0/old
+        echo fd_dev_name=/tmp/old,fd_dev_size=33554432 >control; echo 0123abcd >wwn/vpd_unit_serial; echo 1 >enable
+        ln -s $PWD {group}/lun/lun_0/old; cd {group}
+        echo 0 >attrib/authentication; echo 1 >attrib/generate_node_acls; echo 1 >enable; cd /"
+    ));
+    // Each node reaches one of the portals.
+    let url = format!("iscsi://10.77.5.4,10.77.6.4/{target}/0");
+    cluster.administer("a", &["volume", "migrate", &url, VOLUME, "--limit", "4K", "--primary", "a"]);
+    cluster.administer("a", &["access", "allow", VOLUME, "*"]);
+    cluster.wait_in_sync("a", VOLUME);
+    log_in(&mut host, &cluster);
+    host.run(
+        "until [ -b /dev/mapper/3* ]; do sleep 1; done; ln -s /dev/mapper/3* /volume; mount /volume /mnt",
+    );
+    host.run("cmp /mnt/old1 /tmp/files/old1; yes new | head -c 1m | tee /mnt/new >/tmp/files/new; sync");
+
+    host.run(&format!("echo 0 >{group}/enable; (cmp /mnt/old2 /tmp/files/old2 && echo same || echo failed) >/tmp/read 2>&1 &"));
+    cluster.wait_until("the outage is reported", || cluster.alerts("a").contains("cannot go on"));
+    cluster.kill("a");
+    cluster.wait_until("node b serves", || cluster.volume("b", VOLUME, "primary") == "b");
+    assert_eq!(host.run("sleep 10; cat /tmp/read"), "", "the read waits");
+    assert_eq!(
+        host.run(&format!("echo 1 >{group}/enable; until [ -s /tmp/read ]; do sleep 1; done; cat /tmp/read")),
+        "same\n"
+    );
+
+    cluster.spawn("a");
+    cluster.wait_in_sync("b", VOLUME);
+    cluster.administer("b", &["volume", "migrate", VOLUME, "--limit", "0", "--wait"]);
+    host.run(&format!(
+        "echo 0 >{group}/enable; umount /mnt; echo 3 >/proc/sys/vm/drop_caches; e2fsck -fn /volume 2>&1; mount /volume /mnt
+        for file in old1 old2 old3 new; do cmp /mnt/$file /tmp/files/$file; done; md5sum -c /tmp/sum"
+    ));
+}

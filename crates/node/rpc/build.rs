@@ -41,8 +41,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let management = descriptors.file.iter().find(|file| file.package() == &PACKAGE[1..]);
     let management = management.ok_or("there is no management service")?.clone();
     let withheld = ["ChapCredential", "JoinToken", "Backup", "MailAlert", "WebhookAlert"];
-    let secret =
-        ["ApiToken", "AddUserRequest", "SetPasswordRequest", "UserAccess", "RemoteToken", "AddRemoteRequest"];
+    let secret = [
+        "ApiToken",
+        "AddUserRequest",
+        "SetPasswordRequest",
+        "UserAccess",
+        "RemoteToken",
+        "AddRemoteRequest",
+        "MigrateVolumeRequest",
+        "CheckSourceRequest",
+    ];
     let mut builder = tonic_prost_build::configure()
         .btree_map(".")
         // Secrets must not reach a log through `{:?}`.

@@ -220,6 +220,10 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
     /// replica would keep old data or zeros for them.
     async fn check_suspects(&self, blocks: &Range<u64>, stages: &Stages) -> Result<(), StoreError> {
         let (local, volume) = (&self.local, self.volume.id());
+        // The same holds for uncopied blocks whose source the cluster no longer knows.
+        if let Err(error @ StoreError::Offline) = local.check_changes(volume, stages.common(), 0..0) {
+            return Err(error);
+        }
         let end = blocks.end.min(self.volume.size_bytes().div_ceil(BLOCK_SIZE as u64));
         let suspects =
             local.suspect_blocks(volume).into_iter().map(|own| own.start.max(blocks.start)..own.end.min(end));

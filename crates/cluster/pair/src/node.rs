@@ -74,6 +74,8 @@ pub(super) struct Shared<S: Restore + 'static> {
     local_replicas: RefCell<BTreeMap<VolumeId, Rc<LocalReplica<S>>>>,
     /// Volumes whose number belongs to a different volume in the store.
     excluded: RefCell<BTreeSet<VolumeId>>,
+    /// Volumes whose replica is being shut down.
+    ending: RefCell<BTreeSet<VolumeId>>,
     pub(super) replicas: Replicas<S>,
     /// The connection that carries this node's mirror streams, and since when it has been down.
     link: RefCell<Option<Rc<dyn ReplicaLink>>>,
@@ -125,6 +127,7 @@ impl<S: LocalStore + 'static> Node<S> {
                 services,
                 local_replicas: RefCell::default(),
                 excluded: RefCell::default(),
+                ending: RefCell::default(),
                 replicas,
                 link: RefCell::default(),
                 unlinked_since,
@@ -160,13 +163,29 @@ impl<S: LocalStore + 'static> Node<S> {
         for record in mirrored.filter(|record| self.shared.may_replicate(record)) {
             self.shared.replica(record).take_record(record);
         }
-        let has_ended =
-            |id: &VolumeId| state.volume_by_id(*id).is_none_or(|record| record.recovery.is_some());
+        let has_ended = |id: &VolumeId| {
+            state
+                .volume_by_id(*id)
+                .is_none_or(|record| record.recovery.is_some() || record.redundancy == Redundancy::Local)
+        };
         for id in changed.iter().copied().filter(has_ended) {
             let Some(replica) = self.shared.local_replicas.borrow_mut().remove(&id) else { continue };
-            let services = &self.shared.services;
-            services.runtime.spawn(Box::pin(async move { replica.end().await }));
+            let shared = self.shared.clone();
+            shared.ending.borrow_mut().insert(id);
+            services.runtime.spawn(Box::pin(async move {
+                replica.end().await;
+                // An error means that the store no longer accepts writes.
+                let _ = shared.replicas.end(id).await;
+                shared.ending.borrow_mut().remove(&id);
+            }));
         }
+    }
+
+    /// Whether the node takes part in mirroring a volume, or still has I/O of that in flight.
+    #[must_use]
+    pub fn has_replica(&self, volume: VolumeId) -> bool {
+        self.shared.local_replicas.borrow().contains_key(&volume)
+            || self.shared.ending.borrow().contains(&volume)
     }
 
     /// Excludes a volume: the store's data under its number is neither served nor overwritten.

@@ -350,7 +350,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         is_possible
     }
 
-    /// Shuts the replica down after the volume was deleted.
+    /// Shuts the replica down after the volume was deleted or became local.
     pub(super) async fn end(&self) {
         let _guard = self.transition_lock.lock().await;
         self.stop_serving().await;
@@ -468,7 +468,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let _guard = self.transition_lock.lock().await;
         self.raise_promise(epoch);
         self.stop_serving().await;
-        if self.promised.get() > epoch {
+        if self.promised.get() > epoch || self.has_ended.get() {
             return; // a newer epoch is about to arrive
         }
         let refuse = |why: Message| self.report_problem(node, record, &why);

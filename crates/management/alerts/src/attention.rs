@@ -115,6 +115,10 @@ kinds! {
     Rehearsal = "rehearsal",
     /// Long work other than a resync or a rebuild makes no progress.
     WorkStalled = "work-stalled",
+    /// A volume depends on the disk that it is migrated from.
+    Migrating = "migrating",
+    /// That disk is unavailable or has changed, or the copy cannot go on.
+    MigrationStopped = "migration-stopped",
 }
 
 impl Kind {

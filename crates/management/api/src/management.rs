@@ -12,6 +12,7 @@ mod events;
 mod forwarding;
 mod groups;
 mod hosts;
+mod migrations;
 mod people;
 mod platforms;
 mod policies;

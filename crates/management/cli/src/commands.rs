@@ -124,6 +124,9 @@ async fn run_cluster(endpoints: Endpoints<'_>, output: Output, verb: ClusterVerb
             let stopped = client().await?.shutdown_cluster(ShutdownClusterRequest { force }).await?;
             return output.one(stopped.get_ref(), show::cluster_shutdown);
         }
+        ClusterVerb::Pair(arguments) => {
+            return cluster::pair::run(async || client().await, output, arguments).await;
+        }
         ClusterVerb::Token { name, valid } => {
             let request =
                 CreateJoinTokenRequest { name: name.to_string(), valid_seconds: valid.as_secs().max(1) };

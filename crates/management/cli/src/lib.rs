@@ -29,6 +29,8 @@ mod local_socket;
 mod locate;
 mod manifests;
 mod manual;
+mod migrate;
+mod plan;
 mod policy;
 mod portals;
 mod prompt;

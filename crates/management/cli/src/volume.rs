@@ -9,13 +9,14 @@ use super::args::{Tier, VolumeVerb, word};
 use super::client::{Client, require_format};
 use super::commands::Output;
 use super::error::CliError;
+use super::plan::PlanOptions;
 use super::{host, image, prompt, selection, show};
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::{
     AdoptVolumesRequest, CreateVolumeRequest, DeleteVolumeRequest, DeleteVolumeResponse, DetachCloneRequest,
     GetVolumeRequest, ListChapRequest, ListVolumesRequest, MoveVolumeRequest, PurgeVolumeRequest,
-    RebalanceVolumesRequest, RenameVolumeRequest, ResizeVolumeRequest, SetVolumeHomeRequest,
-    SetVolumeRequest, UndeleteVolumeRequest, Volume, VolumeMove,
+    RebalanceVolumesRequest, RenameVolumeRequest, ResizeVolumeRequest, SetMirrorRequest,
+    SetVolumeHomeRequest, SetVolumeRequest, UndeleteVolumeRequest, Volume, VolumeMove,
 };
 use gemel_rpc::time::show_seconds;
 use gemel_service::terminal;
@@ -52,8 +53,17 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             };
             with_tier(client.create_volume(request).await?, tier)?
         }
+        VolumeVerb::Migrate(arguments) => return super::migrate::run(client, output, arguments).await,
+        VolumeVerb::Set { names, mirror: Some(setting), plan, .. } => {
+            return set_mirror(client, output, &names, setting.eq_ignore_ascii_case("on"), plan).await;
+        }
+        VolumeVerb::Set { plan, .. } if plan.dry_run => {
+            return Err(CliError::usage("--dry-run needs --mirror"));
+        }
         VolumeVerb::Set {
             names,
+            mirror: None,
+            plan: _,
             iops,
             bandwidth,
             quota,
@@ -182,6 +192,28 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         }
     };
     output.one(&volume.into_inner(), show::volume)
+}
+
+async fn set_mirror(
+    client: &mut Client,
+    output: Output,
+    typed: &[String],
+    is_on: bool,
+    plan: PlanOptions,
+) -> Result<(), CliError> {
+    selection::each(selection::names(client, typed, false).await?, async |name: String| {
+        let call = async |dry_run| {
+            client.set_mirror(SetMirrorRequest { name: name.clone(), mirrored: Some(is_on), dry_run }).await
+        };
+        if plan.run(output, call).await?.is_none() {
+            return Ok(());
+        }
+        let state = if is_on { "mirrored; `gemel status` shows the resync" } else { "local" };
+        output.one(client.get_volume(GetVolumeRequest { name }).await?.get_ref(), |own| {
+            format!("{}: {state}\n", own.name)
+        })
+    })
+    .await
 }
 
 /// Runs a call for each selected volume, among the live or the deleted ones. Several get a line each, not a page.

@@ -23,7 +23,7 @@ use gemel_rpc::schema::{self, Call, ReadError};
 /// The number of results that the notice of a bulk action lists.
 const LISTED_RESULTS: usize = 8;
 /// The last parts of the names of fields that are never kept.
-const SECRETS: [&str; 6] = ["password", "secret", "token", "present", "again", "code"];
+const SECRETS: [&str; 7] = ["password", "secret", "chap_secret", "token", "present", "again", "code"];
 
 /// A form with a valid CSRF token.
 pub struct Submission {
@@ -196,7 +196,7 @@ impl Submission {
         Ok(self.finish(failed.is_empty(), notice, back(self.fields.get("back"), true)))
     }
 
-    fn read(&self, call: &Call) -> Result<Map<String, Value>, ReadError> {
+    pub(crate) fn read(&self, call: &Call) -> Result<Map<String, Value>, ReadError> {
         let fields = self.fields.request().map(|(name, value)| match value.trim().strip_prefix('+') {
             Some(growth) if call.name == "resize_volume" && name == "size_bytes" => ("add_bytes", growth),
             _ => (name, value),

@@ -28,9 +28,11 @@ mod list;
 pub mod listener;
 mod locale;
 pub mod metrics;
+mod migration_part;
 mod monitoring;
 mod node_page;
 mod picture;
+mod plan_page;
 mod policy_page;
 mod present;
 mod recovery_card;
@@ -107,6 +109,7 @@ pub fn router(console: Console) -> Router {
         .route("/top", get(top_page::top))
         .route("/disks", get(disk_page::disks))
         .route("/disks/expand", get(expansion_page::leave).post(expansion_page::preview))
+        .route("/plan/{call}", get(plan_page::leave).post(plan_page::preview))
         .route("/nodes", get(node_page::nodes))
         .route("/policies", get(policy_page::policies))
         .route("/download/{what}", post(downloads::download))

@@ -67,6 +67,7 @@ static FRENCH: Catalog = Catalog::new(
         include_str!("../../../../locales/fr/disk.ftl"),
         include_str!("../../../../locales/fr/array.ftl"),
         include_str!("../../../../locales/fr/store-api.ftl"),
+        include_str!("../../../../locales/fr/source.ftl"),
         include_str!("../../../../locales/fr/store.ftl"),
         include_str!("../../../../locales/fr/replication.ftl"),
         include_str!("../../../../locales/fr/volume.ftl"),

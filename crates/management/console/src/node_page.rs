@@ -45,6 +45,13 @@ pub async fn nodes(page: Page) -> Result<Response, Unavailable> {
             (page.dialog("change_settings", "console-cluster-settings-title", "console-save").for_administrators().field(automatic))
             (download("console-backup-title", "/download/backup").help("console-backup-help"))
         }
+        @if page.console.control.config.pair.is_none() {
+            (super::plan_page::dialog(&page, "form_pair", "console-pair-title").for_administrators().fields([
+                Field::text("addresses", "console-pair-addresses"),
+                Field::text("peer", "console-pair-peer"),
+                Field::text("witness", "console-pair-witness"),
+            ]))
+        }
         (page.dialog("change_settings", "console-compression-title", "console-save").for_administrators().help("console-compression-help")
             .field(super::volume_page::compression_field(&page, "console-compress-new-volumes", cluster.compress())))
         (download("console-bundle-title", "/download/support").help("console-bundle-help"))

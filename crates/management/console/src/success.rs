@@ -136,6 +136,7 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "replace_disk" => message!("console-done-replace-disk", path),
         "change_spare" if is_set("keep") => message!("console-done-add-spare", path),
         "change_spare" => message!("console-done-remove-spare", path),
+        "migrate_volume" => message!("console-done-migrate", name),
         "expand_pool" => message!("console-done-expand", node),
         "control_scrub" if given("action") == "stop" => message!("console-done-stop-scrub", node),
         "control_scrub" => message!("console-done-start-scrub", node),

@@ -52,7 +52,7 @@ pub async fn volumes(page: Page) -> Result<Response, Unavailable> {
             (table)
         }
     };
-    let actions = html! { (present::dialog(&page).primary()) (create_dialog(&page)) (bulk_dialog(&page)) };
+    let actions = html! { (present::dialog(&page).primary()) (create_dialog(&page)) (super::migration_part::dialog(&page)) (bulk_dialog(&page)) };
     Ok(page.respond(Content { actions, ..Content::live(title, main) }))
 }
 

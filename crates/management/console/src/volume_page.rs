@@ -10,6 +10,8 @@ use super::dialog::{Dialog, Field};
 use super::host_pages::{access_mode, connected_part, rejected_logins_part, revoke_dialog};
 use super::html::cell;
 use super::layout::{Content, Page};
+use super::migration_part::migration_part;
+use super::plan_page;
 use super::replication_page;
 use super::snapshot_part::{clone_dialog, create_dialog, snapshot_parts, snapshots_of};
 use super::top_page::throughput;
@@ -18,8 +20,8 @@ use super::widgets::{badge, card, facts, meter, node_name, row_actions, volume_l
 use super::{host_commands, present};
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
-    AccessEntry, GetVerificationRequest, GetVolumeRequest, ListAccessRequest, ListHostsRequest, Node,
-    NodeState, Volume, VolumeState,
+    AccessEntry, GetVerificationRequest, GetVolumeRequest, ListAccessRequest, ListHostsRequest,
+    ListMigrationsRequest, Node, NodeState, Volume, VolumeState,
 };
 use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_duration;
@@ -36,11 +38,12 @@ pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
         }
     };
     let name = &volume.name;
-    let (snapshots, access, hosts, verification) = tokio::join!(
+    let (snapshots, access, hosts, verification, migrations) = tokio::join!(
         snapshots_of(&page.console, name),
         calls.list_access(Request::new(ListAccessRequest { volume: name.clone() })),
         calls.list_hosts(Request::new(ListHostsRequest { volume: name.clone() })),
         calls.get_verification(Request::new(GetVerificationRequest { name: name.clone() })),
+        calls.list_migrations(Request::new(ListMigrationsRequest { volume: name.clone() })),
     );
     let access = access.map(|listed| listed.into_inner().entries).unwrap_or_default();
     let hosts = hosts.map(|listed| listed.into_inner().hosts).unwrap_or_default();
@@ -58,6 +61,7 @@ pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
             }))
         }
         @if !hosts.is_empty() { (card(page.label("console-connected-hosts"), "", connected_part(&page, hosts.iter().collect()))) }
+        @for own in migrations.iter().flat_map(|listed| &listed.get_ref().migrations) { (migration_part(&page, own)) }
         (snapshot_parts(&page, &volume, &snapshots.unwrap_or_default()))
         @if let Ok(own) = &verification { (verification_part(&page, own.get_ref())) }
         (card(page.label("console-manage-volume"), "", row_actions(settings(&page, &volume))))
@@ -282,6 +286,11 @@ fn settings(page: &Page, volume: &Volume) -> Markup {
         (dialog(page, volume, "set_volume", "console-tier-policy-title", "console-save").field(tier_field(page).value(&volume.tier)))
         (dialog(page, volume, "set_volume", "console-compression-title", "console-save").help("console-compression-help")
             .field(compression_field(page, "console-compression", volume.compress())))
+        @if volume.mirrored() {
+            (plan_page::dialog(page, "set_mirror", "console-mirror-off").for_administrators().hidden("name", name).hidden("mirrored", false))
+        } @else if page.status.nodes.len() > 1 {
+            (plan_page::dialog(page, "set_mirror", "console-mirror-on").hidden("name", name).hidden("mirrored", true))
+        }
         @if volume.detach.is_some() {
             (page.button("detach_clone", "console-cancel-detach").hidden("name", name).hidden("cancel", true))
         } @else if !volume.origin.is_empty() && !volume.snapshot_export {

@@ -75,8 +75,10 @@ async fn check_features(config: &Config) -> Vec<String> {
 /// Checks that the saved control state belongs to this node. Returns it, if it can be read.
 fn check_state(config: &Config, saved: &Inspection) -> Result<Option<Arc<ControlState>>, Failure> {
     match (&saved.control, &config.pair) {
-        (Some(_), Some(_)) => Err(single_node_state(config)),
-        (Some(bytes), None) => {
+        (Some(_), Some(_)) if !gemel_node::pairing::section_path(&config.state_dir).exists() => {
+            Err(single_node_state(config))
+        }
+        (Some(bytes), _) => {
             let state = ControlState::decode(bytes)?;
             check_names(&state, &config.cluster, &config.node)?;
             Ok(Some(Arc::new(state)))

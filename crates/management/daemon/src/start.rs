@@ -293,6 +293,8 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         spawn_on(&control.imports, async |own| own.expire_export_snapshots().await),
         spawn_on(&control.volumes, async |own| own.expire_deleted_volumes().await),
         spawn_on(&control.volumes, async |own| own.detach_clones().await),
+        spawn_on(&control.volumes, async |own| own.free_former_replicas().await),
+        spawn_on(&control.migrations, async |own| own.run().await),
         spawn_on(&control.snapshots, async |own| own.expire_clone_snapshots().await),
     ];
     let services = Services::start(&config, &control, log, &events, &late)?;
@@ -315,6 +317,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         () = ended => return Err("the data service has exited; see the log for the reason".into()),
         pool = renewal => Some(Some(pool)),
         () = control.monitor.watch() => Some(None),
+        () = control.operation.restart_wanted() => Some(None),
     };
     if renewal.is_none() {
         notify::notify(notify::STOPPING);
@@ -381,6 +384,7 @@ fn start_quorum(
     late: &DeferredRoutes,
 ) -> Result<Option<RunningQuorum>, Failure> {
     let Some(settings) = config.pair.clone() else { return Ok(None) };
+    gemel_node::pairing::finish(config, state)?;
     if state.control()?.is_some() {
         return Err(single_node_state(config));
     }
@@ -398,8 +402,8 @@ fn start_quorum(
 /// The error for a node of a pair whose state directory is that of a single node.
 pub(crate) fn single_node_state(config: &Config) -> Failure {
     format!(
-        "{} holds the state of a single node, which this version cannot convert to a pair: use another \
-         state_dir, or remove the [pair] section from the configuration",
+        "{} holds the state of a single node: remove the [pair] section from the configuration, start the service, \
+         and run `gemel cluster pair`",
         config.state_dir.display()
     )
     .into()

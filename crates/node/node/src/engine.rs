@@ -228,6 +228,10 @@ pub enum Request {
     Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
     /// A request for several volumes together.
     Group(GroupRequest),
+    /// A request for a volume that is migrated from a foreign disk.
+    Migration(crate::internal_requests::MigrationRequest),
+    /// Free the replica of a volume that has become local to the other node.
+    FreeReplica(VolumeId, Reply<()>),
     /// Report the settings that the pool has stored for a volume.
     StoredSettings(VolumeId, Reply<VolumeSettings>),
     /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns

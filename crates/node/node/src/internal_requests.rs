@@ -1,4 +1,4 @@
-//! Parameters and replies of requests to the data plane: groups of volumes, credentials and the pool's outlook.
+//! Parameters and replies of requests to the data plane: groups of volumes, migrations, credentials and the pool's outlook.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::Phase;
 use gemel_message::Message;
+use gemel_migration::{Step, StepError, Stepped};
 use gemel_store_api::outlook::{CacheUsage, CompressionUsage, SpaceOutlook};
+use gemel_store_api::source::{ForeignDisk, SourceLink};
 use gemel_volume::recovery_line::{Candidate, CutNumbers};
 use tokio::sync::oneshot;
 
@@ -24,6 +26,18 @@ pub enum GroupRequest {
     RollBack(u64, u64, Reply<Option<PhaseResults>>),
     /// Open new local volumes, with one change of the control state.
     Open(Vec<VolumeSpec>, Reply<()>),
+}
+
+/// A request within [`crate::engine::Request::Migration`].
+pub enum MigrationRequest {
+    /// Set the disk from which a volume's uncopied blocks are read.
+    Attach(VolumeId, Option<Box<dyn ForeignDisk + Send>>, Reply<()>),
+    /// Take a step with this source. `None` if the replica is not ready for it.
+    Step(VolumeId, Box<dyn ForeignDisk + Send>, Step, Reply<Option<Result<Stepped, StepError>>>),
+    /// Remove a volume's link to its source. False if the replica is not ready for that.
+    Unlink(VolumeId, Reply<bool>),
+    /// List the links in the pool.
+    Links(Reply<BTreeMap<VolumeId, SourceLink>>),
 }
 
 /// A phase of a group rollback, and for each volume the epoch in which it has completed that phase.

@@ -155,6 +155,11 @@ impl StateDirectory {
         self.access(saved_control)
     }
 
+    /// Removes the saved control state, once a Raft log has it.
+    pub(crate) fn remove_control(&self) -> Result<(), StateError> {
+        self.write(|transaction| Ok(transaction.open_table(CONTROL)?.remove(CONTROL_KEY).map(drop)?))
+    }
+
     /// Replaces the saved control state.
     pub fn save_control(&self, state: &[u8]) -> Result<(), StateError> {
         self.write(|transaction| Ok(transaction.open_table(CONTROL)?.insert(CONTROL_KEY, state).map(drop)?))

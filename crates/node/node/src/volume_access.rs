@@ -41,7 +41,9 @@ pub fn volume_access(state: &ControlState, record: &VolumeRecord) -> VolumeAcces
 pub fn has_same_access(before: (&ControlState, &VolumeRecord), now: (&ControlState, &VolumeRecord)) -> bool {
     let has_same_list = std::ptr::eq(before.1, now.1)
         || (&before.1.access, &before.1.read_only) == (&now.1.access, &now.1.read_only);
-    has_same_list && Restrictions::of(before.0, before.1) == Restrictions::of(now.0, now.1)
+    has_same_list
+        && before.1.redundancy == now.1.redundancy
+        && Restrictions::of(before.0, before.1) == Restrictions::of(now.0, now.1)
 }
 
 /// What applies to a volume besides its access list.

@@ -2,6 +2,7 @@
 
 use crate::engine::VolumeSpec;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_scsi::rate_limit::RateLimits;
@@ -26,7 +27,10 @@ pub fn volume_spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
         limits: RateLimits { operations_per_second: limits.iops, bytes_per_second: limits.bytes_per_second },
         space: SpaceRule { quota_bytes: limits.quota_bytes, reserved_bytes: limits.reserved_bytes },
         tier: record.tier.into(),
-        origin: record.inherited_origin().map(|origin| (origin.volume, origin.version())),
+        origin: record
+            .inherited_origin()
+            .map(|origin| (origin.volume, origin.version()))
+            .or_else(|| state.source_origin(record.id)),
         reservations: if encoded.is_empty() { None } else { Some(encoded.clone()) },
         label: (state.format() >= IDENTITY_FORMAT).then(|| state.label(record)),
     }

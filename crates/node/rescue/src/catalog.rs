@@ -24,6 +24,8 @@ pub(crate) struct Volume {
     /// If a resync to this replica did not finish: the version through which it has all writes.
     pub(crate) complete_through: Option<Version>,
     pub(crate) origin: Option<(VolumeId, Version)>,
+    /// Whether some of its data may still be on the disk that it is migrated from.
+    is_migrating: bool,
     /// The target of an unfinished rollback.
     pub(crate) rollback_to: Option<Version>,
     /// The name of its last recovery point from a remote, if it was written after that.
@@ -67,6 +69,10 @@ impl Volume {
             volume.complete_through.is_some_and(|through| !at.is_some_and(|at| at.is_covered_by(through)))
         };
         let mut lineage = std::iter::successors(Some((self, at)), origin_of).take(1 + MAX_ANCESTORS);
+        let migration = lineage.clone().find(|(volume, _)| volume.is_migrating).map(|(volume, _)| {
+            let message = format!("the migration of volume {} did not finish. Take the ranges that are unreadable from its source", volume.name());
+            Warning::partial("migration-unfinished", message)
+        });
         let resync = lineage.find(is_incomplete).map(|(volume, _)| {
             let message = format!(
                 "a resync of volume {} to this pool did not finish, so old and new blocks may be mixed. Use the other node's disks",
@@ -91,6 +97,7 @@ impl Volume {
         });
         resync
             .into_iter()
+            .chain(migration)
             .chain(transfer.into_iter().chain(import).chain(self.staleness.clone()).filter(|_| at.is_none()))
             .collect()
     }
@@ -128,6 +135,7 @@ pub(crate) fn volumes(store: &Store) -> Vec<Volume> {
             is_replica: !replica.is_empty(),
             complete_through,
             origin: store.origin(id),
+            is_migrating: store.source_link(id).is_some(),
             rollback_to: target.filter(|target| entries.iter().any(|entry| entry.version == *target)),
             written_after: entries.last().and_then(|last| written_after(store, id, last)),
             snapshots: snapshots(&entries),

@@ -148,6 +148,18 @@ pub mod management {
         }
     }
 
+    impl std::fmt::Debug for MigrateVolumeRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "MigrateVolumeRequest({}, withheld)", self.name)
+        }
+    }
+
+    impl std::fmt::Debug for CheckSourceRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("CheckSourceRequest(withheld)")
+        }
+    }
+
     impl std::fmt::Debug for AddUserRequest {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             write!(f, "AddUserRequest({}, {}, withheld)", self.name, self.role)

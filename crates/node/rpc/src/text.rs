@@ -3,6 +3,7 @@
 use gemel_message::Message;
 
 use super::management::{Text, TextArgument};
+use crate::management::{Plan, PlanLine};
 
 /// The sentence and its `_text` field.
 #[must_use]
@@ -16,6 +17,15 @@ pub fn encode(message: &Message) -> (String, Option<Text>) {
         arguments: message.arguments().iter().map(argument).collect(),
     });
     (message.as_str().to_owned(), text)
+}
+
+/// A plan with these lines.
+pub fn plan(lines: impl IntoIterator<Item = Message>, started: bool) -> Plan {
+    let lines = lines
+        .into_iter()
+        .map(|line| encode(&line))
+        .map(|(message, message_text)| PlanLine { message, message_text });
+    Plan { lines: lines.collect(), started }
 }
 
 /// The message of a sentence and its `_text` field.

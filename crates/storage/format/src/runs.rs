@@ -22,6 +22,8 @@ pub struct Run {
 pub enum Source {
     /// The blocks are unmapped.
     Zeros,
+    /// They are still on the disk that the volume is migrated from.
+    Uncopied,
     /// Their data is lost.
     Lost,
     /// Consecutive rows of one column, and the blocks' own checksums.
@@ -42,7 +44,7 @@ impl Source {
         match self {
             Self::Rows { place, checksums } => Some((*place, checksums.len() as u32)),
             Self::Compressed(frames) => Some(frames.rows()),
-            Self::Zeros | Self::Lost => None,
+            Self::Zeros | Self::Uncopied | Self::Lost => None,
         }
     }
 
@@ -54,7 +56,7 @@ impl Source {
                 (0..).zip(checksums).map(|(row, own)| (place.down(row), own)).collect()
             }
             Self::Compressed(frames) => frames.places.iter().copied().zip(checksums).collect(),
-            Self::Zeros | Self::Lost => Vec::new(),
+            Self::Zeros | Self::Uncopied | Self::Lost => Vec::new(),
         }
     }
 
@@ -64,7 +66,7 @@ impl Source {
         match self {
             Self::Rows { checksums, .. } => checksums,
             Self::Compressed(frames) => &frames.checksums,
-            Self::Zeros | Self::Lost => &[],
+            Self::Zeros | Self::Uncopied | Self::Lost => &[],
         }
     }
 }
@@ -75,6 +77,8 @@ pub struct Runs {
     pub all: Vec<Run>,
     /// The newest version among the volume's own entries, excluding those inherited from a clone's origin.
     pub newest: Version,
+    /// Before this block, one without an entry is uncopied.
+    pub source_blocks: u64,
     volume: VolumeId,
     binder: Binder,
 }
@@ -82,13 +86,19 @@ pub struct Runs {
 impl Runs {
     /// No runs yet.
     pub fn new(volume: VolumeId) -> Self {
-        Self { all: Vec::new(), newest: Version::default(), volume, binder: Binder::default() }
+        Self {
+            all: Vec::new(),
+            newest: Version::default(),
+            source_blocks: 0,
+            volume,
+            binder: Binder::default(),
+        }
     }
 
     /// Adds the next block with its map entry.
     #[inline]
     pub fn push(&mut self, block: BlockAddress, shown: Option<(VolumeId, MapEntry)>) {
-        let Some((volume, MapEntry { version, value })) = shown else { return self.push_zeros(block) };
+        let Some((volume, MapEntry { version, value })) = shown else { return self.push_absent(block) };
         self.note(volume, version);
         match value {
             MapValue::Hole => self.push_zeros(block),
@@ -114,6 +124,14 @@ impl Runs {
     fn note(&mut self, volume: VolumeId, version: Version) {
         if volume == self.volume {
             self.newest = self.newest.max(version);
+        }
+    }
+
+    fn push_absent(&mut self, block: BlockAddress) {
+        match self.all.last_mut() {
+            _ if block.0 >= self.source_blocks => self.push_zeros(block),
+            Some(Run { count, source: Source::Uncopied, .. }) => *count += 1,
+            _ => self.all.push(Run { first: block, count: 1, source: Source::Uncopied }),
         }
     }
 

@@ -22,6 +22,7 @@
 mod extent;
 pub mod outlook;
 pub mod pool;
+pub mod source;
 pub mod space;
 mod traits;
 

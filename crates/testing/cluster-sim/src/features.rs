@@ -51,6 +51,10 @@ pub(super) enum Feature {
     GroupRollbacks,
     /// The nodes take recovery points in step.
     RecoveryLines,
+    /// The first volume is migrated from a disk that is slow and sometimes away.
+    Migration,
+    /// Its mirror is turned off and on again, with crashes, before the other faults.
+    MirrorChanges,
 }
 
 /// Features with their chances in percent.
@@ -87,6 +91,8 @@ pub(super) const ALL: &Chances = &[
     (Feature::Schedules, 25),
     (Feature::GroupRollbacks, 25),
     (Feature::RecoveryLines, 25),
+    (Feature::Migration, 30),
+    (Feature::MirrorChanges, 20),
 ];
 
 /// The features of a seed, and those that they need.
@@ -121,6 +127,8 @@ pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercis
             Feature::Schedules => "snapshots taken by schedule",
             Feature::GroupRollbacks => "group rollbacks",
             Feature::RecoveryLines => "recovery lines checked",
+            Feature::Migration => "migrations finished",
+            Feature::MirrorChanges => "former replicas freed",
             _ => return true,
         })
     };

@@ -30,8 +30,10 @@ mod hosts;
 mod identity;
 mod map_repair;
 mod member;
+mod migration;
 mod mutants;
 mod pool;
+mod redundancy;
 
 mod network;
 mod nvme;
@@ -116,6 +118,7 @@ struct Cluster {
     snapshots: Snapshots,
     setting: RunSettings,
     features: Vec<Feature>,
+    source: migration::SourceContents,
     /// Whether random faults are being injected.
     has_faults: Cell<bool>,
     /// By node: how long its next epoch proposal is delayed.
@@ -157,6 +160,7 @@ impl Cluster {
             snapshots: Snapshots::default(),
             setting,
             features: features.to_vec(),
+            source: Default::default(),
             has_faults: Cell::default(),
             random,
             hold_next_proposal: Default::default(),
@@ -206,6 +210,8 @@ impl Cluster {
                 created_unix_ms: self.random.next() >> 20,
             };
             let incarnation = self.incarnation(0).ok_or("the first node is down")?;
+            let is_migrated = home == 0 && self.has(Feature::Migration) && !self.starts_with_older_formats();
+            let create = if is_migrated { migration::begin(self, VOLUMES[0], create) } else { create };
             drop(incarnation.member.propose(create));
         }
         let is_served = |volume: &VolumeId| self.server(*volume).is_some();
@@ -319,6 +325,11 @@ impl Cluster {
 
     fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
+    }
+
+    /// Such a run gets the features of the newest formats at its end.
+    fn starts_with_older_formats(&self) -> bool {
+        self.has(Feature::Upgrade) || self.has(Feature::OlderMember)
     }
 
     /// The ranges of a volume that hosts use, as first block and block count. A block has eight sectors.

@@ -14,6 +14,7 @@ use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
 use gemel_base::signal::Signal;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::state::migration::{MigrationQueries, OutdatedLinks};
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_disk::Operation;
@@ -91,6 +92,7 @@ pub(super) struct DataPlane {
     pub is_awaiting: Cell<bool>,
     /// Volumes that the control state lists as in sync on this node, but that are missing from its disks.
     lost: RefCell<BTreeSet<VolumeId>>,
+    pub outdated_links: RefCell<OutdatedLinks>,
 }
 
 impl Room {
@@ -290,12 +292,19 @@ impl DataPlane {
             has_released_lease: Cell::default(),
             is_awaiting: Cell::default(),
             lost: RefCell::default(),
+            outdated_links: RefCell::default(),
         });
         *incarnation.data.borrow_mut() = Some(data.clone());
         incarnation.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
         incarnation.world.spawn(Box::pin(data.clone().report_pool()));
         if cluster.has(Feature::Clones) {
             incarnation.world.spawn(Box::pin(data.clone().detach_clones()));
+        }
+        if cluster.has(Feature::Migration) {
+            incarnation.world.spawn(Box::pin(data.clone().migrate()));
+        }
+        if cluster.has(Feature::MirrorChanges) {
+            incarnation.world.spawn(Box::pin(data.clone().free_former_replicas()));
         }
         if cluster.has(Feature::GroupRollbacks) {
             incarnation.world.spawn(Box::pin(data.clone().advance_group_rollbacks()));
@@ -397,7 +406,15 @@ impl DataPlane {
         let coverage = if is_new { Coverage::Whole } else { Coverage::through(Version::default()) };
         let (version, coverage) = (Version::default(), coverage.encode());
         let created = match record.inherited_origin() {
-            None => self.store.put_volume(record.id, version, &coverage).await,
+            _ if self.store.has_remains_of(record.id) => {
+                return Err("the former replica is not freed".to_owned());
+            }
+            None => match state.source_origin(record.id) {
+                Some((source, at)) => {
+                    self.store.clone_volume(record.id, version, &coverage, source, at).await
+                }
+                None => self.store.put_volume(record.id, version, &coverage).await,
+            },
             Some(origin) => {
                 let is_member = |of: &VolumeRecord| of.in_sync.contains(&own);
                 let is_whole = state.volume_by_id(origin.volume).is_some_and(is_member)

@@ -87,6 +87,9 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
     if cluster.has(Feature::MapDamage) {
         map_repair::damage_and_repair(&cluster).await?;
     }
+    if cluster.has(Feature::MirrorChanges) && !cluster.starts_with_older_formats() {
+        super::redundancy::turn_off_and_on(&cluster).await?;
+    }
     let failing = choose_failing(&cluster);
     cluster.has_faults.set(true);
     for _ in 0..12 + random.below(10) {
@@ -118,6 +121,13 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     cluster.until("the hosts stop", 4000, || hosts.stop()).await?;
     if is_overloaded {
         heal(&cluster).await?;
+    }
+    if cluster.has(Feature::MirrorChanges) && cluster.starts_with_older_formats() {
+        super::redundancy::turn_off_and_on(&cluster).await?;
+        heal(&cluster).await?;
+    }
+    if cluster.has(Feature::Migration) {
+        super::migration::finish(&cluster).await?;
     }
     for index in 0..HOSTS {
         for volume in VOLUMES {

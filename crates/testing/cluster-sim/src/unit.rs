@@ -68,6 +68,10 @@ impl DataPlane {
                     continue;
                 }
             }
+            if self.follow_migration(state, record, is_known).await.is_err() {
+                self.is_awaiting.set(true);
+                continue;
+            }
             if !is_known {
                 if let Err(error) = self.create_replica(state, record).await {
                     self.cluster.trace(|| format!("{} cannot export a volume: {error}", NAMES[own]));

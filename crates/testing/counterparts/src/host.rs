@@ -116,6 +116,12 @@ impl Host {
         }
     }
 
+    /// The same on other portals.
+    #[must_use]
+    pub fn moved_to(&self, target: &str, portals: [SocketAddr; 2]) -> Self {
+        Self { portals, ..self.of_clone(target) }
+    }
+
     /// Writes `count` blocks starting at `block`, and retries until the write is acknowledged.
     pub fn write(&mut self, block: usize, count: usize) {
         let address = (self.first_block + block as u64) * SECTORS;

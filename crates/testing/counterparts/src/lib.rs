@@ -13,6 +13,7 @@ pub mod process;
 pub mod rooms;
 pub mod slow_link;
 pub mod sparse;
+pub mod tgtd;
 pub mod volatile_disks;
 pub mod web;
 pub mod webhook;

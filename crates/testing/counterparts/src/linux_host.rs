@@ -34,6 +34,12 @@ impl LinuxHost {
         Self::start_with(&[("FORWARD", &port.to_string()), ("FILES", files.to_str().unwrap())], programs)
     }
 
+    /// The same with its iSCSI port on the addresses of the hosts' network namespace, which the calling thread enters.
+    pub fn serving_rooms(rooms: &crate::rooms::Rooms) -> Self {
+        rooms.host_namespace_switch()();
+        Self::start_with(&[("FORWARD", "3260"), ("FORWARD_ADDRESS", "0.0.0.0")], &[])
+    }
+
     fn start_with(variables: &[(&str, &str)], programs: &[&str]) -> Self {
         let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.."));
         let is_made = sources.join("target/tools/linux-host/initrd").exists();

@@ -1,7 +1,6 @@
 //! Debian's tgtd on a plain file, in the ways it can treat that file.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use gemel_load::Endpoint;
@@ -28,40 +27,14 @@ impl Tgtd {
     /// Serves a prewritten file in the mode that `name` stands for.
     pub fn start(folder: &Path, name: &'static str, file: &Path) -> Result<Self> {
         let port = free_port()?;
-        // Despite its name this is not a port. It distinguishes the instances on a machine, and must be below 32768.
-        let control = (port % 32_768).to_string();
-        let socket = folder.join(format!("{name}.sock")).display().to_string();
-        let environment = [("TGT_IPC_SOCKET", socket.as_str())];
-        let (log, portal) = (folder.join(format!("{name}.log")), format!("portal=127.0.0.1:{port}"));
-        let server =
-            Server::start("tgtd", &["-f", "-C", &control, "--iscsi", &portal], &environment, &log, port)?;
-
         let target_name = format!("iqn.2026-11.io.gemel.bench:{name}");
-        let administer = |arguments: &[&str]| -> Result<()> {
-            let output = Command::new("tgtadm")
-                .args(["-C", &control, "--lld", "iscsi"])
-                .args(arguments)
-                .envs(environment)
-                .output()?;
-            match output.status.success() {
-                true => Ok(()),
-                false => {
-                    Err(format!("tgtadm {arguments:?}: {}", String::from_utf8_lossy(&output.stderr)).into())
-                }
-            }
+        let options: &[&str] = match name {
+            DIRECT => &["--bsoflags", "direct"],
+            SYNC => &["--bsoflags", "sync"],
+            DURABLE => &["--bsoflags", "direct:sync"],
+            _ => &[],
         };
-        administer(&["--op", "new", "--mode", "target", "--tid", "1", "-T", &target_name])?;
-        let path = file.display().to_string();
-        let mut unit = vec!["--op", "new", "--mode", "logicalunit", "--tid", "1", "--lun", "1", "-b", &path];
-        match name {
-            DIRECT => unit.extend(["--bsoflags", "direct"]),
-            SYNC => unit.extend(["--bsoflags", "sync"]),
-            DURABLE => unit.extend(["--bsoflags", "direct:sync"]),
-            _ => {}
-        }
-        administer(&unit)?;
-        administer(&["--op", "bind", "--mode", "target", "--tid", "1", "-I", "ALL"])?;
-
+        let server = gemel_counterparts::tgtd::Tgtd::start(folder, port, &target_name, file, options)?.server;
         let endpoint = Endpoint { lun: 1, ..Endpoint::new(([127, 0, 0, 1], port).into(), &target_name) };
         let portal = Portal { endpoint, bytes: file.metadata()?.len(), processes: vec![server.id()] };
         Ok(Self { volume: Volume::new(name, portal), _server: server })

@@ -63,7 +63,7 @@ impl Model {
         let group = self.group_sources(act, before);
         let target = match verb.as_str() {
             "snapshot rollback" => act.source().0,
-            "volume clone" | "volume import" => act.argument(1),
+            "volume clone" | "volume import" | "volume migrate" => act.argument(1),
             _ => "",
         };
         if verb == "volume export" && outcome == Outcome::Accepted {
@@ -88,6 +88,7 @@ impl Model {
                     Some((origin, name)) => {
                         self.contents(after.of(volume.cluster).find(|own| own.name() == origin), name)
                     }
+                    None if is_target && verb == "volume migrate" => source.clone(),
                     None => Contents::blank(),
                 };
                 let history = History { current, cluster: volume.cluster, ..History::default() };
@@ -95,7 +96,7 @@ impl Model {
             }
             let history = self.of(volume);
             history.names.insert(volume.name().to_owned());
-            if is_target && verb != "volume clone" {
+            if is_target && verb != "volume clone" && verb != "volume migrate" {
                 history.overwrite(source.clone().cut_at(volume.size_bytes()), &verb, outcome, ended_ms);
             }
             if before.volumes.get(volume.wwid()).is_some_and(|old| old.size_bytes() > volume.size_bytes()) {
@@ -148,6 +149,7 @@ impl Model {
         match act.input() {
             Some((name, bytes)) => file(name).cut_at(bytes as u64),
             None if act.verb() == "volume import" => file(name),
+            None if act.verb() == "volume migrate" => file("full.raw"),
             None if act.has("--at") => {
                 let point = volume.and_then(|volume| self.volumes[volume.wwid()].point.clone());
                 point.map(|point| point.contents).unwrap_or_default()

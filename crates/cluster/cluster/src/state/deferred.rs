@@ -33,6 +33,12 @@ pub(super) struct Deferred {
     /// Deleted volumes whose snapshots can still be listed and cloned.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) retained: BTreeMap<VolumeId, Retained>,
+    /// Since format 22.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) migrations: BTreeMap<VolumeId, super::migration::Migration>,
+    /// Since format 22.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) former_replicas: BTreeMap<VolumeId, (crate::name::NodeName, u32)>,
 }
 
 /// How long a deleted volume stays for its snapshots, in milliseconds since the Unix epoch.
@@ -91,6 +97,10 @@ pub enum DeferCommand {
     },
     /// Changes what remotes have announced, whose effect is deferred until a promotion. Since format 22.
     Catalog(super::catalog::CatalogCommand),
+    /// A step of a migration. Since format 22.
+    Migration(super::migration::MigrationCommand),
+    /// Turns mirroring on or off. Since format 22.
+    Redundancy(super::redundancy::RedundancyCommand),
     /// The primary has dropped a deleted snapshot. Idempotent.
     SnapshotDropped {
         /// The volume.
@@ -262,6 +272,8 @@ impl ControlState {
                     .check_epoch(expected_epoch)?;
                 self.deferred.rollbacks.insert(volume, (mark, cursor)) != Some((mark, cursor))
             }
+            DeferCommand::Migration(command) => self.change_migration(command)?,
+            DeferCommand::Redundancy(command) => self.change_redundancy(command)?,
             DeferCommand::Catalog(command) => return self.change_catalog(command),
             DeferCommand::SnapshotDropped { volume, snapshot } => {
                 let was_known =

@@ -190,6 +190,8 @@ impl ControlState {
         self.deferred.purged.remove(&id);
         self.deferred.retained.remove(&id);
         self.deferred.snapshots.remove(&id);
+        self.deferred.migrations.remove(&id);
+        self.deferred.former_replicas.remove(&id);
         let tombstone = Tombstone {
             name: record.name.clone(),
             deleted_unix_ms: record.deleted_unix_ms.unwrap_or(now_unix_ms),

@@ -7,6 +7,7 @@
 
 use super::access::AllowedInitiator;
 use super::alert::AlertTarget;
+use super::deferred::DeferCommand;
 use super::host::HostCommand;
 use super::node::ROOMS_FORMAT;
 use super::portals::PORTALS_FORMAT;
@@ -45,7 +46,7 @@ pub const RESERVE_FORMAT: u32 = 20;
 pub const SITE_FORMAT: u32 = 21;
 
 /// The first format that proves that every member can open a pool with keyed checksums, and compares copies by a
-/// cryptographic hash. It also has former CHAP credentials.
+/// cryptographic hash. It also has former CHAP credentials, migrations and changes of redundancy.
 pub const INTEGRITY_FORMAT: u32 = 22;
 
 /// The oldest format that this release writes. Fields missing from older formats are filled in on reading.
@@ -105,18 +106,20 @@ impl Command {
     pub fn format(&self) -> u32 {
         match self {
             Self::RaiseFormat { format } => *format,
-            Self::Defer(super::deferred::DeferCommand::Group(_)) => INTEGRITY_FORMAT,
+            Self::Defer(DeferCommand::Group(_)) => INTEGRITY_FORMAT,
             _ if self.names_nvme_host() => SITE_FORMAT,
-            Self::Defer(super::deferred::DeferCommand::Retain { .. })
+            Self::Defer(DeferCommand::Retain { .. })
             | Self::Scopes(ScopeCommand::LimitVolumes { .. } | ScopeCommand::MarkChap { .. }) => {
                 INTEGRITY_FORMAT
             }
-            Self::Defer(super::deferred::DeferCommand::Catalog(_)) => INTEGRITY_FORMAT,
+            Self::Defer(
+                DeferCommand::Catalog(_) | DeferCommand::Migration(_) | DeferCommand::Redundancy(_),
+            ) => INTEGRITY_FORMAT,
             Self::Hosts(HostCommand::FormerChap(_)) => INTEGRITY_FORMAT,
             Self::Batch(commands) if commands.iter().any(|own| own.format() == INTEGRITY_FORMAT) => {
                 INTEGRITY_FORMAT
             }
-            Self::Defer(super::deferred::DeferCommand::SaveRollback { .. }) => INTEGRITY_FORMAT,
+            Self::Defer(DeferCommand::SaveRollback { .. }) => INTEGRITY_FORMAT,
             Self::Hosts(_)
             | Self::Defer(_)
             | Self::Scopes(_)

@@ -264,6 +264,7 @@ impl ControlState {
             record.home = record.home.take().filter(|home| home != name);
             record.unlinked(name);
         }
+        self.deferred.former_replicas.retain(|_, (node, _)| node != name);
         // Its copies of deleted volumes are gone with it.
         let deleted: Vec<VolumeId> = self.tombstones.keys().copied().collect();
         for volume in deleted {

@@ -15,6 +15,7 @@ impl VolumeRecord {
         match self.reason.as_str() {
             FORCED_PRIMARY => message!("epoch-reason-forced-primary"),
             FORCED_RECOVERY => message!("epoch-reason-forced-recovery"),
+            REDUNDANCY_CHANGED => message!("epoch-reason-redundancy-changed"),
             reason if reason == recovered_from(&self.primary) => {
                 message!("epoch-reason-recovered", node = self.primary)
             }
@@ -29,3 +30,4 @@ pub(super) fn recovered_from(node: &NodeName) -> String {
 
 pub(super) const FORCED_PRIMARY: &str = "an administrator forced it, giving up what this node lacks";
 pub(super) const FORCED_RECOVERY: &str = "an administrator forced it, giving up the other node's copy";
+pub(super) const REDUNDANCY_CHANGED: &str = "an administrator turned mirroring on or off";

@@ -166,9 +166,10 @@ impl ControlState {
             let copy = stored.map(|stored| stored.copy.clone()).unwrap_or_default();
             let is_wanted =
                 record.awaits_report_of(node) || record.needs_recovery(&copy, inventory.is_rolled_back);
-            is_wanted.then_some((record.id, copy))
+            let may_be_here = record.may_be_on(node) || self.was_converted(record, &copy);
+            (may_be_here && (is_wanted || !record.may_be_on(node))).then_some((record.id, copy))
         };
-        self.volumes().filter(|record| record.may_be_on(node)).filter_map(report).collect()
+        self.volumes().filter_map(report).collect()
     }
 
     /// Whether a volume with this number exists, or is deleted and waiting to be purged.
@@ -205,12 +206,14 @@ impl ControlState {
         is_changed |= self.reserve_volume_ids(last_volume_id) == Outcome::Changed;
         for (id, copy) in copies {
             let is_wanted = |record: &&VolumeRecord| {
-                record.may_be_on(&node)
+                (record.may_be_on(&node) || self.was_converted(record, &copy))
                     && (record.recovery.is_some() || record.needs_recovery(&copy, is_rolled_back))
             };
             let Some(mut record) = self.volume_by_id(id).filter(is_wanted).cloned() else { continue };
             self.redo_changes(&mut record, &copy);
             self.deferred.rollbacks.remove(&id);
+            // The copy that is chosen may have no link to the source any more.
+            self.deferred.migrations.remove(&id);
             self.forget_group_rollback(id);
             record.recovery.get_or_insert_default().insert(node.clone(), copy);
             if !self.nodes.keys().any(|node| record.awaits_report_of(node)) {
@@ -238,11 +241,23 @@ impl ControlState {
             return;
         }
         record.deleted_unix_ms = None;
+        if self.was_converted(record, copy) {
+            record.redundancy = Redundancy::Mirrored;
+            self.deferred.former_replicas.remove(&record.id);
+        }
         self.deferred.purged.remove(&record.id);
         self.deferred.retained.remove(&record.id);
         if copy.revision - record.revision >= PROMOTION_REVISIONS {
             self.redo_promotion(record.id);
         }
+    }
+
+    /// Whether a copy's label shows that the volume has been mirrored since its record. Either node may then have the newest data.
+    fn was_converted(&self, record: &VolumeRecord, copy: &StoredCopy) -> bool {
+        let changes = copy.revision.saturating_sub(record.revision) % PROMOTION_REVISIONS;
+        self.format >= super::format::INTEGRITY_FORMAT
+            && self.nodes.len() == 2
+            && changes >= super::redundancy::CONVERSION_REVISIONS
     }
 
     pub(super) fn adopt_volume(

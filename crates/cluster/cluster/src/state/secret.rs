@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use super::alert::{AlertTarget, Channel};
+use super::deferred::DeferCommand;
 use super::host::HostCommand;
+use super::migration::MigrationCommand;
 use super::{Command, ControlState, Outcome, Rejection};
 use crate::name::{AlertName, InitiatorName, UserName};
 
@@ -77,7 +79,7 @@ impl fmt::Debug for Secret {
 pub struct SecretContext(Vec<u8>);
 
 impl SecretContext {
-    fn new(parts: &[&str]) -> Self {
+    pub(super) fn new(parts: &[&str]) -> Self {
         // Length prefixes keep the encoding unambiguous.
         let part = |part: &&str| [&(part.len() as u64).to_be_bytes(), part.as_bytes()].concat();
         Self(parts.iter().flat_map(part).collect())
@@ -203,6 +205,9 @@ impl Command {
             Self::SetSecondFactor { user, secret: Some(secret) } => {
                 std::iter::once((SecretContext::second_factor(user), secret)).try_for_each(seal)
             }
+            Self::Defer(DeferCommand::Migration(MigrationCommand::Set { settings, .. })) => {
+                settings.secret_mut().into_iter().try_for_each(seal)
+            }
             Self::SetAlert { name, target } => target.change_secrets(name, format, seal),
             _ => Ok(()),
         }
@@ -219,6 +224,7 @@ impl ControlState {
         let former = copy.hosts.former_chap.values_mut().flat_map(|own| &mut own.credentials);
         chap.chain(shared)
             .chain(former.flat_map(|(owner, chap)| chap.secrets_of(owner)))
+            .chain(copy.deferred.migrations.values_mut().filter_map(|own| own.settings.secret_mut()))
             .for_each(&mut change);
         for (name, target) in &mut copy.alerts {
             let Ok(()) = target.change_secrets(name, self.format, |placed| {

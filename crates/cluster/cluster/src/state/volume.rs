@@ -252,6 +252,7 @@ impl ControlState {
         let id = VolumeId(
             self.last_volume_id
                 .checked_add(1)
+                .filter(|id| *id != gemel_store_api::source::SOURCE.0)
                 .ok_or(Rejection::LimitReached { what: "volume-numbers", limit: u32::MAX as usize })?,
         );
         let record = self.new_record(id, new)?;
@@ -564,7 +565,7 @@ impl VolumeRecord {
         self.epoch_starts.values().next_back().copied().unwrap_or(0)
     }
 
-    fn begin(
+    pub(super) fn begin(
         &mut self,
         transition: Transition,
         primary: NodeName,

@@ -214,6 +214,20 @@ impl Call for messages::RevokeAdministratorRequest {
     }
 }
 
+impl Call for messages::FormPairRequest {
+    const ROUTES: &[Route] = &[post("/cluster/pair")];
+    const ROLE: Role = Role::Administrator;
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("cluster pair --peer {} --witness {}", self.peer, self.witness))
+            .filter(|_| !self.dry_run)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        answer(service.control.operation.form_pair(&service.control.config, request.into_inner()).await)
+    }
+}
+
 impl Call for messages::CreateJoinTokenRequest {
     const ROUTES: &[Route] = &[post("/cluster/tokens")];
     const ROLE: Role = Role::Administrator;

@@ -65,6 +65,8 @@ pub enum VolumeVerb {
     /// It runs in the background while hosts keep working. A local volume is only read. Unreadable data is repaired from the
     /// other node.
     Verify(crate::verify::VerifyArguments),
+    /// Take over a disk of another array: usable at once, and copied in the background.
+    Migrate(crate::migrate::MigrateArguments),
     /// Rename a volume. Its target name and WWID stay, so hosts are not affected.
     Rename {
         /// Volume name.
@@ -148,6 +150,12 @@ pub enum VolumeVerb {
         /// Whether cold data is compressed. Overwriting compressed data needs new space in the pool.
         #[arg(long, group = "what", ignore_case = true, value_parser = ["on", "off"])]
         compress: Option<String>,
+        /// Whether both nodes keep it, with its origins and clones. `off` deletes the copy on the node that does not serve it.
+        #[arg(long, group = "what", ignore_case = true, value_parser = ["on", "off"])]
+        #[arg(conflicts_with_all = ["iops", "bandwidth", "quota", "reserve", "tier", "compress", "protocol", "description", "label", "remove_label"])]
+        mirror: Option<String>,
+        #[command(flatten)]
+        plan: crate::plan::PlanOptions,
         /// How hosts use it. Those of the other protocol lose the volume at once.
         #[arg(long, group = "what", ignore_case = true, value_parser = ["iscsi", "nvme"])]
         protocol: Option<String>,

@@ -1,6 +1,6 @@
 //! The commands and options of `gemel cluster`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use gemel_cluster::name::{ClusterName, NodeName, RoomName};
-use gemel_peer::settings::PEER_PORT;
+pub use gemel_node::member_addresses::{MemberAddress, MemberArgument};
 
 /// `gemel cluster`
 #[derive(Debug, Subcommand)]
@@ -19,6 +19,10 @@ pub enum ClusterVerb {
     Init(InitArguments),
     /// Join a cluster with a join token (run on the second node or the witness).
     Join(JoinArguments),
+    /// Make a single node the first node of a pair, and print the join tokens.
+    ///
+    /// The service restarts once. Volumes stay local until `gemel volume set --mirror on`.
+    Pair(super::pair::PairArguments),
     /// Create a new join token for the other node or the witness.
     ///
     /// Use this if the token was lost or has expired, or to replace the machine.
@@ -132,7 +136,7 @@ pub struct InitArguments {
     /// Room in which a member is located, such as 'b=Building B, basement'; repeat for each member.
     #[arg(long, value_name = "NAME=ROOM")]
     pub room: Vec<RoomArgument>,
-    /// Create a single node without mirroring. It cannot be converted to a pair later.
+    /// Create a single node without mirroring. `gemel cluster pair` makes it a pair later.
     #[arg(long, conflicts_with_all = ["address", "peer", "witness", "room"])]
     pub single: bool,
     /// Compress the cold data of new volumes, unless they are created with `--compress off`.
@@ -199,50 +203,6 @@ pub struct LocalArguments {
     /// Unix socket for local management.
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
-}
-
-/// An IP address and port. The port defaults to `PEER_PORT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberAddress(pub SocketAddr);
-
-impl FromStr for MemberAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bare = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, PEER_PORT));
-        let address = bare.or_else(|_| text.parse::<SocketAddr>()).map_err(|_| {
-            format!("{text:?} is not an IP address: use IP or IP:PORT, because DNS may be unavailable during an outage")
-        })?;
-        if address.ip().is_unspecified() || address.ip().is_multicast() {
-            return Err(format!("{address} is not a unicast address"));
-        }
-        // The mirror port is this port plus two.
-        if address.port() == 0 || address.port() > u16::MAX - 2 {
-            return Err(format!("port {} cannot be used", address.port()));
-        }
-        Ok(Self(address))
-    }
-}
-
-/// Another member and its addresses.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberArgument {
-    /// The member's name.
-    pub name: NodeName,
-    /// One address per link.
-    pub addresses: Vec<MemberAddress>,
-}
-
-impl FromStr for MemberArgument {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (name, addresses) =
-            text.split_once('=').ok_or("expected NAME=IP, or NAME=IP,IP for two links")?;
-        let name = name.trim().parse::<NodeName>().map_err(|error| error.to_string())?;
-        let addresses = addresses.split(',').map(str::trim).map(str::parse).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { name, addresses })
-    }
 }
 
 /// A member and its room.

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use super::paths::MemberPaths;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::state::ClusterUuid;
-use gemel_peer::settings::{MIRROR_PORT, PEER_PORT, PeerAddress, with_port};
+pub use gemel_node::member_addresses::member;
+use gemel_peer::settings::{PEER_PORT, PeerAddress, with_port};
 
 /// The contents of a node's configuration file.
 pub struct NodeConfiguration<'a> {
@@ -118,20 +119,6 @@ impl MembersConfiguration<'_> {
             }
         }
         text
-    }
-}
-
-/// A member at these addresses. A node's mirror port is the address's port plus two.
-pub fn member(name: &NodeName, addresses: &[SocketAddr], witness: bool) -> PeerAddress {
-    let mirror = |address: &SocketAddr| {
-        let port = address.port().saturating_add(MIRROR_PORT - PEER_PORT);
-        SocketAddr::new(address.ip(), port).to_string()
-    };
-    PeerAddress {
-        name: name.clone(),
-        addresses: addresses.iter().map(ToString::to_string).collect(),
-        mirror: if witness { Vec::new() } else { addresses.iter().map(mirror).collect() },
-        witness,
     }
 }
 

@@ -13,6 +13,7 @@ use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 use gemel_cluster::versions::SupportedVersions;
+use gemel_node::member_addresses::console_names;
 use gemel_peer::authority::{Authority, write_secret};
 use gemel_peer::console_names::create_authority;
 use gemel_peer::joining::service::{JoinService, JoinServiceSetup};
@@ -151,16 +152,6 @@ pub fn found(
     let members = MembersConfiguration { uuid, own: &own, peers: &peers };
     setting_up.finish(&configuration(places, local_arguments, (&own.name, cluster), Some(members))?)?;
     Ok(made)
-}
-
-/// The host names and addresses of the nodes, as far as this machine knows them.
-fn console_names(own: &PeerAddress, peers: &[PeerAddress], console: Option<SocketAddr>) -> Vec<String> {
-    let nodes = || std::iter::once(own).chain(peers.iter().filter(|peer| !peer.witness));
-    let addresses = nodes().flat_map(|node| &node.addresses).filter_map(|address| address.parse().ok());
-    let addresses = addresses.chain(console).map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let names = nodes().map(|node| node.name.to_string()).chain([host]);
-    names.chain(addresses.map(|address| address.to_string())).collect()
 }
 
 /// The console address for the other node, if this node's console listens on an address that other machines reach.

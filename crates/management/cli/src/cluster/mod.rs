@@ -9,5 +9,6 @@ pub mod configuration;
 pub mod disks;
 pub mod init;
 pub mod join;
+pub mod pair;
 pub mod paths;
 mod protection;

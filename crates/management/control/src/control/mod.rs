@@ -17,6 +17,7 @@ mod imports;
 mod inventory;
 mod machine;
 mod members;
+mod migrations;
 mod monitor;
 mod operation;
 mod policies;
@@ -67,6 +68,7 @@ use self::imports::Imports;
 use self::inventory::PoolInventory;
 use self::machine::{LocalMachine, Machine};
 use self::members::Members;
+use self::migrations::Migrations;
 use self::operation::Operation;
 use self::policies::Policies;
 use self::recipients::Recipients;
@@ -99,6 +101,7 @@ pub struct Control {
     pub volumes: Arc<Volumes>,
     pub groups: Arc<Groups>,
     pub imports: Arc<Imports>,
+    pub migrations: Arc<Migrations>,
     pub retention: Arc<Retention>,
     pub policies: Arc<Policies>,
     pub scopes: Scopes,
@@ -152,6 +155,15 @@ impl Control {
         let groups = Arc::new(Groups::new(&core, &data_plane, &snapshots, &volumes));
         let imports = Arc::new(Imports::new(&core, &data_plane, &snapshots, &volumes));
         let retention = Arc::new(Retention::new(&core, &data_plane, &snapshots, &volumes, &imports));
+        let migrations = Arc::new(Migrations {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            secrets: secrets.clone(),
+            inventory: inventory.clone(),
+            volumes: volumes.clone(),
+            own_paths: migrations::own_paths(config),
+            observed: Default::default(),
+        });
         let policies = Arc::new(Policies::new(&core, &snapshots));
         let scopes = Scopes { core: core.clone(), data_plane: data_plane.clone() };
         let remotes = Arc::new(Remotes {
@@ -172,6 +184,7 @@ impl Control {
             volumes: volumes.clone(),
             groups: groups.clone(),
             imports: imports.clone(),
+            migrations: migrations.clone(),
             hosts: hosts.clone(),
             disks: disks.clone(),
             verifications: verifications.clone(),
@@ -193,6 +206,7 @@ impl Control {
             volumes,
             groups,
             imports,
+            migrations,
             retention,
             policies,
             scopes,

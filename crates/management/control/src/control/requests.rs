@@ -2,6 +2,7 @@
 
 use super::{Control, Refusal};
 use gemel_base::units::VolumeId;
+use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::volume::Transition;
 use gemel_cluster::state::{Command, Outcome, Rejection};
 use gemel_message::{ToMessage, message};
@@ -75,6 +76,10 @@ impl Control {
         let commands = self.core.look(|state| {
             let command = |(id, first_sequence)| {
                 let record = state.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?;
+                // It may have been mirrored since the request was made.
+                if record.redundancy != Redundancy::Local || record.primary != self.core.node {
+                    return Err(Rejection::BadTransition { volume: record.name.clone() });
+                }
                 Ok(Command::BeginEpoch {
                     volume: id,
                     expected_epoch: record.epoch,

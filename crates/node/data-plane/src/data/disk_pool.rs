@@ -50,6 +50,7 @@ use gemel_peer::sealing::block_secret;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
+use gemel_store_api::source::SourceLink;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{SnapshotSummary, StoreError};
 
@@ -419,6 +420,10 @@ impl Pool for DiskPool {
         self.store.copy_inherited(clone, from).await.map_err(|error| error.to_message().into())
     }
 
+    fn disk_store(&self) -> Option<&Store> {
+        Some(&self.store)
+    }
+
     async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {
         self.store.unlink_clone(clone).await.map_err(|error| error.to_message().into())
     }
@@ -619,6 +624,13 @@ impl DiskPool {
         record: &[u8],
         origin: Option<(VolumeId, Version)>,
     ) -> Result<(), PoolError> {
+        if self.store.has_remains_of(volume) {
+            return Err(message!("pool-former-copy-not-freed").into());
+        }
+        // Earlier releases, which would show uncopied blocks as zeros, cannot open a pool that has its key.
+        if origin.and_then(SourceLink::of_origin).is_some() && !self.store.array().block_key().is_set() {
+            return Err(message!("pool-takes-no-migration").into());
+        }
         let version = Version::default();
         let created = match origin {
             None => self.store.put_volume(volume, version, record).await,

@@ -10,7 +10,9 @@ use super::pool::Pool;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::prelude::*;
+use gemel_message::ToMessage;
 use gemel_message::message;
+use gemel_node::engine::EngineError;
 use gemel_node::engine::{Reply, Request};
 use gemel_volume::VolumeControl;
 
@@ -82,6 +84,10 @@ impl<P: Pool> DataThread<P> {
                 answer(reply, Ok(state.volumes().map(|record| record.id).filter_map(rollback).collect()));
             }
             Request::Group(request) => self.handle_group(request),
+            Request::Migration(request) => self.handle_migration(request),
+            Request::FreeReplica(id, reply) => {
+                self.spawn_on(reply, async move |thread| thread.free_replica(id).await)
+            }
             Request::StoredSettings(id, reply) => answer(reply, Ok(self.pool.settings(id))),
             Request::Compress(reply) => {
                 self.pool.begin_compressing();
@@ -95,6 +101,15 @@ impl<P: Pool> DataThread<P> {
             change => return Some(change),
         }
         None
+    }
+
+    async fn free_replica(&self, id: VolumeId) -> Result<(), EngineError> {
+        self.volumes.until_not_mirrored(id).await?;
+        self.server.end_sessions_of(id).await;
+        self.volumes.close(id).await;
+        self.volumes.delete(id).await?;
+        let Some(store) = self.pool.disk_store() else { return Ok(()) };
+        store.release_id(id).await.map_err(|error| EngineError::Failed(error.to_message()))
     }
 
     fn repair_map(&self, id: VolumeId, reply: Reply<bool>) {

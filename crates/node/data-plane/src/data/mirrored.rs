@@ -6,6 +6,7 @@
 //! `gemel_pair`.
 
 mod authority;
+mod conversion;
 mod floating;
 
 use std::cell::{Cell, RefCell};
@@ -32,6 +33,8 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::{SeatKind, View};
+use gemel_cluster::state::migration::OutdatedLinks;
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, argument, message};
@@ -100,6 +103,7 @@ pub struct Mirrored<P: Pool> {
     lost: RefCell<BTreeSet<VolumeId>>,
     /// Volumes that could not be exported yet, such as clones that wait for their origin.
     awaited: RefCell<BTreeSet<VolumeId>>,
+    outdated_links: RefCell<OutdatedLinks>,
     luns: Rc<ExportedLuns<P>>,
     floating: RefCell<Option<Floating>>,
 }
@@ -120,6 +124,7 @@ impl<P: Pool> Mirrored<P> {
         let PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience: timeouts } = setup;
         let pool = volumes.pool().clone();
         volumes.access().may_be_outdated.set(true);
+        volumes.is_in_pair.set(true);
         let seen_index = Rc::new(Cell::new(0));
         let health = Rc::new(Cell::new(StoreHealth::Well));
         let luns = ExportedLuns::new(own.clone(), runtime.clone());
@@ -185,6 +190,7 @@ impl<P: Pool> Mirrored<P> {
             older_volumes: Cell::new(None),
             lost: RefCell::default(),
             awaited: RefCell::default(),
+            outdated_links: RefCell::default(),
             luns,
             floating: RefCell::default(),
         })
@@ -373,6 +379,7 @@ impl<P: Pool> Mirrored<P> {
         self.pool.allow_format(state.format());
         let groups: Vec<_> =
             state.nodes().map(|(name, node)| (name.clone(), node.portal_group_tag)).collect();
+        let changed = &self.without_locally_served(state, changed);
         let records = changed.iter().filter_map(|id| state.shared_volume(*id));
         for record in
             records.filter(|record| record.redundancy == Redundancy::Mirrored && record.recovery.is_none())
@@ -400,6 +407,7 @@ impl<P: Pool> Mirrored<P> {
             .borrow_mut()
             .retain(|id| state.volume_by_id(*id).is_some_and(|record| record.in_sync.contains(&self.own)));
         self.node.handle_changes(state, changed);
+        self.release_local_volumes(state, changed);
         self.quorum.lease().is_held(clock_ms(), self.seen_index.replace(state.applied_index()))
     }
 
@@ -413,6 +421,7 @@ impl<P: Pool> Mirrored<P> {
         if record.must_unlink_first(is_exported) && self.pool.is_linked(record.id) {
             self.pool.unlink_clone(record.id).await.map_err(|error| error.to_message())?;
         }
+        self.check_source_link(state, record, is_exported).await?;
         if is_exported { Ok(()) } else { self.present(state, record).await }
     }
 
@@ -427,6 +436,7 @@ impl<P: Pool> Mirrored<P> {
             self.node.exclude(record.id);
             return Err(error.to_message());
         }
+        self.adopt_local_copy(record).await?;
         // A new replica is complete only if the volume was never served. It is empty if the pool joins an older volume;
         // if this node has promised an epoch of the volume before, because its disks have then been replaced; or if the
         // volume predates the state directory, because this machine has then replaced another. (A new member's first
@@ -452,7 +462,6 @@ impl<P: Pool> Mirrored<P> {
             tracing::warn!(volume = %record.name, "the replica was in sync, but its data is not in the pool");
         }
         created.map_err(|error| error.to_message())?;
-        let saver_epoch = Rc::new(Cell::new(record.epoch));
         let authority = Authority {
             own_group: self.own_group,
             volume: record.id,
@@ -462,7 +471,8 @@ impl<P: Pool> Mirrored<P> {
         if let Some(label) = spec.label.clone() {
             self.pool.set_label(record.id, label).await.map_err(|error| error.to_message())?;
         }
-        let unit = self.volumes.present(spec, saver_epoch.clone(), Rc::new(authority));
+        let (unit, saver_epoch) = self.volumes.begin_mirrored_service(spec, Rc::new(authority));
+        saver_epoch.set(record.epoch);
         let mirrored = Rc::downgrade(self);
         unit.set_outdated_check(move || {
             mirrored.upgrade().is_none_or(|mirrored| mirrored.volumes.access().may_be_outdated.get())
@@ -489,7 +499,7 @@ impl<P: Pool> Mirrored<P> {
         state: &ControlState,
         record: &VolumeRecord,
     ) -> Result<Option<(VolumeId, Version)>, Message> {
-        let Some(origin) = record.inherited_origin() else { return Ok(None) };
+        let Some(origin) = record.inherited_origin() else { return Ok(state.source_origin(record.id)) };
         let is_known = self.pool.volume_record(record.id).is_some();
         let is_whole = state.volume_by_id(origin.volume).is_some_and(|of| of.in_sync.contains(&self.own))
             && recorded_coverage(&*self.pool, origin.volume) == Coverage::Whole;

@@ -24,6 +24,7 @@ mod lost_pool;
 mod luns;
 #[cfg(any(test, feature = "memory-pool"))]
 pub mod memory_pool;
+mod migrations;
 pub mod mirrored;
 mod new_pool;
 mod ownership;

@@ -26,6 +26,11 @@ pub trait Pool: 'static {
 
     /// The store that holds its blocks.
     fn store(&self) -> &Rc<Self::Store>;
+    /// The same if it is on disks. Only such a store takes migrations.
+    fn disk_store(&self) -> Option<&gemel_store::Store> {
+        None
+    }
+
     /// The status of the pool.
     fn report(&self) -> PoolReport;
     /// The pool's share of the performance counters: map cache, cleaner and flushes.

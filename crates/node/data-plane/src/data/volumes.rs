@@ -1,11 +1,14 @@
 //! The volumes that the data plane serves. Each is a logical unit on a thin volume in the pool.
 
+mod conversion;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 
+use self::conversion::{Mode, Serving};
 use super::access::Access;
 use super::pool::{Pool, PoolError};
 use super::reservations::ReservationSaver;
@@ -15,11 +18,12 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::prelude::*;
 use gemel_message::{Message, ToMessage, message};
+use gemel_mirror::Coverage;
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{EngineError, VolumeReport, VolumeSpec};
 use gemel_node::event_log::EventReporter;
 use gemel_pair::ServedStore;
-use gemel_scsi::asymmetric_access::{AccessAuthority, SingleNode};
+use gemel_scsi::asymmetric_access::AccessAuthority;
 use gemel_scsi::chunk_semaphore::ChunkSemaphore;
 use gemel_scsi::copy::CopyResolver;
 use gemel_scsi::identity::{Identity, InitiatorPort, TargetPort};
@@ -50,6 +54,7 @@ pub struct ServedVolume<P: Pool> {
     current_target: RefCell<String>,
     /// Its logical unit, LUN 0 of the target.
     pub unit: Rc<Unit<P>>,
+    serving: Rc<Serving>,
 }
 
 impl<P: Pool> ServedVolume<P> {
@@ -76,6 +81,7 @@ pub struct Volumes<P: Pool> {
     soft_threshold_percent: u64,
     chunks: ChunkSemaphore,
     pub(crate) throttles: Throttles,
+    pub(super) is_in_pair: Cell<bool>,
     /// The volumes of group rollbacks, with their targets.
     suspended: RefCell<BTreeMap<VolumeId, Version>>,
 }
@@ -104,6 +110,7 @@ impl<P: Pool> Volumes<P> {
             chunks,
             throttles,
             suspended: RefCell::default(),
+            is_in_pair: Cell::default(),
         })
     }
 
@@ -141,6 +148,7 @@ impl<P: Pool> Volumes<P> {
     pub(super) async fn open_all(self: &Rc<Self>, specs: Vec<VolumeSpec>) -> Result<(), EngineError> {
         let mut opened = Vec::new();
         for spec in specs {
+            self.until_not_mirrored(spec.id).await?;
             let first_sequence = self.open_in_pool(&spec).await?;
             opened.push((spec, first_sequence));
         }
@@ -178,10 +186,9 @@ impl<P: Pool> Volumes<P> {
         epoch: u32,
         next_sequence: u64,
     ) -> Result<(), EngineError> {
-        let restored = {
-            let saver = ReservationSaver::new(spec.id, Rc::new(Cell::new(epoch)), self.control.clone());
-            restored(&spec, &saver).await?
-        };
+        if self.pool.volume_record(spec.id).and_then(|own| Coverage::decode(&own)) == Some(Coverage::Whole) {
+            self.pool.save_volume_record(spec.id, &[]).await?;
+        }
         let parameters = VolumeParameters {
             id: spec.id,
             epoch,
@@ -194,14 +201,26 @@ impl<P: Pool> Volumes<P> {
             pool: self.buffers.clone(),
         };
         let volume = Volume::open(parameters, services);
-        let services = self.services(&spec, Rc::new(Cell::new(epoch)), Rc::new(SingleNode));
-        let unit = LogicalUnit::new(identity(&spec, &*self.pool), volume, services, &restored)
-            .map_err(|error| unreadable(&spec, &error))?;
+        if let Some(served) = self.get(spec.id).filter(|served| !served.unit.has_device()) {
+            return self.serve_formerly_mirrored(&served, &spec, epoch, volume);
+        }
+        let serving = Serving::new(Mode::Local, Rc::new(Cell::new(epoch)));
+        let restored =
+            restored(&spec, &ReservationSaver::new(spec.id, serving.epoch.clone(), self.control.clone()))
+                .await?;
+        let services = self.services(&spec, &serving);
+        let unit = LogicalUnit::new(
+            identity(&self.with_both_ports(&spec), &*self.pool),
+            volume,
+            services,
+            &restored,
+        )
+        .map_err(|error| unreadable(&spec, &error))?;
         if let Some(volume) = unit.device() {
             volume.go_on_with_rollback();
         }
         self.pool.bind_space(spec.id, true);
-        self.add(spec, unit);
+        self.add(spec, unit, serving);
         Ok(())
     }
 
@@ -213,37 +232,41 @@ impl<P: Pool> Volumes<P> {
         epoch: Rc<Cell<u32>>,
         access: Rc<dyn AccessAuthority>,
     ) -> Rc<Unit<P>> {
-        let services = self.services(&spec, epoch, access);
+        let serving = Serving::new(Mode::Mirrored(access), epoch);
+        let services = self.services(&spec, &serving);
         let unit = LogicalUnit::without_device(
             identity(&spec, &*self.pool),
             DeviceGeometry::of_bytes(spec.size_bytes, spec.sector_bytes),
             services,
         );
-        self.add(spec, unit.clone());
+        self.add(spec, unit.clone(), serving);
         unit
     }
 
     fn services(
         self: &Rc<Self>,
         spec: &VolumeSpec,
-        epoch: Rc<Cell<u32>>,
-        access: Rc<dyn AccessAuthority>,
+        serving: &Rc<Serving>,
     ) -> Services<Volume<ServedStore<P::Store>>> {
         Services {
             runtime: self.runtime.clone(),
-            reservations: Rc::new(ReservationSaver::new(spec.id, epoch, self.control.clone())),
+            reservations: Rc::new(ReservationSaver::new(
+                spec.id,
+                serving.epoch.clone(),
+                self.control.clone(),
+            )),
             copies: Rc::new(Resolver { volumes: Rc::downgrade(self) }),
             space: Rc::new(VolumeSpace {
                 pool: self.pool.clone(),
                 volume: spec.id,
                 soft_threshold_percent: self.soft_threshold_percent,
             }),
-            access,
+            access: serving.clone(),
             chunks: self.chunks.clone(),
         }
     }
 
-    fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>) {
+    fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>, serving: Rc<Serving>) {
         self.apply_access(spec.id, &unit);
         unit.set_suspended(self.rollback_target(spec.id).is_some());
         let served = ServedVolume {
@@ -253,6 +276,7 @@ impl<P: Pool> Volumes<P> {
             current_target: RefCell::default(),
             target: spec.target.clone(),
             unit,
+            serving,
         };
         self.served.borrow_mut().insert(served.id, Rc::new(served));
         self.configure(&spec);

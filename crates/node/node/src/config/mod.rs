@@ -318,7 +318,20 @@ fn default_spin_us() -> Bounded<0, 1000> {
 impl Config {
     /// Reads and validates the file at `path`.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        Self::parse(path, &gemel_service::config::read(path)?)
+        let text = gemel_service::config::read(path)?;
+        // Sections that need a pair are valid only together with the saved one.
+        let keys = text.parse::<toml::Table>().ok().filter(|keys| !keys.contains_key("pair"));
+        let Some(keys) = keys else { return Self::parse(path, &text) };
+        let state_dir =
+            keys.get("state_dir").and_then(toml::Value::as_str).map_or_else(default_state_dir, PathBuf::from);
+        let unreadable = |error: std::io::Error| ConfigError::Conflict {
+            path: crate::pairing::section_path(&state_dir),
+            reason: error.to_string(),
+        };
+        match crate::pairing::saved_section(&state_dir).map_err(unreadable)? {
+            Some(section) => Self::parse(path, &format!("{text}\n{section}")),
+            None => Self::parse(path, &text),
+        }
     }
 
     /// Parses and validates `text`. `path` is used in error messages.

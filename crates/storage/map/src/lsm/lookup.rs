@@ -25,6 +25,7 @@ use super::tree::State;
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::yield_now;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
+use gemel_store_api::source::SourceLink;
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 
 /// The parts of a tree that a lookup needs. It borrows nothing.
@@ -224,6 +225,10 @@ impl<S: TableStorage> Tree<S> {
         self.attempt(|state, attempt| {
             let mut length = u64::MAX - address.0;
             for layer in lineage.layers() {
+                let link = SourceLink::of_origin((layer.0.volume, layer.0.at));
+                if let Some(link) = link.filter(|link| address.0 < link.blocks) {
+                    return Ok((length.min(link.blocks - address.0), true));
+                }
                 let (alike, is_mapped) = attempt.alike(state, layer, address.0)?;
                 length = length.min(alike);
                 if let Some(is_mapped) = is_mapped {

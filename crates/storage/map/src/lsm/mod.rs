@@ -553,6 +553,16 @@ impl<S: TableStorage> LsmMap<S> {
         self.tree.state.borrow_mut().drop_volume(volume);
     }
 
+    /// Whether rows of a deleted volume are left. Until they are merged away, changes under its number are ignored.
+    #[must_use]
+    pub fn has_remains_of(&self, volume: VolumeId) -> bool {
+        let mut state = self.tree.state.borrow_mut();
+        if state.dropped.contains(&volume) {
+            merge::forget_dropped(&mut state);
+        }
+        state.dropped.contains(&volume)
+    }
+
     /// The currently allocated blocks of a volume. The sum of this and [`Self::held_blocks`] is never too low. The split between
     /// them is only as accurate as the last merges.
     pub fn mapped_blocks(&self, volume: VolumeId) -> u64 {

@@ -1,4 +1,4 @@
-//! Makes a clone independent of its origin.
+//! Makes a clone independent of its origin, and a migrated volume of its source.
 //!
 //! Each block that some view of the clone inherits is copied into the clone under [`INHERITED`], a version older than
 //! any write or snapshot. No view and no list of changes since a snapshot is affected, so hosts need not be paused and
@@ -7,11 +7,13 @@
 //! The control state decides when replicas may remove their links (`gemel_cluster::state::detach`).
 
 use std::ops::Range;
+use std::rc::Rc;
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::MAX_ADDRESS;
 use gemel_store_api::outlook::CopyTarget;
+use gemel_store_api::source::{ForeignDisk, SourceLink};
 use gemel_store_api::{BlockStore, BlockWrite, Extent, INHERITED, SnapshotStore, StoreError};
 
 use super::Store;
@@ -71,6 +73,36 @@ impl Store {
                 next = self.copy_inherited(clone, from).await?;
                 parts.env.runtime.give_way().await;
             }
+        }
+        self.unlink(clone, self.origin(clone).is_some()).await
+    }
+
+    /// What the pool records of the disk that a volume is migrated from.
+    #[must_use]
+    pub fn source_link(&self, volume: VolumeId) -> Option<SourceLink> {
+        let parent = self.parts().contents.borrow().volumes.get(&volume)?.parent?;
+        SourceLink::of_origin((parent.volume, parent.at))
+    }
+
+    /// Sets the disk from which a volume's uncopied blocks are read.
+    pub fn attach_source(&self, volume: VolumeId, source: Option<Rc<dyn ForeignDisk>>) {
+        let sources = &self.parts().reader.sources;
+        sources.borrow_mut().remove(&volume);
+        sources.borrow_mut().extend(source.map(|source| (volume, source)));
+        self.parts().env.progress.notify();
+    }
+
+    /// Durably removes a volume's link to its source. Blocks that were not copied read as zeros afterwards.
+    ///
+    /// # Errors
+    /// If a checkpoint fails.
+    pub async fn unlink_source(&self, volume: VolumeId) -> Result<(), StoreError> {
+        self.unlink(volume, self.source_link(volume).is_some()).await
+    }
+
+    async fn unlink(&self, clone: VolumeId, is_linked: bool) -> Result<(), StoreError> {
+        let parts = self.parts();
+        if is_linked {
             // Without the link, replay would not record a hole over a block whose copy comes later in the log.
             parts.checkpoints.write().await?;
             if let Some(state) = parts.contents.borrow_mut().volumes.get_mut(&clone) {

@@ -228,7 +228,7 @@ impl Store {
         self.parts().log.submit(vec![Item { entry, payload: Some(block), new_blocks: 0 }]).await
     }
 
-    /// Deletes a volume with all its blocks and snapshots. Its id must not be reused.
+    /// Deletes a volume with all its blocks and snapshots. Its id may be used again after [`Self::release_id`].
     ///
     /// # Errors
     /// If it has clones.
@@ -251,6 +251,25 @@ impl Store {
         self.parts().log.submit(vec![Item { entry, payload: None, new_blocks: 0 }]).await?;
         self.parts.space.forget(volume);
         Ok(())
+    }
+
+    /// Durably removes what the map and the log have left of a deleted volume.
+    ///
+    /// # Errors
+    /// If the pool is offline or has too little space.
+    pub async fn release_id(&self, volume: VolumeId) -> Result<(), StoreError> {
+        self.parts.checkpoints.write().await?;
+        while self.has_remains_of(volume) {
+            self.parts.compaction.merge_volume(volume).await?;
+        }
+        self.parts.holes.floors.borrow_mut().remove(&volume);
+        self.parts.checkpoints.write().await
+    }
+
+    /// Whether a deleted volume's id cannot be used yet.
+    #[must_use]
+    pub fn has_remains_of(&self, volume: VolumeId) -> bool {
+        self.parts.contents.borrow().tree().has_remains_of(volume)
     }
 
     /// The currently allocated bytes of a volume. For a clone, only the data written to the clone itself.

@@ -11,6 +11,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::Content;
 use gemel_map::Lineage;
+use gemel_store_api::source::SOURCE;
 use gemel_store_api::{
     BlockRun, BlockWrite, ChangeLog, ChangedRun, Changes, LocalStore, MAX_ANCESTORS, Restore, SnapshotEntry,
     SnapshotStore, SnapshotSummary, StoreError, set_aside_of,
@@ -81,6 +82,10 @@ impl SnapshotStore for Store {
         since: Version,
         blocks: std::ops::Range<u64>,
     ) -> Result<(), StoreError> {
+        // Nobody else could complete a copy that is made from the changes.
+        if self.source_link(volume).is_some() && self.parts().reader.source_of(volume).is_none() {
+            return Err(StoreError::Offline);
+        }
         self.parts().map_repair.check_changes(volume, since, blocks)
     }
 }
@@ -155,7 +160,8 @@ impl Store {
     }
 
     /// Creates a clone of another volume's snapshot, instantly and without copying. It has a record like any volume,
-    /// and its id must never have been used. The origin snapshot cannot be deleted while the clone exists.
+    /// and its id must never have been used. The origin snapshot cannot be deleted while the clone exists. The origin may also
+    /// stand for a [foreign disk](gemel_store_api::source).
     ///
     /// # Errors
     /// If there is no such snapshot, or the clone would have too many ancestors.
@@ -167,7 +173,7 @@ impl Store {
         origin: VolumeId,
         snapshot: Version,
     ) -> Result<(), StoreError> {
-        {
+        if origin != SOURCE {
             let mut contents = self.parts().contents.borrow_mut();
             let depth = contents.ancestors(origin).len() + 1;
             let state = contents.volumes.get_mut(&origin).filter(|state| !state.is_dropping);
@@ -188,7 +194,12 @@ impl Store {
     #[must_use]
     pub fn origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)> {
         let contents = self.parts().contents.borrow();
-        contents.volumes.get(&volume)?.parent.map(|parent| (parent.volume, parent.at))
+        contents
+            .volumes
+            .get(&volume)?
+            .parent
+            .map(|parent| (parent.volume, parent.at))
+            .filter(|(of, _)| *of != SOURCE)
     }
 
     /// The changes in a view since a version.

@@ -86,7 +86,9 @@ impl Sharing {
         if is_rolled_back()? {
             return Ok(None);
         }
-        let is_shareable = !runs.iter().any(|run| matches!(run.source, Source::Lost | Source::Compressed(_)));
+        let is_shareable = !runs
+            .iter()
+            .any(|run| matches!(run.source, Source::Lost | Source::Uncopied | Source::Compressed(_)));
         let segment = |run: &Run| Some(run.source.rows()?.0.segment());
         let segments = runs.iter().filter_map(segment).collect();
         Ok(is_shareable.then_some(SourceLookup { runs, segments, newest }))
@@ -174,7 +176,9 @@ impl Sharing {
         // The other node may have compressed these blocks already.
         let origins = self.contents.borrow().ancestors(source).into_iter().map(|view| view.volume);
         let may_be_compressed = origins.chain([source]).any(may_have_compressed);
+        // Or it may not have copied them from a foreign disk yet.
         if may_be_compressed
+            || self.contents.borrow().source_of(source).is_some()
             || count == 0
             || count > MAX_SHARED_BLOCKS
             || self.segments.table().sharers().len() >= MAX_SHARERS

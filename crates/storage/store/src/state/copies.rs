@@ -36,7 +36,7 @@ impl PinnedBlocks {
             match &run.source {
                 Source::Rows { place, checksums } => record.put(*place, checksums, &mut all),
                 // A lookup that finds lost or compressed blocks is never shared.
-                Source::Zeros | Source::Lost | Source::Compressed(_) => {
+                Source::Zeros | Source::Lost | Source::Uncopied | Source::Compressed(_) => {
                     record.finish(&mut all);
                     let count = u64::from(run.count);
                     let content = Content::Hole { count };

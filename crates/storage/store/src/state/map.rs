@@ -14,6 +14,7 @@ use gemel_map::lsm::{self, Key, LsmMap, MergeStep, TreeOptions, VisibleBlock};
 use gemel_map::{Lineage, MapEntry, MapExtent, MapValue, References};
 use gemel_space::PoolShape;
 use gemel_store_api::StoreError;
+use gemel_store_api::source::SourceLink;
 
 use crate::base::options::StoreOptions;
 use crate::state::segments::{SegmentGenerations, SegmentState, SegmentTable};
@@ -95,6 +96,7 @@ impl StoreMap {
         count: u64,
     ) -> impl Future<Output = Result<Runs, StoreError>> + use<> {
         let mut runs = Runs::new(lineage.volume());
+        runs.source_blocks = source_blocks(lineage);
         let (looking, uses) = (self.tree.show(lineage, address, count), self.uses.clone());
         async move {
             (address.0..)
@@ -112,6 +114,7 @@ impl StoreMap {
         count: u64,
         runs: &mut Runs,
     ) -> bool {
+        runs.source_blocks = source_blocks(lineage);
         self.tree.try_show(lineage, address.0..address.0 + count, |shown| {
             push_shown(runs, &self.uses, address, shown);
             address.0 += 1;
@@ -232,6 +235,14 @@ impl StoreMap {
     pub(crate) fn counting<'a>(&'a self, segments: &'a mut SegmentTable) -> impl References {
         TranslatedReferences { references: segments, uses: &self.uses }
     }
+}
+
+/// The size of the foreign disk at the end of a lineage, or zero.
+fn source_blocks(lineage: &Lineage) -> u64 {
+    lineage
+        .views()
+        .find_map(|view| SourceLink::of_origin((view.volume, view.at)))
+        .map_or(0, |link| link.blocks)
 }
 
 #[inline]

@@ -9,6 +9,7 @@ mod hosts;
 mod identity;
 mod incarnations;
 mod map_repair;
+mod migration;
 mod recovery_points;
 mod resync;
 mod rollback;

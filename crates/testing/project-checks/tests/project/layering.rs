@@ -44,6 +44,7 @@ const EDGES: &[&str] = &[
     "threads",
     "load",
     "image",
+    "source",
     "node",
     "data-plane",
     "alerts",

@@ -147,7 +147,7 @@ impl Drawing {
         let added = match verb.as_str() {
             "volume create" | "volume undelete" => vec![("$volume", first)],
             "volume clone" => vec![("$volume", second), ("$clone", second)],
-            "volume import" | "volume rename" => vec![("$volume", second)],
+            "volume import" | "volume migrate" | "volume rename" => vec![("$volume", second)],
             "volume delete" if !act.has("--purge") => vec![("$deleted", first)],
             "snapshot create" => Vec::from_iter(act.arguments().last().map(|last| ("$snapshot", last))),
             "policy add" => vec![("$policy", first)],

@@ -34,6 +34,7 @@ pub const SUBJECTS: &[Subject] = &[
     MACHINES,
     DISKS,
     ADMINISTRATION,
+    MOVING_IN,
 ];
 
 /// Volumes and their hosts' I/O.
@@ -119,6 +120,24 @@ const SNAPSHOTS: Subject = Subject {
             "",
             "gemel (volume clone $noted $new_name|snapshot rollback $noted --confirm $noted --force) --at \
              NOTED-POINT",
+        ),
+    ],
+};
+
+/// Foreign disks that are taken over, and mirrors that are turned on and off.
+const MOVING_IN: Subject = Subject {
+    percent: 25,
+    opening: "gemel volume export db full.raw --force; gemel volume migrate OLD-DISK $new_name --limit 256K",
+    generators: &[
+        (
+            3,
+            "MigrateVolume",
+            "gemel volume migrate OLD-DISK $new_name --limit (256K|1M|0) (||--local); (|write $new_name $range $pattern); read $new_name",
+        ),
+        (
+            3,
+            "SetMirror",
+            "gemel volume set $volume --mirror (on|off|off); (|write $volume $range $pattern; gemel volume set $volume --mirror on)",
         ),
     ],
 };

@@ -52,6 +52,12 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
             let work = [
                 ("rollback", !volume.facts["rollback_percent"].is_null()),
                 ("detach", !volume.facts["detach"].is_null()),
+                (
+                    "migration",
+                    view.alerts(volume.cluster)
+                        .iter()
+                        .any(|own| own["kind"] == "migrating" && own["about"] == volume.name()),
+                ),
                 ("promotion", volume.role() == "promoting"),
                 ("transfer", is_sending && matches!(replication.text("state"), "waiting" | "transferring")),
             ];

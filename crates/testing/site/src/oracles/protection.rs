@@ -164,7 +164,7 @@ pub const VOLUME_SETTINGS: &[(&str, &str)] = &[
     ("name", "rename"),
     ("size_bytes", "resize import replication"),
     ("sector_bytes", ""),
-    ("mirrored", ""),
+    ("mirrored", "--mirror"),
     ("labels", "--label --remove-label promote"),
     ("description", "--description promote"),
     ("quota_bytes", "--quota"),

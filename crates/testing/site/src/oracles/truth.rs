@@ -12,7 +12,9 @@ pub fn check(step: &Step) -> Vec<Violation> {
     let find = |name| step.after.find(act.cluster(), name);
     let has_effect = match verb.as_str() {
         "volume create" | "volume undelete" => find(act.argument(0)).is_some(),
-        "volume clone" | "volume rename" | "volume import" => find(act.argument(1)).is_some(),
+        "volume clone" | "volume rename" | "volume import" | "volume migrate" => {
+            find(act.argument(1)).is_some()
+        }
         "clone create" => {
             let is_cloned = |origin: &Volume| {
                 let name = format!("{}{}", origin.name(), act.option("--suffix").unwrap_or_default());
@@ -145,6 +147,7 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
         "rehearsal" => view.live().any(|volume| volume.rehearsed_label().is_some()),
         "replicas-orphaned" if alert["severity"] != "info" => is_interrupted,
         _ if alert["severity"] == "info" => true,
+        "migrating" | "migration-stopped" => is_hindered,
         "pool-filling" => is_full(cluster),
         "volume-quota" => is_at_quota,
         "not-served" => has_lost_volume,

@@ -53,6 +53,12 @@ impl Walk {
         let volume = self.view.find(act.cluster(), act.source().0);
         Some(match word {
             "NEW-DISK" => self.site.new_disk(),
+            "OLD-DISK" => {
+                // A later export replaces the file.
+                let path = self.site.programs.path(&format!("old-{}.raw", self.site.now_ms()));
+                self.expect_growth(fs::copy(self.site.programs.path("full.raw"), &path).ok()?);
+                path
+            }
             "LAST-DISK" => self.site.last_disk(),
             "FAR-ADDRESS" => self.site.route("a", "far", REPLICATION_PORT).to_string(),
             "DEAD-URL" => format!("http://{}/", self.site.address("w", CLOSED_PORT)),

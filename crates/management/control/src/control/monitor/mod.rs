@@ -22,6 +22,7 @@ use super::hosts::{Hosts, duplicates};
 use super::imports::Imports;
 use super::inventory::PoolInventory;
 use super::members::{Members, room};
+use super::migrations::Migrations;
 use super::policies::Policies;
 use super::remotes::Remotes;
 use super::retention::Retention;
@@ -52,6 +53,7 @@ pub struct Monitor {
     pub(super) volumes: Arc<Volumes>,
     pub(super) groups: Arc<Groups>,
     pub(super) imports: Arc<Imports>,
+    pub(super) migrations: Arc<Migrations>,
     pub(super) hosts: Arc<Hosts>,
     pub(super) disks: Arc<Disks>,
     pub(super) verifications: Arc<Verifications>,
@@ -114,6 +116,7 @@ impl Monitor {
             self.rebuild_stall().is_some(),
         ));
         items.extend(self.verifications.damage_alerts(state));
+        items.extend(self.migrations.alerts(state));
         items.extend(self.disks.resync_reserve_alert(state, &report.pool));
         items.extend(self.disks.savings_alert(state, &report.pool));
         items.extend(self.disks.failing_disk_alerts(&report.pool));

@@ -1,5 +1,6 @@
 //! Commands for operating nodes: settings, maintenance and shutdown.
 
+mod pairing;
 pub(super) mod stopping;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub struct Operation {
     monitor: Arc<Monitor>,
     /// Notified when an administrator requests a shutdown.
     stop_wanted: Notify,
+    restart_wanted: Notify,
     is_stop_for_power: AtomicBool,
 }
 
@@ -47,6 +49,7 @@ impl Operation {
             hosts: hosts.clone(),
             monitor: monitor.clone(),
             stop_wanted: Notify::new(),
+            restart_wanted: Notify::new(),
             is_stop_for_power: AtomicBool::new(false),
         }
     }

@@ -21,6 +21,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_node::damage::{AffectedData, VerifiedPart};
@@ -157,6 +158,9 @@ impl Verifications {
     }
 
     fn check_comparable(&self, record: &VolumeRecord) -> Result<(), Refusal> {
+        if let Some(reason) = waits_for_migration(&self.core.state(), record) {
+            return Err(Refusal::Impossible(reason));
+        }
         match record.redundancy {
             Redundancy::Local => Ok(()),
             Redundancy::Mirrored if record.in_sync.len() < 2 => Err(not_in_sync(record)),

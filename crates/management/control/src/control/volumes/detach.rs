@@ -9,6 +9,7 @@ use crate::control::Refusal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::detach::{Detach, DetachStep};
+use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
@@ -137,6 +138,11 @@ impl Volumes {
         while self.core.look(|state| self.due_step(state.volume_by_id(volume)?)) == Some(step) {
             if self.core.look(|state| self.competes_with_resync(state, volume)) {
                 return Err(Refusal::Impossible(message!("detach-waits-for-resync")));
+            }
+            if let Some(reason) =
+                self.core.look(|state| waits_for_migration(state, state.volume_by_id(volume)?))
+            {
+                return Err(Refusal::Impossible(reason));
             }
             if self.data_plane.is_pool_short_of_space().await {
                 return Err(Refusal::Impossible(message!("detach-waits-for-space", node = self.core.node)));

@@ -6,6 +6,7 @@ pub(super) mod clones;
 mod deleted_names;
 mod deletion;
 mod detach;
+mod mirroring;
 mod placement;
 pub(super) mod properties;
 pub mod quotas;
@@ -100,14 +101,7 @@ impl Volumes {
         }
         let is_mirrored = request.mirrored.unwrap_or(self.core.quorum().is_some() && !request.local);
         let redundancy = if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local };
-        let primary = match request.primary.as_str() {
-            "" if is_mirrored => self.core.look(|state| self.less_busy_node(state)),
-            "" => self.core.node.clone(),
-            given => given.parse()?,
-        };
-        if !is_mirrored && primary != self.core.node {
-            return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary)));
-        }
+        let primary = self.primary_for_new(&request.primary, is_mirrored)?;
         let (size_bytes, properties) = (request.size_bytes, properties_of(&request));
         let _change_lock = self.core.change_lock().await;
         if let Some(known) = self.core.state().volume(&name).cloned().filter(|_| request.if_not_exists) {
@@ -134,12 +128,7 @@ impl Volumes {
         let mut commands = vec![create];
         commands.extend(self.plan_properties(&name, &properties, (None, is_mirrored), peer).await?);
         self.core.check_all(commands.clone())?;
-        self.check_volume_limit(1)?;
-        let namesake = self.deleted_namesake(&name)?;
-        self.core.apply_together(commands).await?;
-        self.report_new_name(namesake, &name);
-        self.serve_new(&name, is_mirrored).await?;
-        self.data_plane.store_labels(Vec::from_iter(namesake)).await?;
+        self.create_with(&name, is_mirrored, self.core.apply_together(commands)).await?;
         let size = show_size(size_bytes);
         let message = match is_mirrored {
             true => message!("mirrored-volume-created", volume = name, size),
@@ -147,6 +136,34 @@ impl Volumes {
         };
         self.core.events.log_info("volume-created", message, &[]);
         self.volume(name.as_str()).await
+    }
+
+    /// The node that serves a new volume, given the one that a request names.
+    pub(super) fn primary_for_new(&self, given: &str, is_mirrored: bool) -> Result<NodeName, Refusal> {
+        let primary = match given {
+            "" if is_mirrored => self.core.look(|state| self.less_busy_node(state)),
+            "" => self.core.node.clone(),
+            given => given.parse()?,
+        };
+        if !is_mirrored && primary != self.core.node {
+            return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary)));
+        }
+        Ok(primary)
+    }
+
+    /// Has `recording` add a volume to the control state, and serves it. The caller holds the change lock.
+    pub(super) async fn create_with<T>(
+        &self,
+        name: &VolumeName,
+        is_mirrored: bool,
+        recording: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<(), Refusal> {
+        self.check_volume_limit(1)?;
+        let namesake = self.deleted_namesake(name)?;
+        recording.await?;
+        self.report_new_name(namesake, name);
+        self.serve_new(name, is_mirrored).await?;
+        self.data_plane.store_labels(Vec::from_iter(namesake)).await
     }
 
     /// Brings a newly created volume online. The caller holds the change lock.
@@ -185,6 +202,10 @@ impl Volumes {
     /// Opens the local volumes of a node in a pair that are not open yet. `reported` has the last error of each, which is not
     /// reported again. The caller holds the change lock.
     pub(super) async fn open_local_volumes(&self) {
+        let state = self.core.state();
+        self.opened
+            .lock()
+            .retain(|id| state.volume_by_id(*id).is_none_or(|own| own.redundancy == Redundancy::Local));
         for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened.lock().contains(&spec.id))
         {
             let (id, name) = (spec.id, spec.name.clone());

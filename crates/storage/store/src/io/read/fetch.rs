@@ -60,7 +60,7 @@ impl BlockReader {
         let data = match &part.run.source {
             Source::Rows { place, checksums } => self.read_plain(*place, checksums).await,
             Source::Compressed(frames) => Box::pin(self.read_frames(frames)).await.map(RunData::Buffer),
-            Source::Zeros | Source::Lost => None,
+            Source::Zeros | Source::Lost | Source::Uncopied => None,
         };
         part.data = Some(match data {
             Some(data) => Ok(data),

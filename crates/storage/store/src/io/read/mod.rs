@@ -8,8 +8,10 @@ mod elevator;
 mod fetch;
 mod plan;
 mod row_locks;
+mod uncopied;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -25,6 +27,7 @@ use gemel_format::runs::{MAX_RUN_BLOCKS, Run, Runs, Source};
 use gemel_message::message;
 use gemel_read_cache::{ReadCache, Rows};
 use gemel_store_api::StoreError;
+use gemel_store_api::source::ForeignDisk;
 
 use crate::base::env::Env;
 use crate::base::part;
@@ -44,6 +47,8 @@ part! {
         /// Data that hosts have read.
         pub(crate) cache: RefCell<ReadCache>,
         read_ahead: ReadAhead,
+        /// The disks that volumes are migrated from.
+        pub(crate) sources: RefCell<BTreeMap<VolumeId, Rc<dyn ForeignDisk>>>,
         /// The emptied lists of earlier reads.
         spare_runs: Cell<Vec<Run>>,
         spare_parts: RefCell<Vec<Vec<Part>>>,
@@ -71,7 +76,13 @@ impl BlockReader {
         let is_watched = self.env.options.has_hard_disks || self.tiers.is_on();
         // Boxed, like the fetch, because its state would enlarge the future of every read.
         let is_sequential = is_watched && Box::pin(self.follow((volume, at), address, count)).await;
-        let mut plan = Plan::new(self, self.look_up(volume, at, address, count).await?, mode);
+        let runs = self.look_up(volume, at, address, count).await?;
+        if runs.iter().any(uncopied::is_uncopied) {
+            // The source's latency is not the pool's.
+            drop(command);
+            return Box::pin(self.read_with_source(volume, runs, mode)).await.map(Fetched::Data);
+        }
+        let mut plan = Plan::new(self, runs, mode);
         self.tiers.note_read(volume, plan.uncached(), is_sequential || at.is_some());
         if plan.parts.iter().any(Part::is_missing) {
             if mode == ReadMode::Planned
@@ -103,7 +114,7 @@ impl BlockReader {
         let place = match &run.source {
             Source::Rows { place, .. } => *place,
             Source::Compressed(frames) if frames.are_adjacent() => frames.places[0],
-            Source::Compressed(_) | Source::Zeros | Source::Lost => return None,
+            Source::Compressed(_) | Source::Zeros | Source::Uncopied | Source::Lost => return None,
         };
         Some(Rows {
             place,

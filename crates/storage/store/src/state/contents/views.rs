@@ -7,6 +7,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 use gemel_map::snapshots::Rollback;
 use gemel_map::{Layers, Lineage, View};
+use gemel_store_api::source::{SOURCE, SourceLink};
 use gemel_store_api::{MAX_ANCESTORS, StoreError};
 
 use super::{Contents, VolumeState};
@@ -53,8 +54,15 @@ impl Contents {
 
     /// The ancestor views of a volume, nearest first.
     pub(crate) fn ancestors(&self, volume: VolumeId) -> Vec<View> {
-        let parent = |volume| self.volumes.get(&volume)?.parent;
+        let parent = |volume| self.volumes.get(&volume)?.parent.filter(|view| view.volume != SOURCE);
         std::iter::successors(parent(volume), |view| parent(view.volume)).take(MAX_ANCESTORS).collect()
+    }
+
+    /// The volume or its ancestor that is being migrated, with its link.
+    pub(crate) fn source_of(&self, volume: VolumeId) -> Option<(VolumeId, SourceLink)> {
+        let root = self.ancestors(volume).last().map_or(volume, |view| view.volume);
+        let parent = self.volumes.get(&root)?.parent?;
+        Some((root, SourceLink::of_origin((parent.volume, parent.at))?))
     }
 
     /// An existing or pending clone of a volume, or of this snapshot of it.

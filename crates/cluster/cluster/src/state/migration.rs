@@ -1,0 +1,370 @@
+//! Migrations: volumes that start as a view of a foreign disk. Since format 22.
+//!
+//! Each node takes each [`Phase`] in its own pool, and the next begins when all of the volume's nodes have reported.
+//!
+//! Invariants:
+//! - No node compares before all have copied. So if no comparison finds a difference, the replicas are equal.
+//! - No node removes its link to the source, or creates the volume without one, while an in-sync node has uncopied blocks. A
+//!   resync transfers only a volume's own blocks, so its target would lack them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::deferred::DeferCommand;
+use super::secret::{Secret, SecretContext, SecretWithContext};
+use super::volume::{Redundancy, VolumeRecord};
+use super::{Category, Command, ControlState, Rejection};
+use crate::name::{NodeName, VolumeName};
+use gemel_base::checksum::Crc32;
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_message::{Message, message};
+use gemel_store_api::source::SourceLink;
+
+/// The migration of a volume. It is kept after its end, as the record that the source can be unplugged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Migration {
+    /// What the administrator has chosen.
+    pub settings: MigrationSettings,
+    /// The current phase.
+    pub phase: Phase,
+    /// How far each node has come in it.
+    pub positions: BTreeMap<NodeName, Position>,
+    /// A block of the source that has changed since it was copied. The migration is then stopped.
+    pub differs_at: Option<u64>,
+    /// Whether the administrator has accepted a changed source. Nothing is compared then.
+    pub accepts_changes: bool,
+    /// The blocks that the last complete pass could not read.
+    pub unreadable_blocks: u64,
+}
+
+/// A source, and how to copy it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MigrationSettings {
+    /// An iSCSI URL or a path.
+    pub address: String,
+    /// The CHAP user and secret.
+    pub chap: Option<(String, Secret)>,
+    /// What must be found at the address.
+    pub identity: SourceIdentity,
+    /// The most that each node reads in the background; zero for no limit.
+    pub limit_bytes_per_second: u64,
+    /// Whether signs of another user and unreadable areas are passed over.
+    pub is_forced: bool,
+}
+
+/// What tells a source from other disks, and from its own later states.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SourceIdentity {
+    /// Its WWID, or a file's inode number.
+    pub identifier: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// Its logical sector size.
+    pub sector_bytes: u32,
+    /// A hash of its start, if that was readable. Some targets give different disks the same identifier.
+    pub fingerprint: Option<String>,
+    /// When a file was last modified, in seconds and nanoseconds.
+    pub modified: Option<(i64, i64)>,
+}
+
+/// The phases of a migration, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// The source is copied.
+    Copying,
+    /// It is read again, and compared with the copies.
+    Comparing,
+    /// The map is searched for uncopied blocks, which a resync may have left. All nodes must do so in one epoch.
+    Checking,
+    /// The links are removed.
+    Unlinking,
+    /// The source is no longer needed.
+    Done,
+}
+
+/// A node's position in a phase.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Position {
+    /// While checking, the epoch for which it counts.
+    pub epoch: u32,
+    /// The blocks before this one are done.
+    pub block: u64,
+    /// The unreadable ones among them.
+    pub unreadable_blocks: u64,
+}
+
+/// A change of a migration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum MigrationCommand {
+    /// Begins a migration, in one batch with the volume's creation, or changes its settings.
+    Set {
+        /// The volume.
+        volume: VolumeName,
+        /// The settings.
+        settings: Box<MigrationSettings>,
+    },
+    /// Records a node's progress. Has no effect unless the step is still due.
+    Advance {
+        /// The volume.
+        volume: VolumeId,
+        /// The node.
+        node: NodeName,
+        /// The phase that it works on.
+        phase: Phase,
+        /// Its new position.
+        position: Position,
+    },
+    /// Stops a migration whose source has changed.
+    Differs {
+        /// The volume.
+        volume: VolumeId,
+        /// The first block that was found to differ.
+        block: u64,
+    },
+}
+
+impl From<MigrationCommand> for Command {
+    fn from(command: MigrationCommand) -> Self {
+        Self::Defer(DeferCommand::Migration(command))
+    }
+}
+
+/// What the control state knows of migrations.
+pub trait MigrationQueries {
+    /// All migrations, also those that have ended.
+    fn migrations(&self) -> &BTreeMap<VolumeId, Migration>;
+
+    /// The origin that stands for the source, if a new replica must be linked to it.
+    fn source_origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)>;
+
+    /// The phase that `node` has to work on now, and from where.
+    fn migration_step(&self, volume: VolumeId, node: &NodeName) -> Option<(Phase, Position)>;
+}
+
+impl MigrationQueries for ControlState {
+    fn migrations(&self) -> &BTreeMap<VolumeId, Migration> {
+        &self.deferred.migrations
+    }
+
+    fn source_origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)> {
+        let linked = self.migrations().get(&volume).filter(|own| own.phase < Phase::Unlinking);
+        linked.map(|own| own.settings.identity.link().origin())
+    }
+
+    fn migration_step(&self, volume: VolumeId, node: &NodeName) -> Option<(Phase, Position)> {
+        let (own, record) = (self.migrations().get(&volume)?, self.volume_by_id(volume)?);
+        let is_due = match own.phase {
+            _ if !record.in_sync.contains(node) || record.recovery.is_some() || own.differs_at.is_some() => {
+                false
+            }
+            Phase::Checking => is_redundant(record),
+            phase => phase != Phase::Done,
+        };
+        // The last node that a phase waited for may have left the volume.
+        let has_work = !own.has_finished(record, node) || own.is_phase_complete(record);
+        (is_due && has_work).then(|| (own.phase, own.position(record, node)))
+    }
+}
+
+impl Migration {
+    /// Whether it has not ended.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.phase != Phase::Done
+    }
+
+    /// The size of the source.
+    #[must_use]
+    pub fn blocks(&self) -> u64 {
+        self.settings.identity.link().blocks
+    }
+
+    /// How far a node has come in the current phase.
+    #[must_use]
+    pub fn position(&self, record: &VolumeRecord, node: &NodeName) -> Position {
+        let epoch = if self.phase == Phase::Checking { record.epoch } else { 0 };
+        let saved = self.positions.get(node).filter(|own| own.epoch == epoch);
+        saved.copied().unwrap_or(Position { epoch, ..Position::default() })
+    }
+
+    fn has_finished(&self, record: &VolumeRecord, node: &NodeName) -> bool {
+        self.position(record, node).block >= self.blocks()
+    }
+
+    fn is_phase_complete(&self, record: &VolumeRecord) -> bool {
+        is_redundant(record) && record.in_sync.iter().all(|node| self.has_finished(record, node))
+    }
+
+    fn next_phase(&mut self) {
+        let unreadable = std::mem::take(&mut self.positions).values().map(|own| own.unreadable_blocks).max();
+        let earlier = if self.phase == Phase::Comparing { 0 } else { self.unreadable_blocks };
+        self.unreadable_blocks = earlier.saturating_add(unreadable.unwrap_or(0));
+        self.phase = match self.phase {
+            Phase::Copying if !self.accepts_changes => Phase::Comparing,
+            Phase::Copying | Phase::Comparing => Phase::Checking,
+            Phase::Checking => Phase::Unlinking,
+            Phase::Unlinking | Phase::Done => Phase::Done,
+        };
+        self.settings.chap.take_if(|_| self.phase == Phase::Done);
+    }
+}
+
+impl MigrationSettings {
+    /// Its secret, which opens only for this address and user.
+    pub fn secret_mut(&mut self) -> Option<SecretWithContext<'_>> {
+        let (user, secret) = self.chap.as_mut()?;
+        Some((SecretContext::new(&["source", &self.address, user]), secret))
+    }
+}
+
+impl SourceIdentity {
+    /// What a pool records of it.
+    #[must_use]
+    pub fn link(&self) -> SourceLink {
+        SourceLink {
+            tag: Crc32::of(self.identifier.as_bytes()).0,
+            blocks: self.size_bytes.div_ceil(BLOCK_SIZE as u64),
+        }
+    }
+
+    /// Whether both are of one disk, whatever its contents.
+    #[must_use]
+    pub fn is_same_disk(&self, other: &Self) -> bool {
+        (&self.identifier, self.size_bytes, self.sector_bytes)
+            == (&other.identifier, other.size_bytes, other.sector_bytes)
+    }
+
+    /// Whether that disk was written between the two.
+    #[must_use]
+    pub fn was_written(&self, other: &Self) -> bool {
+        self.modified != other.modified
+            || self.fingerprint.as_ref().zip(other.fingerprint.as_ref()).is_some_and(|(a, b)| a != b)
+    }
+}
+
+/// Finds the replicas whose link to a source has outlived the migration, because their pool has gone back in time. They lack
+/// copies that only a full resync transfers.
+#[derive(Default)]
+pub struct OutdatedLinks(BTreeSet<VolumeId>);
+
+impl OutdatedLinks {
+    /// For a linked replica that is not exported yet: whether it must be recorded as empty.
+    pub fn must_reset(
+        &mut self,
+        state: &ControlState,
+        record: &VolumeRecord,
+        node: &NodeName,
+        is_whole: bool,
+    ) -> bool {
+        let is_current = is_whole && record.in_sync.contains(node);
+        let has_other = record.in_sync.iter().any(|other| other != node);
+        state.source_origin(record.id).is_none() && !is_current && has_other && self.0.insert(record.id)
+    }
+
+    /// Whether its link must be removed now. It stays while the replica might be served.
+    #[must_use]
+    pub fn must_unlink(&self, record: &VolumeRecord, node: &NodeName) -> bool {
+        self.0.contains(&record.id) && !record.in_sync.contains(node)
+    }
+
+    /// Forgets a replica that has no link.
+    pub fn forget(&mut self, volume: VolumeId) {
+        self.0.remove(&volume);
+    }
+}
+
+impl ControlState {
+    /// Returns whether anything has changed.
+    pub(super) fn change_migration(&mut self, command: MigrationCommand) -> Result<bool, Rejection> {
+        match command {
+            MigrationCommand::Set { volume, settings } => self.set_migration(volume, *settings),
+            MigrationCommand::Advance { volume, node, phase, position } => {
+                let is_due = self.migration_step(volume, &node).is_some_and(|(due, from)| {
+                    due == phase && from.epoch == position.epoch && from.block <= position.block
+                });
+                let known = self.deferred.migrations.get_mut(&volume).zip(self.volumes.get(&volume));
+                let Some((own, record)) = known.filter(|_| is_due) else { return Ok(false) };
+                own.positions.insert(node, position);
+                if own.is_phase_complete(record) {
+                    own.next_phase();
+                }
+                Ok(true)
+            }
+            MigrationCommand::Differs { volume, block } => {
+                let comparing =
+                    self.deferred.migrations.get_mut(&volume).filter(|own| own.phase == Phase::Comparing);
+                Ok(comparing.is_some_and(|own| own.differs_at.replace(block) != Some(block)))
+            }
+        }
+    }
+
+    fn set_migration(&mut self, volume: VolumeName, settings: MigrationSettings) -> Result<bool, Rejection> {
+        let record = self.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
+        let (id, is_new, is_local) = (record.id, record.epoch == 0, record.redundancy == Redundancy::Local);
+        let needs_one_copy = || Category::Conflict.because(message!("migration-needs-local-volume", volume));
+        if let Some(own) = self.deferred.migrations.get_mut(&id).filter(|own| own.is_active()) {
+            let known = &own.settings.identity;
+            if !known.is_same_disk(&settings.identity) {
+                return Err(Category::Conflict.because(message!("migration-other-disk", volume)));
+            }
+            if known.was_written(&settings.identity) || own.differs_at.is_some() {
+                if !settings.is_forced {
+                    return Err(Category::Conflict.because(message!("migration-change-not-accepted", volume)));
+                }
+                // The nodes may have copied different states of the source.
+                if !is_local {
+                    return Err(needs_one_copy());
+                }
+                (own.differs_at, own.accepts_changes) = (None, true);
+                if own.phase == Phase::Comparing {
+                    (own.phase, own.positions) = (Phase::Checking, BTreeMap::new());
+                }
+            }
+            own.settings = settings;
+            return Ok(true);
+        }
+        // The records of a migration were lost, so the other replica may have no link.
+        if !is_new && !is_local {
+            return Err(needs_one_copy());
+        }
+        if self.migrations().values().filter(|own| own.is_active()).count() >= MAX_MIGRATIONS {
+            return Err(Category::Conflict.because(message!("migrations-too-many", limit = MAX_MIGRATIONS)));
+        }
+        let (positions, differs_at, accepts_changes, unreadable_blocks) = Default::default();
+        let begun = Migration {
+            settings,
+            phase: Phase::Copying,
+            positions,
+            differs_at,
+            accepts_changes,
+            unreadable_blocks,
+        };
+        self.deferred.migrations.insert(id, begun);
+        Ok(true)
+    }
+}
+
+/// Why work that reads the whole volume has to wait, if it does.
+#[must_use]
+pub fn waits_for_migration(state: &ControlState, record: &VolumeRecord) -> Option<Message> {
+    let root = state.root_of(record);
+    state
+        .migrations()
+        .get(&root.id)?
+        .is_active()
+        .then(|| message!("migration-not-finished", volume = root.name))
+}
+
+fn is_redundant(record: &VolumeRecord) -> bool {
+    record.redundancy == Redundancy::Local || record.in_sync.len() == 2
+}
+
+/// Each has a connection from each node.
+const MAX_MIGRATIONS: usize = 256;

@@ -1,0 +1,143 @@
+//! Turns local volumes into mirrored ones, and back. Since format 22.
+//!
+//! A clone needs its origin in the same pool, so a *family* changes as a whole: a volume without an origin, and all that descend
+//! from it. The change begins an epoch in which the primary is the only in-sync node. That fences every earlier proposal.
+//!
+//! Invariant: a volume is not mirrored again before the other node has freed its former replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::deferred::DeferCommand;
+use super::volume::{Redundancy, Transition, VolumeRecord};
+use super::{Category, Command, ControlState, Rejection};
+use crate::name::NodeName;
+use gemel_base::units::VolumeId;
+use gemel_message::message;
+
+/// A change of the nodes that store a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum RedundancyCommand {
+    /// Changes a family.
+    Set {
+        /// Its volumes, each with the epoch in which the sender has seen it served.
+        epochs: Vec<(VolumeId, u32)>,
+        /// What they become.
+        redundancy: Redundancy,
+    },
+    /// A node has freed its former replica.
+    Freed {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch in which it became local.
+        epoch: u32,
+    },
+}
+
+impl From<RedundancyCommand> for Command {
+    fn from(command: RedundancyCommand) -> Self {
+        Self::Defer(DeferCommand::Redundancy(command))
+    }
+}
+
+/// What the control state knows of families and former replicas.
+pub trait RedundancyQueries {
+    /// The family of a volume, origins first. It includes deleted volumes that are still kept.
+    fn family(&self, record: &VolumeRecord) -> Vec<&VolumeRecord>;
+
+    /// The former replicas that are not freed yet, each with its node and the epoch in which the volume became local.
+    fn former_replicas(&self) -> &BTreeMap<VolumeId, (NodeName, u32)>;
+}
+
+impl RedundancyQueries for ControlState {
+    fn family(&self, record: &VolumeRecord) -> Vec<&VolumeRecord> {
+        let root = self.root_of(record).id;
+        self.volumes().filter(|other| self.root_of(other).id == root).collect()
+    }
+
+    fn former_replicas(&self) -> &BTreeMap<VolumeId, (NodeName, u32)> {
+        &self.deferred.former_replicas
+    }
+}
+
+impl ControlState {
+    /// The most distant ancestor of a volume, or itself.
+    pub(super) fn root_of<'a>(&'a self, record: &'a VolumeRecord) -> &'a VolumeRecord {
+        let parent = |own: &&VolumeRecord| self.volume_by_id(own.origin.as_ref()?.volume);
+        std::iter::successors(Some(record), parent).last().unwrap_or(record)
+    }
+
+    /// Returns whether anything has changed.
+    pub(super) fn change_redundancy(&mut self, command: RedundancyCommand) -> Result<bool, Rejection> {
+        match command {
+            RedundancyCommand::Set { epochs, redundancy } => {
+                let (mut next, changed) =
+                    (self.clone(), self.check_family(&epochs.into_iter().collect(), redundancy)?);
+                changed.iter().try_for_each(|id| next.set_redundancy(*id, redundancy))?;
+                *self = next;
+                Ok(!changed.is_empty())
+            }
+            RedundancyCommand::Freed { volume, epoch } => {
+                let is_meant = self.former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch);
+                Ok(is_meant && self.deferred.former_replicas.remove(&volume).is_some())
+            }
+        }
+    }
+
+    /// Returns the volumes that have to change.
+    fn check_family(
+        &self,
+        epochs: &BTreeMap<VolumeId, u32>,
+        wanted: Redundancy,
+    ) -> Result<Vec<VolumeId>, Rejection> {
+        let Some(id) = epochs.keys().next() else { return Ok(Vec::new()) };
+        let first = self.volume_by_id(*id).ok_or(Rejection::NoSuchVolumeId(*id))?;
+        if wanted == Redundancy::Mirrored && self.nodes.len() != 2 {
+            return Err(Rejection::NeedsTwoNodes { node_count: self.nodes.len() });
+        }
+        let mut family = self.family(first);
+        family.retain(|record| record.redundancy != wanted);
+        for record in &family {
+            let volume = &record.name;
+            record.check_epoch(epochs.get(&record.id).copied().unwrap_or(u32::MAX))?;
+            self.check_no_group_rollback(record.id, volume)?;
+            if record.import.is_some() {
+                return Err(Rejection::OtherImport(volume.clone()));
+            }
+            if record.primary != first.primary {
+                let split = message!("mirror-family-split", volume, other = first.name, node = first.primary);
+                return Err(Category::Conflict.because(split));
+            }
+            if let Some((node, _)) = self.former_replicas().get(&record.id) {
+                return Err(Category::Conflict.because(message!(
+                    "mirror-former-copy-not-freed",
+                    volume,
+                    node
+                )));
+            }
+        }
+        Ok(family.iter().map(|record| record.id).collect())
+    }
+
+    fn set_redundancy(&mut self, id: VolumeId, redundancy: Redundancy) -> Result<(), Rejection> {
+        let primary = self.volume_by_id_mut(id)?.primary.clone();
+        let other = self.nodes.keys().find(|node| **node != primary).cloned();
+        let record = self.volume_by_id_mut(id)?;
+        let in_sync = BTreeSet::from([primary.clone()]);
+        let epoch = record.begin(Transition::Restart, primary, in_sync, record.latest_start())?;
+        (record.redundancy, record.home, record.proposer_life) = (redundancy, None, 0);
+        record.reason = super::reason::REDUNDANCY_CHANGED.to_owned();
+        record.revision = record.revision.saturating_add(CONVERSION_REVISIONS);
+        if let Some(other) = other.filter(|_| redundancy == Redundancy::Local) {
+            record.unlinked(&other);
+            self.deferred.migrations.get_mut(&id).and_then(|own| own.positions.remove(&other));
+            self.deferred.former_replicas.insert(id, (other, epoch));
+        }
+        Ok(())
+    }
+}
+
+/// What a change adds to a label's revision: more than resizing and renaming do between two backups, and far less than a promotion.
+pub(super) const CONVERSION_REVISIONS: u32 = 1 << 8;

@@ -1,0 +1,120 @@
+//! `gemel volume migrate`.
+
+use std::path::PathBuf;
+
+use super::client::Client;
+use super::commands::{Output, read_secret};
+use super::error::CliError;
+use super::plan::{PlanOptions, show_progress};
+use gemel_rpc::management::{ListMigrationsRequest, MigrateVolumeRequest, Migration};
+use gemel_rpc::size;
+
+/// The command's arguments.
+#[derive(Debug, clap::Args)]
+pub struct MigrateArguments {
+    #[arg(
+        help = "iscsi://HOST[:PORT][,HOST...]/TARGET/LUN, or a device or raw file on the nodes. Omit it to show or change a migration"
+    )]
+    source: Option<String>,
+    /// The new volume. Omit it to list all migrations.
+    volume: Option<String>,
+    /// CHAP user at the source. The secret is read from standard input.
+    #[arg(long, value_name = "NAME")]
+    chap_user: Option<String>,
+    /// Read the secret from this file instead.
+    #[arg(long, value_name = "FILE", requires = "chap_user")]
+    secret_file: Option<PathBuf>,
+    /// Bytes per second that each node copies; 0 for no limit. The default is 200M.
+    #[arg(long, value_name = "SIZE", value_parser = super::args::size)]
+    limit: Option<u64>,
+    /// Keep the volume on one node only.
+    #[arg(long)]
+    local: bool,
+    /// Node that serves the volume.
+    #[arg(long, value_name = "NODE")]
+    primary: Option<String>,
+    /// Go on although the source shows another user, has unreadable areas or was written.
+    #[arg(long)]
+    force: bool,
+    /// Show the progress until the source can be unplugged. Fails if it was written or has bad sectors.
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    plan: PlanOptions,
+}
+
+/// Runs the command.
+pub async fn run(client: &mut Client, output: Output, arguments: MigrateArguments) -> Result<(), CliError> {
+    let MigrateArguments { source, volume, chap_user, secret_file, limit, local, primary, force, wait, plan } =
+        arguments;
+    let (source, name) = if volume.is_some() { (source, volume) } else { (None, source) };
+    let (is_change, name) =
+        (source.is_some() || chap_user.is_some() || limit.is_some() || force, name.unwrap_or_default());
+    if name.contains('/') || (is_change && name.is_empty()) {
+        return Err(CliError::usage("the volume's name comes last: gemel volume migrate SOURCE VOLUME"));
+    }
+    if is_change {
+        let request = MigrateVolumeRequest {
+            name: name.clone(),
+            source: source.unwrap_or_default(),
+            chap_secret: chap_user
+                .as_ref()
+                .map(|_| read_secret(secret_file.as_deref()))
+                .transpose()?
+                .unwrap_or_default(),
+            chap_user: chap_user.unwrap_or_default(),
+            limit_bytes_per_second: limit,
+            local,
+            primary: primary.unwrap_or_default(),
+            force,
+            dry_run: true,
+        };
+        let call =
+            async |dry_run| client.migrate_volume(MigrateVolumeRequest { dry_run, ..request.clone() }).await;
+        if plan.run(output, call).await?.is_none() {
+            return Ok(());
+        }
+    }
+    show(client, output, name, wait).await
+}
+
+async fn show(client: &mut Client, output: Output, volume: String, wait: bool) -> Result<(), CliError> {
+    let mut reported = String::new();
+    let all = loop {
+        let all = client
+            .list_migrations(ListMigrationsRequest { volume: volume.clone() })
+            .await?
+            .into_inner()
+            .migrations;
+        match all.iter().find(|own| wait && own.phase != "done" && !own.stopped) {
+            Some(running) => show_progress(&mut reported, state(running)).await,
+            None => break all,
+        }
+    };
+    if all.is_empty() && !volume.is_empty() {
+        return Err(CliError::Refused(format!("no migration of volume {volume} is recorded")));
+    }
+    all.iter().try_for_each(|own| output.one(own, |own| state(own) + "\n"))?;
+    match all.iter().find(|own| wait && (own.stopped || own.unreadable_bytes > 0)) {
+        Some(own) => Err(CliError::Refused(format!(
+            "volume {} is not a full copy of its source; `gemel status` says what to do",
+            own.volume
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn state(own: &Migration) -> String {
+    let Migration { volume, source, phase, percent, waiting, .. } = own;
+    let state = match phase.as_str() {
+        "done" if own.changes_accepted => format!("copied, and not compared; {source} can be unplugged"),
+        "done" => format!("copied and compared; {source} can be unplugged"),
+        _ if own.stopped => format!("stopped: {waiting}"),
+        _ if !waiting.is_empty() => format!("{phase}, {percent} % done, waiting: {waiting}"),
+        _ => format!("{phase}, {percent} % of {} done; keep {source} connected", size::show(own.size_bytes)),
+    };
+    match own.unreadable_bytes {
+        0 => format!("{volume}: {state}"),
+        bytes => format!("{volume}: {state}; {} of it was unreadable", size::show(bytes)),
+    }
+}

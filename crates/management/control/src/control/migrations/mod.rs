@@ -1,0 +1,278 @@
+//! Takes over foreign disks: checks a source and creates its volume. `worker` copies it, and `report` describes the progress.
+
+mod report;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::core::Core;
+use super::data_plane::DataPlane;
+use super::inventory::PoolInventory;
+use super::secrets::Secrets;
+use super::volumes::Volumes;
+use super::{Refusal, now_ms};
+use gemel_base::sync::Mutex;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings};
+use gemel_cluster::state::prelude::*;
+use gemel_cluster::state::secret::Secret;
+use gemel_cluster::state::volume::{Redundancy, SectorSize};
+use gemel_cluster::state::{Command, Rejection};
+use gemel_message::{Message, argument, message};
+use gemel_node::config::Config;
+use gemel_node::engine::Request;
+use gemel_node::internal_requests::MigrationRequest;
+use gemel_rpc::management::MigrateVolumeRequest;
+use gemel_rpc::size::show;
+use gemel_source::{Access, Description};
+use gemel_store_api::source::SourceLink;
+
+/// The migrations of the cluster's volumes, and this node's part in them.
+pub struct Migrations {
+    pub(super) core: Arc<Core>,
+    pub(super) data_plane: Arc<DataPlane>,
+    pub(super) secrets: Arc<Secrets>,
+    pub(super) inventory: Arc<PoolInventory>,
+    pub(super) volumes: Arc<Volumes>,
+    pub(super) own_paths: Vec<PathBuf>,
+    pub(super) observed: Mutex<Observed>,
+}
+
+/// What the worker has found.
+#[derive(Default)]
+pub(super) struct Observed {
+    running: BTreeMap<VolumeId, worker::Running>,
+    /// Volumes that the pool has linked to a source of which the control state knows nothing.
+    orphans: Vec<VolumeId>,
+}
+
+/// A request that this node has checked.
+pub struct MigrationPlan {
+    volume: VolumeName,
+    create: Option<Command>,
+    settings: MigrationSettings,
+    /// Whether both nodes read the source.
+    pub is_mirrored: bool,
+    /// What it does.
+    pub lines: Vec<Message>,
+}
+
+impl MigrationPlan {
+    /// The argument for the other node's [`Migrations::check_source`].
+    #[must_use]
+    pub fn encoded_settings(&self) -> Vec<u8> {
+        serde_json::to_vec(&self.settings).expect("plain values always encode")
+    }
+}
+
+impl Migrations {
+    /// Looks at the source, and checks the request. Changes nothing.
+    pub async fn plan(&self, request: &MigrateVolumeRequest) -> Result<MigrationPlan, Refusal> {
+        self.core.check_format(INTEGRITY_FORMAT)?;
+        let (volume, state) = (request.name.parse::<VolumeName>()?, self.core.state());
+        let record = state.volume(&volume);
+        let known =
+            record.and_then(|record| state.migrations().get(&record.id)).filter(|own| own.is_active());
+        let link = match record.filter(|_| known.is_none()) {
+            Some(record) => {
+                Some(self.links().await?.remove(&record.id).ok_or(Rejection::VolumeExists(volume.clone()))?)
+            }
+            None => None,
+        };
+        let mut settings = settings_of(request, known.map(|own| self.opened(&own.settings)).transpose()?)?;
+        let found = self.describe(&settings).await?;
+        if link.is_some_and(|link| link != found.identity.link()) {
+            return Err(Refusal::Impossible(message!("migration-not-its-source", volume)));
+        }
+        // An earlier --force does not accept a later change.
+        let has_changed = known.is_some_and(|own| {
+            own.differs_at.is_some() || own.settings.identity.was_written(&found.identity)
+        });
+        settings.is_forced &= request.force || !has_changed;
+        settings.identity = found.identity.clone();
+        let is_mirrored = record.map_or(self.core.quorum().is_some() && !request.local, |own| {
+            own.redundancy == Redundancy::Mirrored
+        });
+        let create = record.is_none().then(|| self.creation(request, &found, is_mirrored)).transpose()?;
+        let mut plan = MigrationPlan { volume, create, settings, is_mirrored, lines: Vec::new() };
+        self.core.check_all(plan.create.iter().cloned().chain([set_command(&plan)]).collect())?;
+        plan.lines = self.plan_lines(&plan).await?;
+        plan.lines.extend(has_changed.then(|| message!("migration-plan-accepts-changes")));
+        Ok(plan)
+    }
+
+    /// Checks that this node finds the disk that the other node has found.
+    pub async fn check_source(&self, encoded: &[u8]) -> Result<(), Refusal> {
+        let settings: MigrationSettings =
+            serde_json::from_slice(encoded).map_err(|error| Refusal::Invalid(Message::plain(error)))?;
+        let found = self.describe(&settings).await?.identity;
+        if !found.is_same_disk(&settings.identity) || found.was_written(&settings.identity) {
+            return Err(Refusal::Impossible(message!(
+                "migration-nodes-see-other-disks",
+                node = self.core.node
+            )));
+        }
+        Ok(())
+    }
+
+    /// Carries a plan out.
+    pub async fn start(&self, plan: &MigrationPlan) -> Result<(), Refusal> {
+        let (volume, _change_lock) = (&plan.volume, self.core.change_lock().await);
+        if plan.create.is_none() {
+            self.core.refresh().await?;
+            let id = self.core.record_of(volume)?.id;
+            // The migration may have ended since the plan was made.
+            if !self.links().await?.contains_key(&id) {
+                return Err(Rejection::VolumeExists(volume.clone()).into());
+            }
+            return self.secrets.apply_secret(set_command(plan)).await.map(drop);
+        }
+        self.inventory.reconcile().await?;
+        let creating = self.secrets.apply_secret_after(plan.create.clone(), set_command(plan));
+        self.volumes.create_with(volume, plan.is_mirrored, creating).await?;
+        let message = message!("migration-started", volume, source = plan.settings.address);
+        self.core.events.log_info("migration-started", message, &[("volume", volume.to_string())]);
+        Ok(())
+    }
+
+    fn creation(
+        &self,
+        request: &MigrateVolumeRequest,
+        found: &Description,
+        is_mirrored: bool,
+    ) -> Result<Command, Refusal> {
+        let sector = SectorSize::new(found.identity.sector_bytes, found.physical_sector_bytes);
+        Ok(Command::CreateVolume {
+            name: request.name.parse()?,
+            size_bytes: found.identity.size_bytes.next_multiple_of(BLOCK_SIZE as u64),
+            sector: sector.map_err(|error| Refusal::Invalid(argument!(error)))?,
+            redundancy: if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local },
+            primary: self.volumes.primary_for_new(&request.primary, is_mirrored)?,
+            created_unix_ms: now_ms(),
+        })
+    }
+
+    async fn plan_lines(&self, plan: &MigrationPlan) -> Result<Vec<Message>, Refusal> {
+        let (volume, MigrationSettings { address, identity, limit_bytes_per_second: limit, .. }) =
+            (&plan.volume, &plan.settings);
+        let (size, sector) = (show(identity.size_bytes), identity.sector_bytes);
+        let mut lines =
+            vec![message!("migration-plan-source", address, identifier = identity.identifier, size, sector)];
+        lines.push(match limit {
+            0 => message!("migration-plan-unlimited"),
+            limit => message!("migration-plan-limit", limit = show(*limit)),
+        });
+        if plan.create.is_some() {
+            lines.push(if plan.is_mirrored {
+                message!("migration-plan-mirrored", volume)
+            } else {
+                message!("migration-plan-local", volume)
+            });
+            lines.extend(
+                (!identity.size_bytes.is_multiple_of(BLOCK_SIZE as u64))
+                    .then(|| message!("migration-plan-rounded")),
+            );
+            let free = self.data_plane.ask(Request::FreeSpace).await?.map(|room| room.free_bytes);
+            lines.extend(
+                free.filter(|free| *free < identity.size_bytes)
+                    .map(|free| message!("migration-plan-space", free = show(free))),
+            );
+            lines.push(message!("migration-plan-hosts"));
+        }
+        Ok(lines)
+    }
+
+    async fn describe(&self, settings: &MigrationSettings) -> Result<Description, Refusal> {
+        let unusable = |reason| {
+            Refusal::Impossible(message!("migration-source-unusable", node = self.core.node, reason))
+        };
+        let found = gemel_source::describe(self.access(settings).await?).await.map_err(unusable)?;
+        match &found.other_user {
+            Some(sign) if !settings.is_forced => {
+                Err(Refusal::Impossible(message!("migration-source-in-use", sign)))
+            }
+            _ => Ok(found),
+        }
+    }
+
+    async fn access(&self, settings: &MigrationSettings) -> Result<Access, Refusal> {
+        let (settings, report) = (self.opened(settings)?, self.data_plane.report_in_time().await?);
+        let cluster =
+            self.core.look(|state| state.cluster().map(|own| own.name.to_string())).unwrap_or_default();
+        Ok(Access {
+            address: settings.address.parse().map_err(Refusal::Invalid)?,
+            initiator: format!("iqn.2026-11.io.gemel:{cluster}:node:{}", self.core.node),
+            chap: settings.chap.and_then(|(user, secret)| Some((user, secret.clear()?.to_owned()))),
+            protected: report
+                .pool
+                .disks
+                .iter()
+                .map(|disk| PathBuf::from(&disk.path))
+                .chain(self.own_paths.clone())
+                .collect(),
+        })
+    }
+
+    fn opened(&self, settings: &MigrationSettings) -> Result<MigrationSettings, Refusal> {
+        let mut settings = settings.clone();
+        let opened = settings.secret_mut().map_or(Ok(()), |secret| self.secrets.open(secret));
+        opened.map(|()| settings).map_err(|_| Refusal::Broken(self.secrets.missing_key()))
+    }
+
+    async fn links(&self) -> Result<BTreeMap<VolumeId, SourceLink>, Refusal> {
+        Ok(self.data_plane.ask(|reply| Request::Migration(MigrationRequest::Links(reply))).await?)
+    }
+}
+
+/// What no source may be, beside the pool's present disks.
+pub(super) fn own_paths(config: &Config) -> Vec<PathBuf> {
+    let (pool, keys) = (&config.pool, config.pair.iter().map(|pair| &pair.tls_dir));
+    pool.disks
+        .iter()
+        .chain(&pool.fast_disks)
+        .chain(&pool.key_file)
+        .chain(keys)
+        .chain([&config.state_dir])
+        .cloned()
+        .collect()
+}
+
+/// The request's settings, without the identity. An omitted one stays.
+fn settings_of(
+    request: &MigrateVolumeRequest,
+    known: Option<MigrationSettings>,
+) -> Result<MigrationSettings, Refusal> {
+    let given = Some(request.source.trim()).filter(|source| !source.is_empty());
+    let address = given.or(known.as_ref().map(|own| own.address.as_str())).unwrap_or_default().to_owned();
+    let chap = match (request.chap_user.len(), request.chap_secret.len()) {
+        // Another address must not get the secret.
+        (0, 0) => known.as_ref().filter(|own| own.address == address).and_then(|own| own.chap.clone()),
+        (1..=255, 1..=255) if !request.chap_user.contains('\0') => {
+            Some((request.chap_user.clone(), Secret::new(request.chap_secret.clone())))
+        }
+        _ => return Err(Refusal::Invalid(message!("migration-chap-invalid"))),
+    };
+    let limit = request.limit_bytes_per_second.or(known.as_ref().map(|own| own.limit_bytes_per_second));
+    if limit.is_some_and(|limit| (1..BLOCK_SIZE as u64).contains(&limit)) {
+        return Err(Refusal::Invalid(message!("migration-limit-invalid")));
+    }
+    let is_forced = request.force || known.is_some_and(|own| own.is_forced);
+    Ok(MigrationSettings {
+        address,
+        chap,
+        identity: Default::default(),
+        limit_bytes_per_second: limit.unwrap_or(DEFAULT_LIMIT),
+        is_forced,
+    })
+}
+
+fn set_command(plan: &MigrationPlan) -> Command {
+    MigrationCommand::Set { volume: plan.volume.clone(), settings: Box::new(plan.settings.clone()) }.into()
+}
+
+/// Leaves an old array time for the hosts that still use it.
+const DEFAULT_LIMIT: u64 = 200 << 20;

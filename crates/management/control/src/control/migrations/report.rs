@@ -1,0 +1,147 @@
+//! The progress of migrations, their alerts, and the event that a source can be unplugged.
+
+use super::Migrations;
+use crate::control::Refusal;
+use crate::control::attention::Kind;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::migration::{Migration, Phase};
+use gemel_cluster::state::prelude::*;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::{Message, message};
+use gemel_rpc::management::{self as messages, Attention, Severity};
+use gemel_rpc::size::show;
+use gemel_rpc::text::encode;
+use gemel_source::{Condition, Source};
+
+impl Migrations {
+    /// The migrations of all volumes, or of one, with the problems that this node has.
+    pub fn list(&self, only: &str) -> Result<Vec<messages::Migration>, Refusal> {
+        let only = if only.is_empty() { None } else { Some(self.core.record_of(&only.parse()?)?.id) };
+        let state = self.core.state();
+        let listed = in_use(&state).filter(|(record, _)| only.is_none_or(|id| id == record.id));
+        Ok(listed.map(|(record, own)| self.message(record, own)).collect())
+    }
+
+    pub(crate) fn alerts(&self, state: &ControlState) -> Vec<Attention> {
+        let stopped = |record: &VolumeRecord, cause: Message, action| {
+            let message =
+                message!("status-migration-stopped", volume = record.name, node = self.core.node, cause);
+            self.core.own_alert(Kind::MigrationStopped.item(
+                Severity::Error,
+                record.name.as_str(),
+                message,
+                action,
+            ))
+        };
+        let mut alerts = Vec::new();
+        for (record, own) in in_use(state).filter(|(_, own)| own.is_active()) {
+            let (volume, source) = (&record.name, &own.settings.address);
+            let message = message!("status-migrating", volume, source);
+            alerts.push(Kind::Migrating.item(
+                Severity::Warning,
+                volume.as_str(),
+                message,
+                message!("action-follow-migration", volume),
+            ));
+            alerts.extend(self.problem(record.id, own).map(|(cause, is_written)| match is_written {
+                true => stopped(record, cause, message!("action-decide-migration", volume)),
+                false => stopped(record, cause, message!("action-unblock-migration", volume)),
+            }));
+        }
+        let orphans = self.observed.lock().orphans.clone();
+        for record in orphans
+            .into_iter()
+            .filter(|id| self.wanted(state, *id).is_none())
+            .filter_map(|id| used_record(state, id))
+        {
+            alerts.push(stopped(
+                record,
+                message!("migration-source-unknown"),
+                message!("action-name-source", volume = record.name),
+            ));
+        }
+        alerts
+    }
+
+    pub(super) fn report_end(&self, id: VolumeId) {
+        let state = self.core.state();
+        let has_ended = |(record, own): &(&VolumeRecord, &Migration)| {
+            record.id == id && record.primary == self.core.node && !own.is_active()
+        };
+        let Some((record, own)) = in_use(&state).find(has_ended) else { return };
+        let (volume, source) = (&record.name, &own.settings.address);
+        let message = match own.unreadable_blocks {
+            0 => message!("migration-finished", volume, source),
+            blocks => message!(
+                "migration-finished-with-errors",
+                volume,
+                source,
+                size = show(blocks * BLOCK_SIZE as u64)
+            ),
+        };
+        self.core.events.log_info("migration-finished", message, &[("volume", volume.to_string())]);
+    }
+
+    fn message(&self, record: &VolumeRecord, own: &Migration) -> messages::Migration {
+        let positions = || record.in_sync.iter().map(|node| own.position(record, node));
+        let percent =
+            (positions().map(|own| own.block).min().unwrap_or(0) * 100 / own.blocks().max(1)).min(99) as u32;
+        let lacks_replica =
+            own.is_active() && record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2;
+        let resync = || lacks_replica.then(|| (message!("detach-waits-for-resync"), false));
+        let (waiting, stopped) = self.problem(record.id, own).or_else(resync).unwrap_or_default();
+        let (waiting, waiting_text) = encode(&waiting);
+        let (phase, percent) = match own.phase {
+            Phase::Copying => ("copying", percent),
+            Phase::Comparing => ("comparing", percent),
+            Phase::Checking => ("finishing", percent),
+            Phase::Unlinking => ("finishing", 99),
+            Phase::Done => ("done", 100),
+        };
+        messages::Migration {
+            volume: record.name.to_string(),
+            source: own.settings.address.clone(),
+            source_identifier: own.settings.identity.identifier.clone(),
+            size_bytes: own.settings.identity.size_bytes,
+            phase: phase.to_owned(),
+            percent,
+            limit_bytes_per_second: own.settings.limit_bytes_per_second,
+            unreadable_bytes: positions()
+                .map(|own| own.unreadable_blocks)
+                .fold(own.unreadable_blocks, u64::max)
+                * BLOCK_SIZE as u64,
+            waiting,
+            waiting_text,
+            stopped,
+            changes_accepted: own.accepts_changes,
+        }
+    }
+
+    /// What keeps this node from going on, and whether that is a change of the source's contents.
+    fn problem(&self, volume: VolumeId, own: &Migration) -> Option<(Message, bool)> {
+        let observed = self.observed.lock();
+        let running = observed.running.get(&volume).filter(|_| own.is_active())?;
+        match (own.differs_at, running.source.as_ref().map(Source::condition)) {
+            (Some(block), _) => {
+                Some((message!("migration-source-differs", offset = block * BLOCK_SIZE as u64), true))
+            }
+            (_, Some(Condition::Written)) if own.phase < Phase::Checking => {
+                Some((message!("migration-source-written"), true))
+            }
+            (_, Some(Condition::Unavailable(reason))) => Some((reason, false)),
+            (_, Some(Condition::Shared(sign))) if !own.settings.is_forced => {
+                Some((message!("migration-source-in-use", sign), false))
+            }
+            _ => running.failure.clone().map(|failure| (failure, false)),
+        }
+    }
+}
+
+fn in_use(state: &ControlState) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
+    state.migrations().iter().filter_map(|(id, own)| Some((used_record(state, *id)?, own)))
+}
+
+fn used_record(state: &ControlState, id: VolumeId) -> Option<&VolumeRecord> {
+    state.volume_by_id(id).filter(|record| !record.is_deleted() || state.may_be_needed(id))
+}

@@ -1,0 +1,43 @@
+//! The request that makes a single node a pair ([`gemel_node::pairing`]).
+
+use super::Operation;
+use crate::control::Refusal;
+use gemel_cluster::state::Rejection;
+use gemel_message::message;
+use gemel_node::config::Config;
+use gemel_node::pairing::{NewPair, section_path};
+use gemel_rpc::management::{FormPairRequest, Plan};
+use gemel_rpc::text::plan;
+
+impl Operation {
+    /// Saves the pair's settings, and has the service restart.
+    pub async fn form_pair(&self, config: &Config, request: FormPairRequest) -> Result<Plan, Refusal> {
+        let (_change_lock, state, path) =
+            (self.core.change_lock().await, self.core.state(), section_path(&config.state_dir));
+        if config.pair.is_some() || path.exists() {
+            return Err(Refusal::Impossible(message!("pairing-already-pair")));
+        }
+        let pair = NewPair::plan(config, state.cluster().ok_or(Rejection::NoCluster)?.uuid, &request)
+            .map_err(Refusal::Invalid)?;
+        let [peer, witness] = [0, 1].map(|index| &pair.settings.peers[index].name);
+        let mut lines = vec![
+            message!("pairing-plan-members", node = config.node, peer, witness, path = path.display()),
+            message!("pairing-plan-restart"),
+            message!("pairing-plan-certificate"),
+            message!("pairing-plan-next", peer, witness),
+        ];
+        let reserved = state.live_volumes().filter(|record| record.reservations.registration_count > 0);
+        lines.extend(reserved.map(|record| message!("pairing-plan-reservations", volume = record.name)));
+        if !request.dry_run {
+            pair.save(config).map_err(Refusal::Broken)?;
+            self.core.events.log_info("pair-formed", message!("pairing-started", node = config.node), &[]);
+            self.restart_wanted.notify_one();
+        }
+        Ok(plan(lines, !request.dry_run))
+    }
+
+    /// Completes when the service has to start again with other settings.
+    pub async fn restart_wanted(&self) {
+        self.restart_wanted.notified().await;
+    }
+}

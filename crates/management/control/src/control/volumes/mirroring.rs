@@ -1,0 +1,131 @@
+//! Turns a volume's mirror on or off, and frees this node's former replicas ([`gemel_cluster::state::redundancy`]).
+
+use std::time::Duration;
+
+use super::Volumes;
+use crate::control::Refusal;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::prelude::*;
+use gemel_cluster::state::redundancy::RedundancyCommand;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::{Message, message};
+use gemel_node::engine::Request;
+use gemel_pair::ReplicaState;
+use gemel_rpc::management::{Plan, Pool, SetMirrorRequest};
+use gemel_rpc::size::show;
+use gemel_rpc::text::plan;
+
+impl Volumes {
+    /// Changes the family of a volume that this node serves. `peer` is the other node's pool.
+    pub async fn set_mirror(&self, request: SetMirrorRequest, peer: Option<Pool>) -> Result<Plan, Refusal> {
+        let is_on = request.mirrored.ok_or_else(|| Refusal::Invalid(message!("mirror-setting-missing")))?;
+        let (volume, redundancy): (VolumeName, _) =
+            (request.name.parse()?, if is_on { Redundancy::Mirrored } else { Redundancy::Local });
+        self.core.check_format(INTEGRITY_FORMAT)?;
+        let _change_lock = self.core.change_lock().await;
+        self.core.find(&volume)?;
+        let state = self.core.state();
+        let mut family = state.family(&self.core.record_of(&volume)?);
+        family.retain(|record| record.redundancy != redundancy);
+        if family.is_empty() {
+            return Ok(plan([message!("mirror-plan-unchanged", volume)], false));
+        }
+        let command = RedundancyCommand::Set {
+            epochs: family.iter().map(|own| (own.id, own.epoch)).collect(),
+            redundancy,
+        };
+        self.core.check(command.clone().into())?;
+        let lines = self.plan_mirror(&family, is_on, peer).await?;
+        if request.dry_run {
+            return Ok(plan(lines, false));
+        }
+        self.core.change(command.into()).await?;
+        let message =
+            if is_on { message!("mirror-turned-on", volume) } else { message!("mirror-turned-off", volume) };
+        self.core.events.log_info("volume-mirror-changed", message, &[("volume", volume.to_string())]);
+        self.open_local_volumes().await;
+        self.data_plane.store_labels(family.iter().map(|own| own.id).collect()).await?;
+        for before in family {
+            self.core.wait_for_record(before.id, |now| now.epoch > before.epoch + 1).await;
+        }
+        Ok(plan(lines, true))
+    }
+
+    async fn plan_mirror(
+        &self,
+        family: &[&VolumeRecord],
+        is_on: bool,
+        peer: Option<Pool>,
+    ) -> Result<Vec<Message>, Refusal> {
+        let (report, outlook, node) =
+            (self.data_plane.report().await?, self.data_plane.ask_outlook().await?, &self.core.node);
+        let (mut stored_bytes, mut needed_bytes) = (0, 0);
+        for record in family {
+            // Only a copy that is being served is known to be complete.
+            let served = report.volume(record.id).filter(|own| match &own.part {
+                Some(part) => part.state == ReplicaState::Serving,
+                None => is_on && self.opened.lock().contains(&record.id),
+            });
+            let served = served.ok_or_else(|| {
+                Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = record.name))
+            })?;
+            let has_other_copy = !is_on && record.in_sync.len() == 2;
+            if has_other_copy && outlook.damage.iter().any(|own| own.volume == record.id) {
+                return Err(Refusal::Impossible(message!("mirror-copy-damaged", volume = record.name, node)));
+            }
+            stored_bytes += outlook.stored_bytes(served);
+            needed_bytes += outlook.stored_bytes(served).max(record.limits.reserved_bytes);
+        }
+        let (volumes, size) =
+            (Vec::from_iter(family.iter().map(|own| own.name.as_str())).join(", "), show(stored_bytes));
+        let effect = match peer {
+            _ if !is_on => message!("mirror-plan-off", size, node),
+            None => return Err(Refusal::Impossible(message!("mirror-other-pool-unavailable"))),
+            Some(pool) => {
+                let (node, free_bytes) = (pool.node, pool.capacity_bytes.saturating_sub(pool.used_bytes));
+                if free_bytes < needed_bytes {
+                    return Err(Refusal::Impossible(message!(
+                        "mirror-no-space",
+                        size = show(needed_bytes),
+                        node,
+                        free = show(free_bytes)
+                    )));
+                }
+                message!("mirror-plan-on", size, node)
+            }
+        };
+        Ok(vec![message!("mirror-plan-volumes", volumes), effect, message!("mirror-plan-hosts")])
+    }
+
+    /// Runs until the task is cancelled.
+    pub async fn free_former_replicas(&self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            // Clones come before their origins.
+            let all = self.core.state().former_replicas().clone().into_iter().rev();
+            for (volume, (_, epoch)) in all.filter(|(_, (node, _))| *node == self.core.node) {
+                if let Err(error) = self.free_former_replica(volume, epoch).await {
+                    tracing::debug!(volume = volume.0, %error, "the former replica is not freed yet");
+                }
+            }
+        }
+    }
+
+    async fn free_former_replica(&self, volume: VolumeId, epoch: u32) -> Result<(), Refusal> {
+        // An outdated state may name a replica that is in use again.
+        self.core.refresh().await?;
+        let is_due =
+            self.core.state().former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch);
+        // Only this node has the protected snapshots that a forced primary has given up.
+        let aside = self.data_plane.ask(|reply| Request::SetAside(volume, reply)).await?;
+        if is_due && !aside.iter().any(|own| own.record.is_protected(self.snapshots.time_for(&own.record))) {
+            self.data_plane.ask(|reply| Request::FreeReplica(volume, reply)).await?;
+            self.core.change(RedundancyCommand::Freed { volume, epoch }.into()).await?;
+        }
+        Ok(())
+    }
+}
+
+const INTERVAL: Duration = Duration::from_millis(500);

@@ -1,0 +1,63 @@
+//! Carries out the steps of migrations in this node's pool. The control thread decides which are due, and opens the sources.
+
+use std::rc::Rc;
+
+use super::pool::Pool;
+use super::replica_records::recorded_coverage;
+use super::{DataThread, answer};
+use gemel_base::units::VolumeId;
+use gemel_message::{ToMessage, message};
+use gemel_migration::{Copier, may_copy};
+use gemel_mirror::Coverage;
+use gemel_node::engine::EngineError;
+use gemel_node::internal_requests::MigrationRequest;
+use gemel_store::Store;
+use gemel_store_api::source::ForeignDisk;
+
+impl<P: Pool> DataThread<P> {
+    pub(super) fn handle_migration(self: &Rc<Self>, request: MigrationRequest) {
+        match request {
+            MigrationRequest::Attach(id, source, reply) => {
+                let source = source.map(|source| Rc::from(source as Box<dyn ForeignDisk>));
+                answer(reply, self.disk_store().map(|store| store.attach_source(id, source)));
+            }
+            MigrationRequest::Step(volume, source, step, reply) => {
+                self.spawn_on(reply, async move |thread| {
+                    let store = thread.disk_store()?;
+                    if !thread.is_ready_for_copies(volume) || store.source_link(volume).is_none() {
+                        return Ok(None);
+                    }
+                    Ok(Some(
+                        Copier { store, runtime: &*thread.runtime, volume, source: &*source, step }
+                            .run()
+                            .await,
+                    ))
+                })
+            }
+            MigrationRequest::Unlink(id, reply) => self.spawn_on(reply, async move |thread| {
+                if !thread.is_ready_for_copies(id) {
+                    return Ok(false);
+                }
+                let unlinked = thread.disk_store()?.unlink_source(id).await;
+                unlinked.map(|()| true).map_err(|error| EngineError::Failed(error.to_message()))
+            }),
+            MigrationRequest::Links(reply) => {
+                let link = |id| Some((id, self.pool.disk_store()?.source_link(id)?));
+                answer(reply, Ok(self.volumes.all().iter().filter_map(|served| link(served.id)).collect()));
+            }
+        }
+    }
+
+    fn disk_store(&self) -> Result<&Store, EngineError> {
+        self.pool.disk_store().ok_or_else(|| EngineError::Failed(message!("pool-takes-no-migration")))
+    }
+
+    fn is_ready_for_copies(&self, id: VolumeId) -> bool {
+        if !may_copy(self.pool.newest(id)) {
+            drop(self.device(id).map(|volume| drop(volume.append_mark())));
+            return false;
+        }
+        self.device(id).is_ok()
+            || (self.volumes.get(id).is_some() && recorded_coverage(&*self.pool, id) == Coverage::Whole)
+    }
+}

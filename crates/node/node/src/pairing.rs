@@ -1,0 +1,126 @@
+//! Makes a single node the first node of a pair.
+//!
+//! The service cannot write its configuration, so the keys and the `[pair]` section go into the state directory. Writing that
+//! section decides the change. The next start moves the control state into a Raft log, and can be interrupted at any point.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use crate::config::Config;
+use crate::member_addresses::{MemberAddress, MemberArgument, console_names, member};
+use crate::state_directory::StateDirectory;
+use gemel_cluster::quorum::SeatKind;
+use gemel_cluster::state::{ClusterUuid, ControlState};
+use gemel_message::{Message, ToMessage, message};
+use gemel_peer::authority::{Authority, write_public};
+use gemel_peer::console_names::create_authority;
+use gemel_peer::quorum::{self, NODE_DIRECTORY, QuorumError};
+use gemel_peer::settings::{PeerAddress, PeerSettings};
+use gemel_rpc::management::FormPairRequest;
+use gemel_service::listen::listen;
+
+/// A pair that this node can start as.
+pub struct NewPair {
+    own: PeerAddress,
+    section: String,
+    /// Its settings.
+    pub settings: PeerSettings,
+}
+
+impl NewPair {
+    /// Checks a request, and that its ports are free. Changes nothing.
+    pub fn plan(config: &Config, uuid: ClusterUuid, request: &FormPairRequest) -> Result<Self, Message> {
+        let plain = |addresses: Vec<MemberAddress>| Vec::from_iter(addresses.iter().map(|address| address.0));
+        let parse = |text: &str, is_witness| {
+            let MemberArgument { name, addresses } = text.parse().map_err(Message::plain)?;
+            Ok::<_, Message>(member(&name, &plain(addresses), is_witness))
+        };
+        let own = parse(&format!("{}={}", config.node, request.addresses.join(",")), false)?;
+        let peers = vec![parse(&request.peer, false)?, parse(&request.witness, true)?];
+        let used = Vec::from_iter(
+            peers.iter().chain([&own]).flat_map(|member| member.addresses.iter().chain(&member.mirror)),
+        );
+        if own.addresses.len() > 2 || std::collections::BTreeSet::from_iter(&used).len() < used.len() {
+            return Err(message!("pairing-addresses-invalid"));
+        }
+        let (addresses, mirror, uuid) = (own.addresses.clone(), own.mirror.clone(), uuid.to_string());
+        let (keys, peers) = (
+            config.state_dir.join("tls").display().to_string(),
+            toml::Value::try_from(peers).map_err(Message::plain)?,
+        );
+        let section = toml::toml! {
+            [pair]
+            listen = addresses
+            mirror_listen = mirror
+            cluster_uuid = uuid
+            tls_dir = keys
+            peers = peers
+        };
+        let settings: PeerSettings = section["pair"].clone().try_into().map_err(Message::plain)?;
+        settings
+            .conflict(&config.node, SeatKind::Node)
+            .map_or(Ok(()), |reason| Err(Message::plain(reason)))?;
+        for address in settings.listen.iter().chain(&settings.mirror_listen) {
+            listen(*address, "cluster port", "--address").map_err(Message::plain)?;
+        }
+        Ok(Self { own, section: section.to_string(), settings })
+    }
+
+    /// Creates the keys, and decides the change. It takes effect at the next start.
+    pub fn save(&self, config: &Config) -> Result<(), Message> {
+        let PeerSettings { cluster_uuid, tls_dir, peers, .. } = &self.settings;
+        let saved = create_authority(
+            *cluster_uuid,
+            console_names(&self.own, peers, config.console.listen.first().copied()),
+        )
+        .and_then(|authority| {
+            authority.issue(&config.node, tls_dir)?;
+            authority.save(tls_dir)?;
+            write_public(&section_path(&config.state_dir), &self.section)
+        });
+        saved.map_err(|error| error.to_message())
+    }
+}
+
+/// The file with the `[pair]` section of a node that was single. A section in the configuration takes precedence.
+#[must_use]
+pub fn section_path(state_dir: &Path) -> PathBuf {
+    state_dir.join("pair.toml")
+}
+
+/// Its text, if there is one that this user may read.
+pub(crate) fn saved_section(state_dir: &Path) -> std::io::Result<Option<String>> {
+    match std::fs::read_to_string(section_path(state_dir)) {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
+            ) =>
+        {
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}
+
+/// Moves a single node's control state into a new Raft log, if the node was made a pair. Its secrets are sealed first, because the
+/// witness gets that log.
+pub fn finish(config: &Config, records: &StateDirectory) -> Result<(), Box<dyn std::error::Error>> {
+    let (Some(settings), Some(saved)) = (&config.pair, records.control()?) else { return Ok(()) };
+    let state = ControlState::decode(&saved)?;
+    if !section_path(&config.state_dir).exists()
+        || state.cluster().map(|own| own.uuid) != Some(settings.cluster_uuid)
+    {
+        return Ok(());
+    }
+    let (key, mut sealing) =
+        (Authority::load(&settings.tls_dir, settings.cluster_uuid)?.sealing_key()?, Ok(()));
+    let state = state
+        .with_secrets(|secret| sealing = sealing.and(gemel_peer::sealing::seal(&key, secret)))
+        .beginning_with([])?;
+    sealing.map_err(Message::plain)?;
+    match quorum::found(&config.state_dir.join(NODE_DIRECTORY), &config.node, settings.cluster_uuid, &state) {
+        Ok(()) | Err(QuorumError::Founded(_)) => Ok(records.remove_control()?),
+        Err(error) => Err(error.into()),
+    }
+}

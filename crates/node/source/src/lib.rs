@@ -1,0 +1,163 @@
+//! The sources of migrations: logical units of other iSCSI arrays, devices and raw files. One thread serves them all.
+//!
+//! Guarantees:
+//! - A source is never written.
+//! - Data is returned only from a disk that had the expected identity when it was opened, and at the last periodic check.
+//! - A read error counts as a bad sector only if it recurs while other parts of the disk are readable.
+//! - Whatever a source answers takes bounded memory.
+
+mod address;
+mod disk;
+mod file;
+mod lun;
+mod session;
+#[cfg(test)]
+mod tests;
+mod watcher;
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use gemel_cluster::state::migration::SourceIdentity;
+use gemel_message::{Message, message};
+use gemel_store_api::source::{ForeignDisk, SourceError, SourceFuture};
+
+pub use address::{Address, LunAddress};
+use watcher::{Reply, Request, Watcher};
+
+gemel_message::catalog!("source");
+
+/// How this node reaches a source.
+#[derive(Clone)]
+pub struct Access {
+    /// Where it is.
+    pub address: Address,
+    /// This node's initiator name.
+    pub initiator: String,
+    /// The CHAP user and secret.
+    pub chap: Option<(String, String)>,
+    /// Files, devices and folders that must not be read.
+    pub protected: Vec<PathBuf>,
+}
+
+/// What was found at an address.
+#[derive(Clone, Debug)]
+pub struct Description {
+    /// The disk.
+    pub identity: SourceIdentity,
+    /// Its physical sector size: 512 or 4096.
+    pub physical_sector_bytes: u32,
+    /// The sign that something else uses it, if there is one.
+    pub other_user: Option<Message>,
+}
+
+/// The result of the last check of a source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// There has been none yet.
+    Opening,
+    /// It can be read.
+    Ready,
+    /// It can be read, but something else seems to use it.
+    Shared(Message),
+    /// It cannot be read.
+    Unavailable(Message),
+    /// It must not be read, because it was written.
+    Written,
+}
+
+/// An open source. It is opened again after any failure, and closed when the last clone is dropped.
+#[derive(Clone)]
+pub struct Source {
+    requests: mpsc::Sender<Request>,
+    condition: watch::Receiver<Condition>,
+}
+
+impl Source {
+    /// Begins to open the disk that has the `expected` identity.
+    #[must_use]
+    pub fn open(access: Access, expected: SourceIdentity) -> Self {
+        let ((requests, queue), (reporter, condition)) =
+            (mpsc::channel(QUEUE), watch::channel(Condition::Opening));
+        spawn(Box::new(|| Box::pin(Watcher::new(access, expected, reporter).serve(queue))));
+        Self { requests, condition }
+    }
+
+    /// Its current condition.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        self.condition.borrow().clone()
+    }
+
+    fn ask<T: 'static>(&self, request: impl FnOnce(Reply<T>) -> Request) -> SourceFuture<T> {
+        let (reply, answer) = oneshot::channel();
+        let (requests, request) = (self.requests.clone(), request(reply));
+        Box::pin(async move {
+            // A request that is not taken drops its reply.
+            drop(requests.send(request).await);
+            answer.await.unwrap_or_else(|_| Err(SourceError::Unavailable(timed_out())))
+        })
+    }
+}
+
+impl ForeignDisk for Source {
+    fn read(&self, blocks: Range<u64>) -> SourceFuture<Bytes> {
+        self.ask(|reply| Request::Read(blocks, reply))
+    }
+
+    fn zeros_until(&self, block: u64) -> SourceFuture<u64> {
+        self.ask(|reply| Request::Zeros(block, reply))
+    }
+}
+
+/// Looks at a source once.
+///
+/// # Errors
+/// Why it cannot be used.
+pub async fn describe(access: Access) -> Result<Description, Message> {
+    let (reply, answer) = oneshot::channel();
+    spawn(Box::new(|| {
+        Box::pin(async move {
+            let opened =
+                tokio::time::timeout(DESCRIBE_TIMEOUT, disk::Disk::open(&access, 0, |_| Ok(()))).await;
+            drop(reply.send(opened.unwrap_or_else(|_| Err(timed_out())).map(|(_, description)| description)));
+        })
+    }));
+    answer.await.unwrap_or_else(|_| Err(timed_out()))
+}
+
+/// Makes a task on the sources' thread.
+type Job = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
+
+/// If the thread cannot be started, the job is dropped, and its callers see a source that does not respond.
+fn spawn(job: Job) {
+    static JOBS: OnceLock<mpsc::UnboundedSender<Job>> = OnceLock::new();
+    let start = || {
+        let (sender, mut jobs) = mpsc::unbounded_channel::<Job>();
+        drop(std::thread::Builder::new().name("sources".to_owned()).spawn(move || {
+            let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
+                return;
+            };
+            tokio::task::LocalSet::new().block_on(&runtime, async {
+                while let Some(job) = jobs.recv().await {
+                    tokio::task::spawn_local(job());
+                }
+            });
+        }));
+        sender
+    };
+    drop(JOBS.get_or_init(start).send(job));
+}
+
+fn timed_out() -> Message {
+    message!("source-timed-out")
+}
+
+const QUEUE: usize = 256;
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(20);

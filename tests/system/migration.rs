@@ -1,0 +1,163 @@
+//! `gemel volume migrate` on real processes, from tgtd, from another gemel and from files.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use gemel_counterparts::ports::free_port;
+use gemel_counterparts::tgtd::Tgtd;
+use rand::{Rng, SeedableRng};
+
+use crate::support::cluster::{Cluster, ClusterSettings, NODES};
+use crate::support::host::{Host, Load};
+use crate::support::node::{Node, NodeSettings};
+
+const TARGET: &str = "iqn.2003-10.com.example:old";
+const MIB: usize = 1 << 20;
+
+/// A file of 16 MiB: random data, written zeros, a hole, and random data.
+fn image(path: &Path, seed: u64) -> Vec<u8> {
+    let (file, mut data) = (File::create(path).unwrap(), vec![0; 16 * MIB]);
+    rand_chacha::ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut data[..2 * MIB]);
+    data.copy_within(1..=MIB, 15 * MIB);
+    file.write_all_at(&data[..4 * MIB], 0).unwrap();
+    file.write_all_at(&data[15 * MIB..], 15 << 20).unwrap();
+    data
+}
+
+fn stderr(output: std::process::Output) -> String {
+    assert!(!output.status.success());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn a_lun_of_tgtd_is_taken_over_through_an_outage_and_a_failover() {
+    let (folder, port, dead_port) = (tempfile::tempdir().unwrap(), free_port(), free_port());
+    let at = |name: &str| folder.path().join(name).display().to_string();
+    let data = image(at("old").as_ref(), 1);
+    image(at("other").as_ref(), 2);
+    std::fs::write(at("secret"), "twelve-letters\r\n").unwrap();
+    let serve = |file: &str| {
+        let array = Tgtd::start(folder.path(), port, TARGET, at(file).as_ref(), &[]).unwrap();
+        array.require_chap("gemel", "twelve-letters").and(array.make_thin()).map(|()| array).unwrap()
+    };
+    let (array, cluster) = (serve("old"), Cluster::start(ClusterSettings::default()));
+    let (url, secret) = (format!("iscsi://127.0.0.1:{dead_port},127.0.0.1:{port}/{TARGET}/1"), at("secret"));
+    assert!(stderr(cluster.gemel("a", &["volume", "migrate", &url, "data"])).contains("CHAP"));
+    let migrate = [
+        "volume",
+        "migrate",
+        &url,
+        "data",
+        "--chap-user",
+        "gemel",
+        "--secret-file",
+        &secret,
+        "--limit",
+        "8K",
+    ];
+    cluster.administer("a", &[&migrate[..], &["--dry-run"]].concat());
+    assert!(!cluster.gemel("a", &["volume", "show", "data"]).status.success());
+    cluster.administer("b", &[&migrate[..], &["--primary", "a"]].concat());
+    cluster.administer("a", &["access", "allow", "data", "*"]);
+    cluster.administer("a", &["snapshot", "create", "data@first"]);
+    cluster.wait_in_sync("a", "data");
+    let exported = || {
+        drop(std::fs::remove_file(at("export.raw")));
+        let output = cluster.gemel("b", &["volume", "export", "data@first", &at("export.raw")]);
+        assert!(output.status.success(), "{output:?}");
+        std::fs::read(at("export.raw")).unwrap()
+    };
+    assert!(exported() == data && cluster.alerts("a").contains("depends on iscsi://"));
+
+    let target = cluster.volume("a", "data", "target");
+    let mut host = Host::new("host", &target, NODES.map(|node| cluster.portal(node)), 2048..2112);
+    host.fill();
+    let load = Load::start(vec![host], || ());
+    drop(array);
+    cluster.kill("a");
+    load.wait_for_more();
+    cluster.wait_until("the outage is reported", || cluster.alerts("b").contains("cannot go on"));
+    // tgtd gives another file the same identifier.
+    let impostor = serve("other");
+    cluster.wait_until("the other disk is refused", || cluster.alerts("b").contains("written to the source"));
+    drop(impostor);
+    let array = serve("old");
+    cluster.spawn("a");
+    cluster.wait_in_sync("b", "data");
+    cluster.administer("a", &["volume", "migrate", "data", "--limit", "0", "--wait"]);
+    drop(array);
+    for node in NODES {
+        cluster.move_volume("data", node);
+        assert!(exported() == data, "on {node}");
+    }
+    load.finish();
+    let used_bytes =
+        cluster.try_ask("a", &["volume", "show", "data"]).unwrap()["used_bytes"].as_u64().unwrap();
+    assert!(used_bytes < 4 << 20, "zeros take no space: {used_bytes}");
+    assert!(std::fs::read(at("old")).unwrap() == data && !cluster.alerts("a").contains("migrat"));
+}
+
+#[test]
+fn hosts_go_on_with_the_data_of_another_array() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut old = Node::start(folder.path(), NodeSettings::default());
+    let mut host = Host::new("host", &old.create_volume("old", "1T"), [old.portals[0]; 2], 100_000..100_512);
+    host.fill();
+    let cluster = Cluster::start(ClusterSettings::default());
+    cluster.administer("a", &["volume", "migrate", &old.url(0, "old"), "data", "--limit", "4K", "--local"]);
+    cluster.administer("a", &["access", "allow", "data", "*"]);
+    let moved = host.moved_to(&cluster.volume("a", "data", "target"), NODES.map(|node| cluster.portal(node)));
+    let load = Load::start(vec![moved], || ());
+    load.wait_for_more();
+    cluster.administer("b", &["volume", "set", "data", "--mirror", "on"]);
+    cluster.administer("b", &["volume", "migrate", "data", "--limit", "16M", "--wait"]);
+    host.check_all();
+    old.kill();
+    cluster.kill("a");
+    load.finish();
+}
+
+#[test]
+fn a_written_source_is_found_and_own_disks_are_refused() {
+    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
+    let (path, mut node) = (folder.path().join("old"), Node::start(folder.path(), NodeSettings::default()));
+    let own = node.disk_path(0).display().to_string();
+    assert!(stderr(node.gemel(&["volume", "migrate", &own, "own", "--force"])).contains("disk of a pool"));
+    let data = image(&path, 3);
+    node.administer(&["volume", "migrate", path.to_str().unwrap(), "file", "--limit", "4K"]);
+    node.kill();
+    node.restart();
+    assert!(
+        node.administer(&["volume", "migrate", "file", "--limit", "0", "--wait"])
+            .contains("can be unplugged")
+    );
+    assert!(stderr(node.gemel(&["volume", "migrate", path.to_str().unwrap(), "file"])).contains("exists"));
+
+    let _array = Tgtd::start(folder.path(), port, TARGET, &path, &["--blocksize", "4096"]).unwrap();
+    node.administer(&[
+        "volume",
+        "migrate",
+        &format!("iscsi://127.0.0.1:{port}/{TARGET}/1"),
+        "lun",
+        "--limit",
+        "128K",
+    ]);
+    assert!(node.administer(&["--json", "volume", "show", "lun"]).contains("\"sector_bytes\":4096"));
+    crate::support::service::wait_until("the start is copied", || {
+        !node.administer(&["volume", "migrate", "lun"]).contains(" 0 %")
+    });
+    File::options().write(true).open(&path).unwrap().write_all_at(b"changed", 128 << 10).unwrap();
+    let stopped = node.gemel(&["volume", "migrate", "lun", "--limit", "0", "--wait"]);
+    assert!(
+        !stopped.status.success()
+            && String::from_utf8_lossy(&stopped.stdout).contains("changed at byte 131072"),
+        "{stopped:?}"
+    );
+    assert!(node.administer(&["volume", "migrate", "lun", "--force", "--wait"]).contains("not compared"));
+    for volume in ["file", "lun"] {
+        let copy = folder.path().join(format!("{volume}.raw"));
+        node.administer(&["volume", "export", volume, copy.to_str().unwrap()]);
+        assert!(std::fs::read(copy).unwrap() == data, "{volume}");
+    }
+}
