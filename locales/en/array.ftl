@@ -76,10 +76,17 @@ array-spare-unusable = spare disk { $path } cannot replace disk { $slot }: { $er
 
 ## Expansion
 
-array-expand-degraded = the pool cannot be expanded while a disk is missing, failed or being rebuilt. Replace the disk and wait for the rebuild (see `gemel pool show`)
+array-expand-degraded = the pool cannot be expanded while a disk is missing, failed or being rebuilt. Replace the disk and wait for the rebuild (see `gemel pool show`). A second parity or fast disks must also wait until a shrink has ended
 array-expand-too-many-disks = the pool would have { $count } disks, and the maximum is { $max }
 array-expand-fast-disk-count = a fast tier needs 2 to { $max } disks, and this one would have { $count }
 array-expand-nothing-to-add = the disks have no unused space: the smallest, { $path }, has { $bytes } bytes. Enlarge or replace every disk first, or name disks to add
-array-expand-too-often = the fast tier has been enlarged { $max } times, which is the maximum
+array-expand-too-often = the fast tier has been enlarged { $max } times, or the pool has used all of its 32 slots, which is the maximum
 array-expand-timed-out = a new disk does not respond. The pool was not changed
 array-expand-interrupted = the pool went offline while it was being expanded. No data is lost. After a restart, `gemel pool show` tells whether it was expanded
+array-shrink-old-format = disks can be removed once all members are upgraded
+array-shrink-degraded = a disk is missing or being rebuilt: restore the pool's redundancy first
+array-shrink-busy = the pool is still shrinking or gaining parity: wait until `gemel pool show` reports no restriping
+array-shrink-part-of-fast-tier = the fast tier is removed as a whole: name all of its disks
+array-shrink-too-few = the pool needs at least { $min } disks to keep its redundancy
+array-shrink-too-many = at most { $max } disks can leave this pool at once: remove the others afterwards
+array-shrink-interrupted = the pool went offline; when it is back, `gemel pool show` tells whether it is shrinking

@@ -776,3 +776,5 @@ console-pair-title = Form a pair
 console-pair-addresses = IP addresses of this node for the other machines
 console-pair-peer = Other node, as NAME=IP
 console-pair-witness = Witness, as NAME=IP
+console-shrink-pool-title = Take disks out
+console-shrink-pool-disks = Paths or slots of the disks, separated by spaces

@@ -38,3 +38,7 @@ store-double-parity = the pool has double parity now; { $next }
 store-fast-double-parity = the fast tier has double parity now; { $next }
 store-fast-tier-suspended = the fast tier has lost its redundancy. Writes go to the other disks, which is slower, and its data is being moved there. Replace the fast disk
 store-fast-tier-resumed = the fast tier is in use again
+store-shrunk = the pool no longer uses these disks, which can be taken out: { $paths }
+store-shrink-no-space = the data and reservations need { $needed } MiB with a margin, and the remaining disks hold { $usable } MiB
+store-shrink-unreadable = some data in the pool cannot be moved: run `gemel pool scrub start`, and follow `gemel status`
+store-shrink-no-free-segments = the pool could not free enough segments in time: try again

@@ -76,10 +76,17 @@ array-spare-unusable = le disque de secours { $path } ne peut pas remplacer le d
 
 ## Agrandissement
 
-array-expand-degraded = le pool ne peut pas être agrandi tant qu’un disque est absent, en panne ou en reconstruction. Remplacer le disque et attendre la fin de la reconstruction (voir `gemel pool show`)
+array-expand-degraded = le pool ne peut pas être agrandi tant qu’un disque est absent, en panne ou en reconstruction. Remplacer le disque et attendre la fin de la reconstruction (voir `gemel pool show`). Une seconde parité ou des disques rapides doivent aussi attendre la fin d’une réduction
 array-expand-too-many-disks = le pool aurait { $count } disques, et le maximum est de { $max }
 array-expand-fast-disk-count = un niveau rapide demande de 2 à { $max } disques, et celui-ci en aurait { $count }
 array-expand-nothing-to-add = les disques n’ont pas d’espace inutilisé : le plus petit, { $path }, a { $bytes } octets. Agrandir ou remplacer d’abord tous les disques, ou indiquer des disques à ajouter
-array-expand-too-often = le niveau rapide a été agrandi { $max } fois, ce qui est le maximum
+array-expand-too-often = le niveau rapide a été agrandi { $max } fois, ou le pool a utilisé ses 32 emplacements, ce qui est le maximum
 array-expand-timed-out = un nouveau disque ne répond pas. Le pool n’a pas été modifié
 array-expand-interrupted = le pool est passé hors ligne pendant son agrandissement. Aucune donnée n’est perdue. Après un redémarrage, `gemel pool show` indique s’il a été agrandi
+array-shrink-old-format = des disques peuvent être retirés une fois tous les membres mis à niveau
+array-shrink-degraded = un disque est absent ou en reconstruction : rétablissez d’abord la redondance du pool
+array-shrink-busy = le pool est encore en cours de réduction ou d’ajout de parité : attendez que `gemel pool show` n’indique plus de redistribution
+array-shrink-part-of-fast-tier = le niveau rapide se retire en entier : nommez tous ses disques
+array-shrink-too-few = le pool a besoin d’au moins { $min } disques pour garder sa redondance
+array-shrink-too-many = au plus { $max } disques peuvent quitter ce pool à la fois : retirez les autres ensuite
+array-shrink-interrupted = le pool est passé hors ligne ; à son retour, `gemel pool show` indique s’il est en cours de réduction

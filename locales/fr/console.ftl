@@ -776,3 +776,5 @@ console-pair-title = Former une paire
 console-pair-addresses = Adresses IP de ce nœud pour les autres machines
 console-pair-peer = Autre nœud, sous la forme NOM=IP
 console-pair-witness = Témoin, sous la forme NOM=IP
+console-shrink-pool-title = Retirer des disques
+console-shrink-pool-disks = Chemins ou emplacements des disques, séparés par des espaces

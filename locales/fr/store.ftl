@@ -38,3 +38,7 @@ store-double-parity = le pool a maintenant une double parité ; { $next }
 store-fast-double-parity = le niveau rapide a maintenant une double parité ; { $next }
 store-fast-tier-suspended = le niveau rapide a perdu sa redondance. Les écritures vont sur les autres disques, ce qui est plus lent, et ses données y sont déplacées. Remplacer le disque rapide
 store-fast-tier-resumed = le niveau rapide est de nouveau utilisé
+store-shrunk = le pool n’utilise plus ces disques, qui peuvent être retirés : { $paths }
+store-shrink-no-space = les données et réservations demandent { $needed } Mio avec une marge, et les disques restants contiennent { $usable } Mio
+store-shrink-unreadable = certaines données du pool ne peuvent pas être déplacées : lancez `gemel pool scrub start` et suivez `gemel status`
+store-shrink-no-free-segments = le pool n’a pas pu libérer assez de segments à temps : réessayez

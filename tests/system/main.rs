@@ -78,6 +78,7 @@ mod platform;
 mod platform_disaster;
 mod policies;
 mod pool_expansion;
+mod pool_shrink;
 mod pool_space;
 mod power;
 #[cfg(target_arch = "x86_64")]

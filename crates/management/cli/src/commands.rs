@@ -247,6 +247,7 @@ async fn run_pool(client: &mut Client, output: Output, verb: PoolVerb) -> Result
             output.one(&pool, show::pool)
         }
         PoolVerb::Expand(arguments) => expand::run(client, output, arguments).await,
+        PoolVerb::Shrink(arguments) => crate::shrink::run(client, output, arguments).await,
         PoolVerb::Scrub { action, node } => {
             let request = ControlScrubRequest { action: word(&action), node: node.unwrap_or_default() };
             let scrub = client.control_scrub(request).await?.into_inner();

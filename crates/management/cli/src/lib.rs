@@ -43,6 +43,7 @@ mod secret;
 mod selection;
 pub mod setup_args;
 mod show;
+mod shrink;
 mod snapshot;
 mod support;
 mod test_host;

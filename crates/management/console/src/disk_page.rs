@@ -86,6 +86,8 @@ fn pool_part(page: &Page, pool: &Pool) -> Markup {
         if is_scrubbing { ("stop", "console-stop-scrub") } else { ("start", "console-start-scrub") };
     let buttons = html! {
         (expansion_page::dialog(page, &pool.node))
+        (super::plan_page::dialog(page, "shrink_pool", "console-shrink-pool-title").for_administrators().hidden("node", &pool.node)
+            .field(Field::text("disks", "console-shrink-pool-disks")))
         (dialog(page, pool, "change_spare", "console-add-spare-title", "console-add-spare").hidden("keep", true)
             .field(disk_field(pool, "console-spare-path")))
         (page.button("control_scrub", label).hidden("node", &pool.node).hidden("action", action))

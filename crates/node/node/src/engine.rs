@@ -230,6 +230,8 @@ pub enum Request {
     Group(GroupRequest),
     /// A request for a volume that is migrated from a foreign disk.
     Migration(crate::internal_requests::MigrationRequest),
+    /// Take the disks in these slots out of the pool, unless it is a dry run. Returns the remaining capacity in bytes.
+    ShrinkPool(Vec<u8>, bool, Reply<u64>),
     /// Free the replica of a volume that has become local to the other node.
     FreeReplica(VolumeId, Reply<()>),
     /// Report the settings that the pool has stored for a volume.

@@ -31,9 +31,9 @@ pub enum GroupRequest {
 /// A request within [`crate::engine::Request::Migration`].
 pub enum MigrationRequest {
     /// Set the disk from which a volume's uncopied blocks are read.
-    Attach(VolumeId, Option<Box<dyn ForeignDisk + Send>>, Reply<()>),
+    Attach(VolumeId, Option<Box<dyn ForeignDisk + Send + Sync>>, Reply<()>),
     /// Take a step with this source. `None` if the replica is not ready for it.
-    Step(VolumeId, Box<dyn ForeignDisk + Send>, Step, Reply<Option<Result<Stepped, StepError>>>),
+    Step(VolumeId, Box<dyn ForeignDisk + Send + Sync>, Step, Reply<Option<Result<Stepped, StepError>>>),
     /// Remove a volume's link to its source. False if the replica is not ready for that.
     Unlink(VolumeId, Reply<bool>),
     /// List the links in the pool.

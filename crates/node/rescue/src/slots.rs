@@ -67,13 +67,13 @@ pub(crate) fn assign(record: &PoolRecord, mut disks: Vec<FoundDisk>) -> Vec<Slot
             slot: slot.0,
             fast: is_fast(slot),
             state: if is_taken && state == DiskState::Current { DiskState::Duplicate } else { state },
-            used: !is_taken && slot.index() < record.disks.len(),
+            used: !is_taken && record.all_slots().contains(slot),
             path: Some(properties.path.clone()),
             encrypted: properties.is_encrypted,
             disk: Some(found.disk),
         });
     }
-    for slot @ Slot(number) in record.geometry.all_slots().iter() {
+    for slot @ Slot(number) in record.all_slots().iter() {
         if all.iter().all(|disk| disk.slot != number) {
             let (state, fast) = (DiskState::Missing, is_fast(slot));
             all.push(SlotDisk {

@@ -225,7 +225,9 @@ impl Array {
     #[inline]
     #[must_use]
     pub fn segment_count(&self, tier: Tier) -> u32 {
-        self.membership().with_record(|record| record.segment_count(tier))
+        self.membership().with_record(|record| {
+            if record.slots(tier) == MemberSet::EMPTY { 0 } else { record.segment_count(tier) }
+        })
     }
 
     /// The minimum size of a disk of a tier.
@@ -263,7 +265,7 @@ impl Array {
     /// Whether every disk is present and fully rebuilt.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.shared.membership.fully_rebuilt() == self.geometry().all_slots()
+        self.shared.membership.fully_rebuilt() == self.all_slots()
     }
 
     /// The members that can be written, and can be read where they hold the data.

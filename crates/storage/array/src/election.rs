@@ -260,7 +260,8 @@ pub async fn find_lost(
         }
     }
     let blank = places.iter().filter(|disk| !is_used(disk)).count();
-    let is_replaced = (1..=blank).contains(&report.missing.len()) && places.len() >= record.disks.len();
+    let is_replaced =
+        (1..=blank).contains(&report.missing.len()) && places.len() >= record.all_slots().width();
     let disks = record.disks.iter().map(|disk| disk.uuid).collect();
     Ok((is_short && is_replaced).then_some((record.pool, disks)))
 }

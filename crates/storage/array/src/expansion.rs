@@ -36,7 +36,7 @@ pub struct NewDisks {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{}", self.to_message())]
 pub enum ExpandError {
-    /// A disk is missing or being rebuilt.
+    /// A disk is missing or being rebuilt, or one is leaving and the expansion is for a second parity or the fast tier.
     Degraded,
     /// The tier would have too few or too many disks.
     DiskCount(Tier, usize),
@@ -47,7 +47,7 @@ pub enum ExpandError {
         /// Its size.
         bytes: u64,
     },
-    /// The tiers have grown in turn too often.
+    /// The tiers have grown in turn too often, or all slots have been used.
     TooManyRanges,
     /// A new disk is too small, not blank, or fails.
     #[error(transparent)]
@@ -102,14 +102,15 @@ impl Array {
         new: &[DiskProperties],
         unused_bytes: u64,
     ) -> Result<PoolRecord, ExpandError> {
-        if !self.is_whole() || self.is_offline() {
+        let is_blocked = self.leaving() != MemberSet::EMPTY && (adds_parity || tier == Tier::Fast);
+        if !self.is_whole() || self.is_offline() || is_blocked {
             return Err(ExpandError::Degraded);
         }
         self.remeasure();
         let before = self.membership().record();
         let mut record = before.clone();
         record.format = before.format.max(EXPANSION_FORMAT);
-        add_slots(&mut record.geometry, &mut record.layout, tier, new.len())?;
+        add_slots(&mut record.geometry, &mut record.layout, tier, new.len(), before.removal.removed)?;
         let members = |tier| before.slots(tier).iter().filter_map(|slot| self.membership().disk(slot));
         let unused = |disk: &DiskProperties| if disk.is_encrypted { 0 } else { unused_bytes };
         let room = |disk: &DiskProperties| {
@@ -242,17 +243,21 @@ pub(super) fn add_slots(
     layout: &mut Layout,
     tier: Tier,
     added: usize,
+    removed: MemberSet,
 ) -> Result<(), ExpandError> {
     if added == 0 {
         return Ok(());
     }
     let (first, fast) = (geometry.disk_count, layout.fast.width());
     let (count, allowed) = match tier {
-        Tier::Capacity => (first - fast + added, 1..=MAX_DISKS),
+        Tier::Capacity => (first - fast - removed.width() + added, 1..=MAX_DISKS),
         Tier::Fast => (fast + added, 2..=MAX_FAST_DISKS),
     };
     if !allowed.contains(&count) {
         return Err(ExpandError::DiskCount(tier, count));
+    }
+    if first + added > crate::geometry::MAX_SLOTS {
+        return Err(ExpandError::TooManyRanges);
     }
     geometry.disk_count += added;
     layout.added_from = layout.added_from.with(Slot(first as u8));

@@ -101,7 +101,7 @@ impl Array {
                 needed: min_fast_bytes(&geometry) + options.unused_bytes,
             });
         }
-        add_slots(&mut geometry, &mut layout, Tier::Fast, fast.len())
+        add_slots(&mut geometry, &mut layout, Tier::Fast, fast.len(), MemberSet::EMPTY)
             .and_then(|()| add_segments(&mut geometry, &mut layout, Tier::Fast, segments))
             .map_err(|error| OpenError::Refused { path, reason: error.to_message() })?;
         Ok((geometry, layout))
@@ -136,6 +136,7 @@ impl Array {
             DiskRecord { uuid: Uuid(uuid), member: true }
         };
         let mut record = PoolRecord {
+            removal: Default::default(),
             pool,
             log_key,
             format: options.format.max(if fast.is_empty() { MIN_FORMAT } else { EXPANSION_FORMAT }),

@@ -84,23 +84,26 @@ impl Layout {
         }
     }
 
-    /// Reads what [`Self::encode`] wrote; `None` if it does not fit `geometry`.
-    pub(super) fn decode(reader: &mut Reader<'_>, geometry: &Geometry) -> Result<Option<Self>, CutShort> {
+    /// Reads what [`Self::encode`] wrote.
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, CutShort> {
         let (added_from, fast) = (MemberSet(reader.u32()?), MemberSet(reader.u32()?));
         let (is_unprotected, is_fast_unused) = (reader.u8()? == 1, reader.u8()? == 1);
         let ranges = (0..reader.u8()?).map(|_| Ok(reader.u32()?..reader.u32()?));
         let fast_segments = ranges.collect::<Result<_, CutShort>>()?;
-        let layout = Self { fast, fast_segments, added_from, is_unprotected, is_fast_unused };
-        Ok(layout.fits(geometry).then_some(layout))
+        Ok(Self { fast, fast_segments, added_from, is_unprotected, is_fast_unused })
     }
 
-    fn fits(&self, geometry: &Geometry) -> bool {
+    /// A fast tier that was removed keeps its segment numbers, for the next one.
+    pub(super) fn fits(&self, geometry: &Geometry, removed: MemberSet) -> bool {
         let (ranges, all) = (&self.fast_segments, geometry.all_slots());
         let is_sound = |range: &Range<u32>| 0 < range.start && range.start < range.end;
         self.fast.union(self.added_from).is_within(all.without(Slot(0)))
-            && all.difference(self.fast).width() <= MAX_DISKS
+            && all.difference(self.fast.union(removed)).width() <= MAX_DISKS
             && matches!(self.fast.width(), 0 | 2..=MAX_FAST_DISKS)
-            && ranges.is_empty() == (self.fast == MemberSet::EMPTY)
+            && match self.fast {
+                MemberSet::EMPTY => ranges.is_empty() || (self.is_fast_unused && removed != MemberSet::EMPTY),
+                _ => !ranges.is_empty(),
+            }
             && ranges.len() <= MAX_FAST_RANGES
             && ranges.iter().all(|range| is_sound(range) && range.end <= geometry.segment_count)
             && ranges.is_sorted_by(|one, next| one.end <= next.start)
@@ -115,7 +118,7 @@ impl PoolRecord {
     #[must_use]
     pub fn slots(&self, tier: Tier) -> MemberSet {
         match tier {
-            Tier::Capacity => self.geometry.all_slots().difference(self.layout.fast),
+            Tier::Capacity => self.all_slots().difference(self.layout.fast),
             Tier::Fast => self.layout.fast,
         }
     }
@@ -140,13 +143,22 @@ impl PoolRecord {
         rows.saturating_mul(BLOCK_SIZE as u64).saturating_add(Geometry::RESERVED_BYTES)
     }
 
-    /// The slots that a tier has now and had before each of its expansions, widest first.
+    /// The slots that a tier has now and had before each of its expansions, widest first. Those with leaving disks follow.
     pub fn widths(&self, tier: Tier) -> impl Iterator<Item = MemberSet> + use<> {
-        let (all, added) = (self.slots(tier), self.layout.added_from.intersection(self.slots(tier)));
-        let mut former: Vec<_> =
-            added.iter().map(|slot| all.intersection(MemberSet::first(slot.index()))).collect();
-        former.push(all);
-        former.into_iter().rev().filter(|slots| *slots != MemberSet::EMPTY)
+        let before = || {
+            self.layout
+                .added_from
+                .iter()
+                .map(|slot| MemberSet::first(slot.index()))
+                .chain([self.geometry.all_slots()])
+        };
+        let each =
+            |all: MemberSet| Vec::from_iter(before().map(|slots| slots.intersection(all))).into_iter().rev();
+        let mut widths = Vec::new();
+        for slots in each(self.staying(tier)).chain(each(self.slots(tier))) {
+            widths.extend((slots != MemberSet::EMPTY && !widths.contains(&slots)).then_some(slots));
+        }
+        widths.into_iter()
     }
 }
 
@@ -171,8 +183,9 @@ mod tests {
         let decoded = |layout: &Layout, disk_count, segment_count| {
             let mut bytes = Vec::new();
             layout.encode(&mut bytes);
-            Layout::decode(&mut Reader::new(&bytes), &Geometry { disk_count, rows: 8, segment_count })
-                .unwrap()
+            let geometry = Geometry { disk_count, rows: 8, segment_count };
+            Some(Layout::decode(&mut Reader::new(&bytes)).unwrap())
+                .filter(|own| own.fits(&geometry, MemberSet::EMPTY))
         };
         assert_eq!(decoded(&layout(), 5, 55), Some(layout()));
         assert_eq!(decoded(&layout(), 4, 55), None);

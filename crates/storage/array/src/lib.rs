@@ -17,6 +17,7 @@ pub mod mutant;
 pub mod owner;
 pub mod parity;
 pub mod redundancy;
+pub mod removal;
 pub mod replacement;
 pub mod superblock;
 

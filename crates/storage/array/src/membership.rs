@@ -266,7 +266,8 @@ impl Membership {
                 }
             };
             let (mut record, excluded) = self.next_record(None);
-            let is_empty = !record.members().contains(slot) && record.may_rebuild(slot);
+            let is_empty =
+                record.all_slots().difference(record.members()).contains(slot) && record.may_rebuild(slot);
             if !is_empty || excluded != MemberSet::EMPTY || self.is_offline() {
                 return Err(ArrayError::Offline);
             }
@@ -311,7 +312,7 @@ impl Membership {
         self.commit_change(|_| {}).await?;
         {
             let _one_at_a_time = self.committing.lock().await;
-            let is_whole = || self.fully_rebuilt() == self.with_record(|record| record.geometry.all_slots());
+            let is_whole = || self.fully_rebuilt() == self.with_record(PoolRecord::all_slots);
             let mut announced = self.record();
             announced.generation = self.state.borrow().confirmed;
             change(&mut announced);

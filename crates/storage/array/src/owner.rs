@@ -132,6 +132,7 @@ mod tests {
 
     fn pool(owner: Option<Owner>) -> PoolRecord {
         PoolRecord {
+            removal: Default::default(),
             pool: POOL,
             log_key: LogKey([0; 16]),
             format: MIN_FORMAT,

@@ -25,7 +25,9 @@ impl Array {
         runtime: RuntimeHandle,
         buffers: BufferPool,
     ) -> Self {
-        let open = |slot| disk_in(slot).map(|disk| OpenDisk::new(disk, 0));
+        let open = |slot| {
+            disk_in(slot).filter(|_| record.all_slots().contains(slot)).map(|disk| OpenDisk::new(disk, 0))
+        };
         let disks: Vec<_> = record.geometry.all_slots().iter().map(open).collect();
         let outdated = record.geometry.all_slots().difference(record.members());
         // No member is absent then, so no exclusion waits to be committed.

@@ -26,6 +26,8 @@ pub struct PoolRecord {
     pub disks: Vec<DiskRecord>,
     /// Which segments have double parity.
     pub parity: Parity,
+    /// The disks that are being taken out, or have been.
+    pub removal: crate::removal::Removal,
     /// The members that are being rebuilt. The second is present only beside the first.
     pub rebuilds: [Option<RebuildRecord>; 2],
     /// The store's root, opaque to the array.
@@ -127,7 +129,7 @@ impl PoolRecord {
             .any(|rebuild| rebuild.slot == found.slot && rebuild.before_generation == u64::MAX);
         let confirmed = match self.confirmed_generation {
             // The writer did not record it. Each crash during a commit can leave a member one generation further behind.
-            0 if self.members() == self.geometry.all_slots() => self.generation.saturating_sub(2),
+            0 if self.members() == self.all_slots() => self.generation.saturating_sub(2),
             confirmed => confirmed,
         };
         found.record.generation < confirmed && !is_joining && !mutant::is(Mutant::OlderCopyUsed)

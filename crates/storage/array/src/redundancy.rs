@@ -77,6 +77,11 @@ impl Parity {
         Self { double: self.double.union(added), unconverted: self.unconverted.union(unconverted) }
     }
 
+    /// The parity after these slots were removed.
+    pub(crate) fn without(self, removed: MemberSet) -> Self {
+        Self { double: self.double.difference(removed), ..self }
+    }
+
     pub(crate) fn encode(self, bytes: &mut Vec<u8>) {
         bytes.put_u32(self.double.0);
         bytes.put_u32(self.unconverted.0);
@@ -151,11 +156,9 @@ impl Array {
     /// The disks of a tier that a new segment can use: the working ones, or all with double parity.
     #[must_use]
     pub fn usable_slots(&self, tier: Tier) -> MemberSet {
-        if self.has_double_parity(tier) {
-            self.slots(tier)
-        } else {
-            self.live().intersection(self.slots(tier))
-        }
+        // The log may still pass through a fast tier that is leaving.
+        let slots = if tier == Tier::Fast { self.slots(tier) } else { self.staying(tier) };
+        if self.has_double_parity(tier) { slots } else { self.live().intersection(slots) }
     }
 
     /// Records that every segment of a tier has double parity. The tier can then lose any two disks.

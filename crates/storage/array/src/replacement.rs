@@ -131,7 +131,7 @@ impl Array {
         overwrite_foreign: bool,
     ) -> Result<(), ReplaceError> {
         let membership = self.membership();
-        if !self.geometry().all_slots().contains(slot) || membership.record().members().contains(slot) {
+        if !self.all_slots().contains(slot) || membership.record().members().contains(slot) {
             return Err(ReplaceError::InUse(slot));
         }
         if !membership.record().may_rebuild(slot) {
@@ -340,7 +340,7 @@ impl Array {
     /// Puts a spare into an empty slot. Returns whether it attempted to.
     pub(super) async fn use_spare(&self) -> bool {
         let record = self.membership().record();
-        let empty = self.geometry().all_slots().difference(record.members());
+        let empty = self.all_slots().difference(record.members());
         let slot = empty.iter().find(|slot| self.has_spare_for(*slot) && record.may_rebuild(*slot));
         let Some(slot) = slot.filter(|_| !self.is_offline()) else {
             return false;

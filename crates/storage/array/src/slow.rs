@@ -113,7 +113,7 @@ impl Array {
 
     /// Checks for lagging and stalled disks. Call it several times a second.
     pub(super) fn watch_disks(&self) {
-        for slot in self.geometry().all_slots().iter() {
+        for slot in self.all_slots().iter() {
             let watch = self.membership().watch(slot);
             let is_lagging = self.is_lagging(slot);
             if !watch.is_lagging.replace(is_lagging) && is_lagging {

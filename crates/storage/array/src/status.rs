@@ -77,6 +77,6 @@ impl Array {
                 operations: (watch.operations.get(), watch.busy.get()),
             }
         };
-        self.geometry().all_slots().iter().map(describe).collect()
+        self.all_slots().iter().map(describe).collect()
     }
 }

@@ -17,6 +17,7 @@ use super::owner::Owner;
 pub use super::record::{Cause, DiskRecord, Exclusion, MAX_REASON_BYTES, PoolRecord, RebuildRecord};
 use super::redundancy::Parity;
 use crate::mutant::own;
+use crate::removal::Removal;
 
 /// Bytes of one copy.
 pub const SUPERBLOCK_BYTES: usize = 8192;
@@ -160,6 +161,7 @@ impl Superblock {
         put_exclusion(&mut bytes, record.exclusions[1].as_ref());
         put_rebuild(&mut bytes, record.rebuilds[1].filter(|_| !own::is(own::Mutant::SecondRebuildForgotten)));
         record.parity.encode(&mut bytes);
+        record.removal.encode(&mut bytes);
         bytes.resize(SUPERBLOCK_BYTES, 0);
         sign(&mut bytes);
         AlignedBuf::copy_of(&bytes)
@@ -216,7 +218,7 @@ impl Superblock {
         let geometry = Geometry { disk_count, rows, segment_count };
         let (confirmed_generation, exclusion, owner) =
             (reader.u64()?, read_exclusion(reader)?, read_owner(reader)?);
-        let Some(layout) = Layout::decode(reader, &geometry)? else { return Ok(None) };
+        let layout = Layout::decode(reader)?;
         let (earlier_exclusion, second_rebuild) = (read_exclusion(reader)?, read_rebuild(reader)?);
         let mut record = PoolRecord {
             pool,
@@ -227,6 +229,7 @@ impl Superblock {
             layout,
             disks,
             parity: Parity::decode(reader)?,
+            removal: Removal::decode(reader)?,
             rebuilds: [rebuild, None],
             root,
             confirmed_generation,
@@ -240,7 +243,9 @@ impl Superblock {
                 && rebuild.is_some_and(|first| first.slot != second.slot)
                 && record.may_rebuild(second.slot)
         };
-        let is_sound = record.parity.fits(&record)
+        let is_sound = record.layout.fits(&geometry, record.removal.removed)
+            && record.removal.fits(&record)
+            && record.parity.fits(&record)
             && rebuild.is_none_or(is_member)
             && second_rebuild.is_none_or(may_join);
         record.rebuilds[1] = second_rebuild;
@@ -342,7 +347,7 @@ const CHECKSUM_OFFSET: usize = 12;
 const _: () = {
     let (fixed, disk, rebuild, exclusion, owner) = (86, 17, 22, 10 + 256, 21 + 2 * 256);
     let members = MAX_SLOTS * disk + 2 * (rebuild + exclusion);
-    assert!(fixed + members + owner + LAYOUT_BYTES + MAX_ROOT_BYTES <= SUPERBLOCK_BYTES);
+    assert!(fixed + members + owner + LAYOUT_BYTES + Removal::BYTES + MAX_ROOT_BYTES <= SUPERBLOCK_BYTES);
 };
 const _: () = assert!(COPY_OFFSETS[1] + SUPERBLOCK_BYTES as u64 <= Geometry::RESERVED_BYTES);
 
@@ -373,6 +378,7 @@ mod tests {
             layout: Layout::default(),
             disks,
             parity: Parity::default(),
+            removal: Default::default(),
             rebuilds: [Some(rebuild), None],
             root: vec![1, 2, 3],
             confirmed_generation: 16,

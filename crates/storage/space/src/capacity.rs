@@ -25,7 +25,7 @@ pub struct PoolShape {
 impl PoolShape {
     /// The current dimensions of `array`.
     pub fn of(array: &Array, map_memory_bytes: u64) -> Self {
-        let (slots, segments) = (array.slots(Tier::Capacity), array.segment_count(Tier::Capacity));
+        let (slots, segments) = (array.staying(Tier::Capacity), array.segment_count(Tier::Capacity));
         Self {
             geometry: array.geometry(),
             slots,

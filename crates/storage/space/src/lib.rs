@@ -64,6 +64,8 @@ pub struct Space<P> {
     pub reclaim: Reclaim,
     /// A disk has failed, and new segments are striped across the remaining disks only.
     is_narrow: Cell<bool>,
+    /// The disks that the pool is about to shrink to.
+    shrinks_to: Cell<Option<gemel_array::MemberSet>>,
     /// The segments budgeted for the newest checkpoint. The next checkpoint frees that many.
     last_checkpoint: Cell<usize>,
     /// The checkpoint in progress keeps part of it.
@@ -91,6 +93,7 @@ impl<P: PoolState> Space<P> {
             copies: Default::default(),
             reclaim: Reclaim::default(),
             is_narrow: Cell::new(false),
+            shrinks_to: Cell::new(None),
             last_checkpoint: Cell::new(checkpoint_segments + 1),
             keeps_base: Cell::new(false),
             lends_spare: Cell::new(false),

@@ -169,6 +169,26 @@ impl<P: PoolState> Space<P> {
         self.pool.free_segments() + 1 >= self.pool.tables().for_step + self.checkpoint_segments() + more
     }
 
+    /// What volumes would have and need in a pool of this shape, in blocks. The need allows for writes until it has that shape.
+    pub fn fit_in(&self, shape: PoolShape) -> (u64, u64) {
+        (shape.usable_blocks(), self.committed_blocks() + self.committed_blocks() / 20)
+    }
+
+    /// Makes the cleaner free the further segments that checkpoints and tables take on these disks.
+    pub fn prepare_shrink(&self, staying: Option<MemberSet>) {
+        self.shrinks_to.set(staying);
+        self.work.notify();
+    }
+
+    fn shrink_reserve(&self, checkpoint_bytes: u64) -> usize {
+        let Some(slots) = self.shrinks_to.get().filter(|slots| *slots != self.shape().slots) else {
+            return 0;
+        };
+        // Segments hold at least half as much afterwards.
+        let more = self.segments_for(checkpoint_bytes, self.shape().slots) + self.pool.tables().for_flush;
+        more + PoolShape { slots, ..self.shape() }.table_budget().saturating_sub(self.table_budget())
+    }
+
     /// The segments that each head must leave free now.
     pub(super) fn keep_free(&self) -> [usize; HEADS] {
         let mut keep = self.reserves();
@@ -189,7 +209,10 @@ impl<P: PoolState> Space<P> {
         let own = self.pool.tables();
         let tables = self.table_budget().max(own.needed()).saturating_sub(own.used).max(own.for_flush);
         let mut keep = [0; HEADS];
-        keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer) + tables + CLEANER_SEGMENTS;
+        keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer)
+            + tables
+            + CLEANER_SEGMENTS
+            + self.shrink_reserve(bytes);
         // The cleaner must make progress even if that budget is not available, as in a pool that was full when its map
         // was converted.
         keep[CLEANING] = checkpoint + tables.min(own.for_flush + own.for_step);
@@ -217,7 +240,8 @@ impl<P: PoolState> Space<P> {
         if shape.parity.is_double(shape.slots) {
             return None;
         }
-        let fewer = if live == shape.slots { live.without(Slot(0)) } else { live };
+        let fewer =
+            if live == shape.slots { live.without(live.iter().next().unwrap_or(Slot(0))) } else { live };
         let has_parity = fewer.width() > 1 || mutant::is(Mutant::WrittenOverOneDisk);
         let narrower = PoolShape { slots: fewer, ..shape };
         (has_parity && self.committed_blocks() <= narrower.usable_blocks()).then_some(fewer)

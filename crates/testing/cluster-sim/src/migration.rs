@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::oracle::{Kind, Outcome};
 use super::room::{DataPlane, Incarnation, recorded_coverage};
-use super::{Cluster, SIZE_BLOCKS, SIZE_BYTES, command, micros, name};
+use super::{Cluster, SIZE_BYTES, command, micros, name};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::state::migration::{
@@ -41,6 +41,7 @@ pub(super) struct SourceContents {
 /// The source as one process reads it.
 struct Source(Weak<Incarnation>);
 
+pub(super) const SIZE_BLOCKS: u64 = SIZE_BYTES / 4096;
 /// Blocks with data that no host uses.
 pub(super) const UNTOUCHED: Range<u64> = 700..740;
 

@@ -7,7 +7,8 @@ pub const NAMES: [&str; 5] = ["instructions", "cache misses", "allocations", "cl
 
 /// Indexes into [`Counts`].
 pub(crate) const INSTRUCTIONS: usize = 0;
-pub(crate) const MISSES: usize = 1;
+/// The index of the cache misses.
+pub const MISSES: usize = 1;
 pub(crate) const ALLOCATIONS: usize = 2;
 pub(crate) const CLOCK_READS: usize = 3;
 pub(crate) const COPIED_BYTES: usize = 4;

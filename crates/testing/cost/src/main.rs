@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 
+use gemel_cost::counts::MISSES;
 use gemel_cost::report::Report;
 use scenario::{SCENARIOS, Scenario};
 
@@ -78,10 +79,19 @@ fn count(arguments: &[String]) -> Result<()> {
         let folder = output.join(scenario.name);
         let dumps = gemel_cost::dump::read_all(&folder)?;
         for (period, name) in scenario.selected(words) {
+            let of = |period| dumps.iter().filter(move |dump| dump.period == period);
+            let misses = |period: &u32| {
+                of(*period)
+                    .flat_map(|dump| dump.by_crate.values())
+                    .map(|own| own.0[MISSES] as u64)
+                    .sum::<u64>()
+            };
+            let counted =
+                scenario::repetitions(period).into_iter().filter(|period| of(*period).next().is_some());
             report.add(
                 &name,
                 scenario::counted(&folder, period)?,
-                dumps.iter().filter(|dump| dump.period == period),
+                of(counted.min_by_key(misses).unwrap_or(period)),
             )?;
         }
     }

@@ -107,6 +107,12 @@ impl Scenario {
     }
 }
 
+/// The periods in which a case may be counted. A short one is repeated, because the threads that take no turns disturb the
+/// simulated caches now and then.
+pub fn repetitions(period: u32) -> [u32; 3] {
+    [period, period + 100, period + 200]
+}
+
 /// The number of commands that a scenario has counted in a period.
 pub fn counted(folder: &Path, period: u32) -> Result<u64> {
     Ok(std::fs::read_to_string(folder.join(format!("commands-{period}")))?.parse()?)
@@ -160,7 +166,7 @@ pub fn run(folder: &Path, name: &str) -> Result<()> {
             continue;
         };
         load.restart(case.workload, case.range_bytes, period.into());
-        for period in [WARM_UP_PERIOD, period] {
+        for period in std::iter::once(WARM_UP_PERIOD).chain(repetitions(period)) {
             lockstep::begin_period(period);
             run_commands(load, commands)?;
         }

@@ -23,7 +23,10 @@ impl Tgtd {
             &program("tgtd"),
             &["-f", "-C", &control, "--iscsi", &portal],
             &[(SOCKET, &socket)],
-            &log, port).map_err(|error| io::Error::other(error.to_string()))?;
+            &log,
+            port,
+        )
+        .map_err(|error| io::Error::other(error.to_string()))?;
         let own = Self { server, control, socket };
         own.administer("new", "target", &["--tid", "1", "-T", target])?;
         own.administer(

@@ -23,6 +23,8 @@ pub enum Feature {
     FullPool,
     NoSpaceUnderDisks,
     AllDisksGone,
+    /// A pool that grows also has disks taken out.
+    Shrinking,
 }
 
 impl Feature {
@@ -39,7 +41,7 @@ impl Feature {
         features
     }
 
-    const CHANCES: [(Self, u64); 16] = [
+    const CHANCES: [(Self, u64); 17] = [
         (Self::TinyTree, 30),
         (Self::OlderMember, 20),
         (Self::Encryption, 20),
@@ -56,18 +58,22 @@ impl Feature {
         (Self::FullPool, 10),
         (Self::NoSpaceUnderDisks, 8),
         (Self::AllDisksGone, 8),
+        (Self::Shrinking, 40),
     ];
 }
 
 /// The names under which a search reports features and faults.
 pub fn feature_names() -> impl Iterator<Item = &'static str> {
-    EXERCISED.iter().map(|(name, _)| *name)
+    EXERCISED.iter().map(|(name, _)| *name).chain([SHRINK])
 }
 
 /// Those that a run has exercised.
 pub(super) fn exercised(plan: &Plan, report: &Report) -> Vec<&'static str> {
     EXERCISED.iter().filter(|(_, holds)| holds(plan, report)).map(|(name, _)| *name).collect()
 }
+
+/// The released [`Report`] has no count for this feature.
+pub(super) const SHRINK: &str = "shrink";
 
 type Condition = fn(&Plan, &Report) -> bool;
 

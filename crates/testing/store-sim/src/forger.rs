@@ -110,6 +110,7 @@ fn invisible_difference(random: &Random) -> Vec<u8> {
 /// A superblock that would win, and empty the pool.
 fn superblock(array: &Array, random: &Random) -> Vec<u8> {
     let record = PoolRecord {
+        removal: Default::default(),
         pool: array.pool(),
         log_key: guess_key(random),
         format: DENSE_FORMAT,

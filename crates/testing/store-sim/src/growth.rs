@@ -1,4 +1,4 @@
-//! Expansions and tier moves while hosts write, with power cuts and disk faults at any point.
+//! Expansions, removals of disks and tier moves while hosts write, with power cuts and disk faults at any point.
 //!
 //! The usual oracles apply throughout. In addition, an expansion that has returned is never undone and never reduces the
 //! capacity, the pool claims no redundancy that it lacks, and restriping comes to an end.
@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{PoolUnderTest, SEGMENT_BYTES, VOLUMES, executor_sleep, trace};
+use gemel_array::MemberSet;
 use gemel_array::{ExpandError, NewDisks, Parity, Tier};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
@@ -27,13 +28,19 @@ impl PoolUnderTest {
         store: &Store,
         lifetime: Duration,
     ) -> Result<(), String> {
+        if self.first_capacity_bytes.get() == 0 {
+            self.first_capacity_bytes.set(store.usage().capacity_bytes);
+        }
         for _ in 0..if self.plan.grows { 3 } else { 0 } {
             let policy = [TierPolicy::Auto, TierPolicy::Fast, TierPolicy::Capacity][random.index(3)];
             store.set_tier_policy(VolumeId(random.below(VOLUMES) as u32), policy);
             executor_sleep(executor, lifetime.mul_f64(random.below(50) as f64 / 100.0)).await;
             if random.below(3) == 0 {
                 self.expand(random, world, store).await?;
+            } else if self.plan.shrinks && random.coin() {
+                self.shrink(random, store).await;
             }
+            check_removed(store)?;
         }
         Ok(())
     }
@@ -53,6 +60,8 @@ impl PoolUnderTest {
             self.connected().iter().filter(|_| may_grow).for_each(|medium| medium.grow(bytes));
         } else {
             let width = array.slots(tier).width();
+            // A fast tier that was removed has left its size.
+            let former_bytes = array.needed_bytes(tier) + self.first_byte();
             adds_parity = self.plan.converts && random.below(4) > 0;
             let is_double = adds_parity || (width == 0 && array.has_double_parity(Tier::Capacity));
             let min_width = if is_double { Parity::min_disks(tier) } else { 2 };
@@ -60,7 +69,7 @@ impl PoolUnderTest {
                 let name = format!("added{}", self.connected().len());
                 let medium = SimulatedMedium::new(
                     &name,
-                    member.unwrap_or(self.plan.fast_bytes(random)),
+                    member.unwrap_or(self.plan.fast_bytes(random).max(former_bytes)),
                     random.next(),
                 );
                 self.being_added.borrow_mut().push(medium.clone());
@@ -75,7 +84,9 @@ impl PoolUnderTest {
         self.find_added_slots(store)?;
         match expanded {
             Ok(()) => {}
-            Err(ExpandError::Degraded | ExpandError::NothingToAdd { .. }) => return Ok(()),
+            Err(ExpandError::Degraded | ExpandError::TooManyRanges | ExpandError::NothingToAdd { .. }) => {
+                return Ok(());
+            }
             Err(ExpandError::Interrupted) if store.is_offline() => return Ok(()),
             Err(error) => return Err(format!("expansion: {error}")),
         }
@@ -86,6 +97,22 @@ impl PoolUnderTest {
                 Err(format!("an expansion reduced the capacity from {before} to {after}"))
             }
             _ => check_redundancy(store),
+        }
+    }
+
+    async fn shrink(&self, random: &Random, store: &Store) {
+        let array = store.array();
+        let capacity = array.slots(Tier::Capacity).iter().filter(|_| random.below(4) == 0);
+        let slots = capacity.fold(
+            if random.below(3) == 0 { array.slots(Tier::Fast) } else { MemberSet::EMPTY },
+            MemberSet::with,
+        );
+        // The hosts expect the space that the pool was planned with.
+        let is_enough = store.plan_shrink(slots).is_ok_and(|bytes| bytes >= self.first_capacity_bytes.get());
+        if slots != MemberSet::EMPTY && is_enough {
+            let begun = store.shrink(slots).await;
+            trace(|| format!("shrinking by {slots:?}: {begun:?}"));
+            self.has_shrunk.update(|before| before || begun.is_ok());
         }
     }
 
@@ -105,7 +132,7 @@ impl PoolUnderTest {
                 "an expansion was undone: {geometry:?} after {reached:?} with {known} disks"
             ));
         }
-        for status in store.array().status().into_iter().skip(known) {
+        for status in store.array().status().into_iter().filter(|status| status.slot.index() >= known) {
             let mut added = self.being_added.borrow_mut();
             let found = added.iter().position(|medium| status.path.as_deref() == Some(medium.name()));
             let found = found.ok_or_else(|| format!("an added disk is not in use: {status:?}"))?;
@@ -146,6 +173,10 @@ impl PoolUnderTest {
             return Err("restriping has ended before the conversion to double parity".to_owned());
         }
         check_redundancy(store)?;
+        check_removed(store)?;
+        if store.array().is_whole() && store.array().leaving() != MemberSet::EMPTY {
+            return Err("restriping has ended before the disks were removed".to_owned());
+        }
         let Some(former) = store.array().widths(Tier::Capacity).nth(1).filter(|_| store.array().is_whole())
         else {
             return Ok(());
@@ -160,6 +191,20 @@ impl PoolUnderTest {
             _ if !store.array().is_redundant() => Err("a restriped pool has no redundancy".to_owned()),
             _ => Ok(()),
         }
+    }
+}
+
+fn check_removed(store: &Store) -> Result<(), String> {
+    let has_contents = |segment: &Segment| {
+        segment.state != SegmentState::Free && (segment.state != SegmentState::Open || segment.last_batch > 0)
+    };
+    match store
+        .segments()
+        .into_iter()
+        .find(|(_, own)| has_contents(own) && !own.members.is_within(store.array().all_slots()))
+    {
+        Some(left) => Err(format!("{left:?} lies on a disk that was removed")),
+        None => Ok(()),
     }
 }
 

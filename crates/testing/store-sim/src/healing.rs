@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::faults::is_all_double;
-use super::plan::slot;
 use super::{PoolUnderTest, Theme, executor_sleep, trace};
 use gemel_array::superblock::Uuid;
 use gemel_array::{DiskState, Geometry, SegmentIndex, Slot, Tier};
@@ -60,7 +59,7 @@ impl PoolUnderTest {
         self.find_added_slots(store)?;
         let status = store.array().status();
         let mut seen = BTreeSet::new();
-        for (place, status) in status.iter().enumerate() {
+        for (place, status) in status.iter().map(|status| (status.slot.index(), status)) {
             let Some(path) = &status.path else { continue };
             if !seen.insert(path.clone()) {
                 return Err(format!("{path} is in two slots: {status:?}"));
@@ -126,7 +125,7 @@ impl PoolUnderTest {
         store: &Store,
     ) -> Result<(), String> {
         let array = store.array();
-        let lost = array.geometry().all_slots().difference(array.live());
+        let lost = array.all_slots().difference(array.live());
         if self.spare_disks.is_corrupt.get() {
             return self.scrub_all(store).await;
         }
@@ -140,7 +139,7 @@ impl PoolUnderTest {
             }
             return self.replace(random, world, store, place).await;
         }
-        let victim = slot(random.index(self.media().len()));
+        let victim = any_slot(store, random);
         let medium = self.media()[victim.index()].clone();
         // A faulty disk counts as the one allowed fault, even if no write has hit it yet.
         let is_broken = self.media().iter().any(|medium| medium.has_faults());
@@ -196,11 +195,12 @@ impl PoolUnderTest {
             !medium.has_faults() && !self.spare_disks.pulled.borrow().contains(medium.name())
         };
         is_all_double(array)
-            && whole.iter().filter(|slot| is_sound(&media[slot.index()])).count() + 1 == media.len()
+            && whole.iter().filter(|slot| is_sound(&media[slot.index()])).count() + 1
+                == array.all_slots().width()
     }
 
     async fn second_fault(&self, random: &Random, store: &Store) -> Result<(), String> {
-        let victim = slot(random.index(self.media().len()));
+        let victim = any_slot(store, random);
         let medium = self.media()[victim.index()].clone();
         trace(|| format!("{} has the second fault", medium.name()));
         match random.below(4) {
@@ -363,3 +363,8 @@ async fn scrub_store(store: &Store) -> Option<ScrubReport> {
 }
 
 const EIO: Effect = Effect::Fail(DiskErrorKind::Io(libc::EIO));
+
+fn any_slot(store: &Store, random: &Random) -> Slot {
+    let slots = Vec::from_iter(store.array().all_slots().iter());
+    slots[random.index(slots.len())]
+}

@@ -105,7 +105,9 @@ pub fn run_features(
         result.map_err(|problem| format!("seed {seed} ({theme:?}): {problem}\n  features: {features:?}"))?;
     report.trace_hash = executor.trace_hash();
     trace(|| format!("{report:?}"));
-    Ok((report, features::exercised(&pool.plan, &report)))
+    let mut exercised = features::exercised(&pool.plan, &report);
+    exercised.extend(pool.has_shrunk.get().then_some(features::SHRINK));
+    Ok((report, exercised))
 }
 
 /// The state that survives crashes: the pool's media and the oracle.
@@ -118,6 +120,8 @@ struct PoolUnderTest {
     being_added: RefCell<Vec<Rc<SimulatedMedium>>>,
     /// The geometry after the last expansion that returned.
     reached: Cell<Option<Geometry>>,
+    first_capacity_bytes: Cell<u64>,
+    has_shrunk: Cell<bool>,
     /// Whether all data had double parity when the pool was last opened.
     is_double: Cell<bool>,
     site: Rc<SharedState>,
@@ -140,6 +144,8 @@ impl PoolUnderTest {
         let (media, spare_disks) = (RefCell::new(media), SpareDisks::default());
         let (being_added, reached, is_double) = Default::default();
         Self {
+            first_capacity_bytes: Cell::default(),
+            has_shrunk: Cell::default(),
             plan,
             media,
             spare_disks,

@@ -124,6 +124,7 @@ pub(super) struct Plan {
     pub(super) slow_reads: bool,
     /// The pool is expanded, and volumes get tier policies.
     pub(super) grows: bool,
+    pub(super) shrinks: bool,
     /// How many of `disks`, from the end, are formatted as a fast tier.
     pub(super) fast_disks: usize,
     /// The store treats the disks as hard disks.
@@ -176,6 +177,7 @@ impl Plan {
         if has(Feature::TinyTree) {
             with_tree(&mut plan, random);
         }
+        plan.shrinks = has(Feature::Shrinking);
         if has(Feature::Growth) && may_read && theme != Theme::LostBatch {
             with_growth(&mut plan, random);
         }
@@ -250,6 +252,7 @@ impl Plan {
             encrypts: false,
             tree: None,
             grows: false,
+            shrinks: false,
             fast_disks: 0,
             has_hard_disks: false,
             is_double: false,

@@ -85,6 +85,7 @@ impl PoolRecord {
     pub(super) fn current(&self) -> current::PoolRecord {
         let record = self.clone();
         current::PoolRecord {
+            removal: Default::default(),
             pool: record.pool,
             log_key: record.log_key,
             format: record.format,

@@ -152,3 +152,18 @@ impl Call for messages::GetPoolRequest {
 fn on(node: &str) -> String {
     option("node", node)
 }
+
+impl Call for messages::ShrinkPoolRequest {
+    const ROUTES: &[Route] = &[post("/pool/shrink")];
+    const ROLE: Role = Role::Administrator;
+
+    fn audit(&self) -> Option<String> {
+        let node = if self.node.is_empty() { String::new() } else { format!(" --node {}", self.node) };
+        audited(format!("pool shrink {}{node}", self.disks.join(" "))).filter(|_| !self.dry_run)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let other = service.named(&request, &request.get_ref().node).await?;
+        forward_or(other, request.into_inner(), |message| service.control.disks.shrink_pool(message)).await
+    }
+}

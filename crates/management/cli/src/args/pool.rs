@@ -16,6 +16,8 @@ pub enum PoolVerb {
     /// Volumes stay online and keep their redundancy. The command prints its plan first, and asks for confirmation on a
     /// terminal. An expansion cannot be undone. In a pair, expand the pool of each node.
     Expand(ExpandArguments),
+    /// Take disks or the fast tier out of the pool while it is in use, if the data fits the others.
+    Shrink(crate::shrink::ShrinkArguments),
     /// Verify all data in the pool in the background, and repair any damage.
     Scrub {
         /// Scrub action.

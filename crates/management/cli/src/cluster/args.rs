@@ -1,6 +1,6 @@
 //! The commands and options of `gemel cluster`.
 
-use std::net::{SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;

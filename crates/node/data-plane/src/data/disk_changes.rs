@@ -126,7 +126,7 @@ impl DiskPool {
             return Err(refused.into());
         }
         for _ in 0..JOIN_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
-            if array.status()[slot.index()].path.as_ref() == Some(&new) {
+            if array.status().iter().any(|disk| disk.slot == slot && disk.path.as_ref() == Some(&new)) {
                 return Ok(());
             }
             tokio::time::sleep(POLL_INTERVAL).await;

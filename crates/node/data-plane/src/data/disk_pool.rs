@@ -292,6 +292,9 @@ pub(super) fn note_disks(array: &Array, configured: &[PathBuf], pages: &mut Regi
         disks.iter().map(|disk| (disk.uuid.to_string(), disk.path.as_ref().map(PathBuf::from))).collect();
     pages.note_members(paths.iter().filter_map(|(_, path)| path.clone()), configured);
     pages.note_paths(paths);
+    // They may be gone or used for something else by the next start.
+    let leaving = disks.iter().filter(|disk| array.leaving().contains(disk.slot));
+    pages.optional.extend(leaving.filter_map(|disk| disk.path.as_ref().map(PathBuf::from)));
     let fast = disks.iter().filter(|disk| array.tier_of_slot(disk.slot) == Tier::Fast);
     pages.fast = fast.filter_map(|disk| pages.last_paths.get(&disk.uuid.to_string()).cloned()).collect();
     ownership::note_generation(array, pages);
@@ -422,6 +425,10 @@ impl Pool for DiskPool {
 
     fn disk_store(&self) -> Option<&Store> {
         Some(&self.store)
+    }
+
+    async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
+        self.shrink_pool(slots, is_dry_run).await
     }
 
     async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {

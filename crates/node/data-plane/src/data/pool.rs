@@ -186,6 +186,11 @@ pub trait Pool: 'static {
     ) -> Result<(ExpansionPlan, (u32, u32)), PoolError> {
         Err(gemel_node::expansion::unsupported().into())
     }
+    /// Begins to take disks out, unless it is a dry run. Returns the remaining capacity in bytes.
+    async fn shrink(&self, _slots: &[u8], _is_dry_run: bool) -> Result<u64, PoolError> {
+        Err(gemel_node::expansion::unsupported().into())
+    }
+
     /// Closes the pool cleanly, so that the next start needs no recovery.
     async fn close(&self) -> Result<(), PoolError>;
 }

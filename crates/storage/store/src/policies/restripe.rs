@@ -1,5 +1,6 @@
 //! Restriping: after disks were added, rewrites the older, narrower segments across all disks, at the rebuild priority.
-//! That also converts them to double parity. The fast tier is restriped only for that.
+//! That also converts them to double parity. The fast tier is restriped only for that. Leaving disks are emptied
+//! in the same way, and then removed; demotion empties a fast tier.
 //!
 //! This task only names the segments; the cleaner moves their blocks whenever it has no other work. A segment's members
 //! tell whether it is due, so nothing has to be saved for a restart. It pauses while the pool is degraded.
@@ -73,25 +74,44 @@ impl Restripe {
         let former = array
             .widths(Tier::Capacity)
             .nth(1)
+            .filter(|slots| slots.is_within(array.staying(Tier::Capacity)))
             .into_iter()
             .chain(fast)
             .fold(MemberSet::EMPTY, MemberSet::union);
-        if self.tiers.former.replace(former) == former {
+        let is_shrinking = array.leaving() != MemberSet::EMPTY;
+        if self.tiers.former.replace(former) == former && !is_shrinking {
             return;
         }
         let blocks = self.due_blocks();
-        let is_due = blocks > 0 || array.layout().is_unprotected || Tier::ALL.into_iter().any(is_converting);
+        let is_due = blocks > 0
+            || is_shrinking
+            || array.layout().is_unprotected
+            || Tier::ALL.into_iter().any(is_converting);
         if is_due && self.run.replace(Some((self.env.runtime.now(), blocks))).is_none() {
             self.env.runtime.spawn(Box::pin(self.clone().run()));
         }
     }
 
     fn is_due(&self, segment: &Segment) -> bool {
-        has_data(segment) && !segment.is_unknown && segment.members.is_within(self.tiers.former.get())
+        let is_former =
+            segment.members.is_within(self.tiers.former.get()) || self.tiers.is_outgrown(segment.members);
+        has_data(segment) && !segment.is_unknown && is_former
+    }
+
+    fn is_on_leaving(&self, members: MemberSet) -> bool {
+        members.intersection(self.env.array.leaving()) != MemberSet::EMPTY
+    }
+
+    /// Emptying a leaving disk that has failed is what restores redundancy.
+    fn may_run(&self) -> bool {
+        let array = &self.env.array;
+        array.rebuilding() == MemberSet::EMPTY && array.live().union(array.leaving()) == array.all_slots()
     }
 
     fn due_blocks(&self) -> u64 {
-        self.live_blocks(|segment| self.is_due(segment))
+        self.live_blocks(|segment| {
+            self.is_due(segment) || has_data(segment) && self.is_on_leaving(segment.members)
+        })
     }
 
     /// The space of the live blocks in the segments that `is_due` selects.
@@ -103,7 +123,7 @@ impl Restripe {
 
     async fn run(self: Rc<Self>) {
         loop {
-            self.env.array.changed().until(|| self.env.array.is_whole() || self.env.is_stopped()).await;
+            self.env.array.changed().until(|| self.may_run() || self.env.is_stopped()).await;
             if self.env.is_stopped() {
                 return;
             }
@@ -111,6 +131,8 @@ impl Restripe {
             self.relocator.leave(|index| self.tiers.is_outgrown(self.segments.get(index).members)).await;
             if !self.pass(|segment| self.is_due(segment)).await
                 && self.protect().await
+                && self.remove_disks().await
+                && self.env.array.leaving() == MemberSet::EMPTY
                 && former == self.tiers.former.get()
             {
                 break;
@@ -138,7 +160,7 @@ impl Restripe {
                 continue;
             }
             is_any = true;
-            if self.env.is_stopped() || !self.env.array.is_whole() {
+            if self.env.is_stopped() || !self.may_run() {
                 break;
             }
             let share = || self.env.budget.at_priority(Share::UpTo);
@@ -172,6 +194,24 @@ impl Restripe {
             };
             self.env.report(Severity::Info, "pool-double-parity", message);
         }
+        true
+    }
+
+    /// Removes the leaving disks, once nothing lies on them. Returns whether this is done.
+    async fn remove_disks(self: &Rc<Self>) -> bool {
+        let (array, disks) = (&self.env.array, self.env.array.status());
+        let leaving = Vec::from_iter(disks.iter().filter(|disk| array.leaving().contains(disk.slot)));
+        if leaving.is_empty() || self.is_on_leaving(array.slots(Tier::Fast)) && !array.is_fast_unused() {
+            return leaving.is_empty();
+        }
+        if !(self.rewrite(|members| self.is_on_leaving(members)).await
+            && self.may_run()
+            && array.finish_removal().await.is_ok())
+        {
+            return false;
+        }
+        let paths = Vec::from_iter(leaving.iter().filter_map(|disk| disk.path.as_deref())).join(", ");
+        self.env.report(Severity::Info, "pool-shrunk", message!("store-shrunk", paths));
         true
     }
 

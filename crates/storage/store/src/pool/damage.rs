@@ -97,7 +97,7 @@ pub fn merges_blocked_for(store: &Store) -> Duration {
 /// [`StoreError::Offline`].
 pub async fn abandon_lost_rows(store: &Store, volume: VolumeId) -> Result<(), StoreError> {
     let (parts, array) = (store.parts(), store.array());
-    let has_all_disks = || array.live().difference(array.rebuilding()) == array.geometry().all_slots();
+    let has_all_disks = || array.live().difference(array.rebuilding()) == array.all_slots();
     if has_all_disks() && parts.map_repair.replaceable().iter().any(|rows| rows.volume == volume) {
         let failed_reads = array.failed_reads();
         parts.map_repair.locate().await?;

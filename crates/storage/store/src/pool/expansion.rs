@@ -64,17 +64,21 @@ impl Store {
     ) -> Result<Expansion, ExpandError> {
         let (parts, array, usage) = (self.parts(), self.array(), self.usage());
         let record = array.plan_expansion((tier, adds_parity), new, unused_bytes)?;
-        let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
+        let (geometry, slots) = (record.geometry, record.staying(Tier::Capacity));
         let segments = record.segment_count(Tier::Capacity);
         let planned = PoolShape { geometry, slots, parity: record.parity, segments, ..parts.space.shape() };
-        let fast_bytes =
-            |slots, segments| u64::from(segments) * planned.segment_blocks(slots) * BLOCK_SIZE as u64;
+        let fast_bytes = |slots: gemel_array::MemberSet, segments| {
+            u64::from(segments)
+                * u64::from(slots.width() > 0)
+                * planned.segment_blocks(slots)
+                * BLOCK_SIZE as u64
+        };
         let parity =
             |tier| (array.parity().columns(array.slots(tier)), record.parity.columns(record.slots(tier)));
         let members = array.status().into_iter().map(|disk| (array.tier_of_slot(disk.slot), disk.size_bytes));
         let sizes: Vec<_> = members.chain(new.iter().map(|disk| (tier, disk.size_bytes))).collect();
         let smallest = |tier| sizes.iter().filter(|(own, _)| *own == tier).map(|(_, bytes)| *bytes).min();
-        let disks = (array.slots(Tier::Capacity).width(), slots.width());
+        let disks = (array.staying(Tier::Capacity).width(), slots.width());
         Ok(Expansion {
             disks,
             parity: parity(Tier::Capacity),
@@ -116,7 +120,7 @@ impl Store {
         parts.env.report(
             Severity::Info,
             "pool-expanded",
-            message!("store-expanded", disks = parts.env.array.geometry().disk_count),
+            message!("store-expanded", disks = parts.env.array.all_slots().width()),
         );
         Ok(())
     }
@@ -124,7 +128,7 @@ impl Store {
 
 impl Parts {
     /// Brings the store in line with the array's new geometry.
-    fn adopt_geometry(self: &Rc<Self>) {
+    pub(super) fn adopt_geometry(self: &Rc<Self>) {
         let array = &self.env.array;
         self.segments.grow(array);
         self.contents.borrow().tree().resize(|options| *options = tree_options(array, &self.env.options));

@@ -11,6 +11,7 @@ mod inspection;
 mod maintenance;
 mod open;
 mod restore;
+mod shrink;
 pub(crate) mod space;
 mod views;
 

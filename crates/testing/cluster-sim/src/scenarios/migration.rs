@@ -1,7 +1,7 @@
 //! A migration whose source is away, damaged or written, or whose pool is replaced.
 
 use super::*;
-use crate::migration::{UNTOUCHED, finish, settings};
+use crate::migration::{SIZE_BLOCKS, UNTOUCHED, finish, settings};
 use gemel_base::units::BlockAddress;
 use gemel_cluster::state::migration::{Migration, MigrationCommand, MigrationQueries, Phase};
 use gemel_cluster::state::volume::Redundancy;

@@ -124,7 +124,7 @@ const SNAPSHOTS: Subject = Subject {
     ],
 };
 
-/// Foreign disks that are taken over, and mirrors that are turned on and off.
+/// Foreign disks that are taken over, mirrors that are turned on and off, and disks that leave a pool.
 const MOVING_IN: Subject = Subject {
     percent: 25,
     opening: "gemel volume export db full.raw --force; gemel volume migrate OLD-DISK $new_name --limit 256K",
@@ -133,6 +133,11 @@ const MOVING_IN: Subject = Subject {
             3,
             "MigrateVolume",
             "gemel volume migrate OLD-DISK $new_name --limit (256K|1M|0) (||--local); (|write $new_name $range $pattern); read $new_name",
+        ),
+        (
+            2,
+            "ShrinkPool",
+            "gemel pool expand NEW-DISK --node $node; gemel pool shrink LAST-DISK --node $node",
         ),
         (
             3,

@@ -6,6 +6,7 @@ mod performance;
 pub(super) mod pool;
 pub(super) mod pool_alerts;
 mod resync_reserve;
+mod shrink;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Expands the pool on real disks. Every disk is checked before the first one is written.
+//! Expands and shrinks the pool on real disks. Every disk is checked before the first one is written.
 //!
 //! The new paths are recorded as optional before the disks join, so that the next start finds them after a crash, and is
 //! not hindered by them if they never joined.
@@ -12,6 +12,7 @@ use super::super::pool::PoolError;
 use super::{DiskPool, note_disks};
 use gemel_array::Geometry;
 use gemel_array::{ExpandError, NewDisks, ReplaceError, Tier};
+use gemel_array::{MemberSet, Slot};
 use gemel_disk::DiskProperties;
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_message::{ToMessage, message};
@@ -84,6 +85,19 @@ impl DiskPool {
             raises_format: plan.raises_format,
         };
         Ok((plan, parity))
+    }
+
+    pub(super) async fn shrink_pool(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
+        let slots = slots.iter().copied().map(Slot).fold(MemberSet::EMPTY, MemberSet::with);
+        if slots == self.store.array().leaving() {
+            return Ok(self.store.usage().capacity_bytes);
+        }
+        let capacity_bytes = self.store.plan_shrink(slots)?;
+        if !is_dry_run {
+            self.store.shrink(slots).await?;
+            self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await?;
+        }
+        Ok(capacity_bytes)
     }
 
     /// Whether adding `paths` with `parity` converts a tier to double parity.

@@ -30,7 +30,9 @@ impl Tiering {
         while !self.env.is_stopped() {
             let (progress, changed) = (self.env.progress.wait(), self.env.array.changed().wait());
             let fast = self.tiers.state();
-            if std::mem::replace(&mut was_writable, fast.is_writable) != fast.is_writable {
+            if std::mem::replace(&mut was_writable, fast.is_writable) != fast.is_writable
+                && !self.tiers.is_leaving()
+            {
                 self.report_state(fast.is_writable);
             }
             let has_worked = self.place_head(fast).await
@@ -171,7 +173,7 @@ impl Tiering {
         if array.is_fast_unused() {
             let is_whole =
                 self.env.live(Tier::Fast).difference(array.rebuilding()) == array.slots(Tier::Fast);
-            return is_whole && array.set_fast_unused(false).await.is_ok();
+            return is_whole && !self.tiers.is_leaving() && array.set_fast_unused(false).await.is_ok();
         }
         if self.tiers.state().is_writable {
             return false;

@@ -78,7 +78,7 @@ impl Tiering {
             _ => u64::from(segments.live_space(index)).min(blocks(segment.members)),
         });
         let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
-        tiers.is_on().then(|| FastTierUsage {
+        (fast_blocks(&self.env.array) > 0).then(|| FastTierUsage {
             capacity_bytes: bytes(fast_blocks(&self.env.array)),
             used_bytes: bytes(used.sum()),
             is_writable: self.tiers.state().is_writable,

@@ -58,7 +58,7 @@ impl PoolState for OpenPool {
     }
 
     fn live(&self) -> MemberSet {
-        self.env.array.live().intersection(self.env.array.slots(Tier::Capacity))
+        self.env.array.live().intersection(self.env.array.staying(Tier::Capacity))
     }
 
     fn is_starved(&self) -> bool {

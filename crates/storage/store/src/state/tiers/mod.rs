@@ -87,12 +87,17 @@ impl Tiers {
     }
 
     pub(crate) fn state(&self) -> FastState {
-        let is_closed = || self.is_closing.get() || self.env.array.is_fast_unused();
+        let is_closed = || self.is_closing.get() || self.env.array.is_fast_unused() || self.is_leaving();
         if !self.is_on() || !self.is_redundant() || is_closed() {
             return FastState::default();
         }
         let space = FastTierSpace::of(&self.segments);
         FastState { is_writable: true, has_room: space.has_room_for_log(), is_ample: space.is_ample() }
+    }
+
+    /// Whether the fast tier is being removed, or has been.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.env.array.staying(Tier::Fast) == MemberSet::EMPTY
     }
 
     /// Whether a fast segment that is opened now would survive the loss of a disk.
@@ -149,9 +154,13 @@ impl Tiers {
         }
     }
 
-    /// Whether a segment across `members` lacks the disks that were added last, and a new one would have them.
+    /// Whether a segment across `members` lacks the disks that were added last, and a new one would have them. Or
+    /// it lies on a capacity disk that is leaving.
     pub(crate) fn is_outgrown(&self, members: MemberSet) -> bool {
-        members.is_within(self.former.get()) && self.env.array.is_whole()
+        let array = &self.env.array;
+        members.is_within(self.former.get()) && array.is_whole()
+            || members.intersection(array.leaving()).intersection(array.slots(Tier::Capacity))
+                != MemberSet::EMPTY
     }
 }
 

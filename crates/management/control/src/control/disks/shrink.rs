@@ -1,0 +1,43 @@
+//! Takes disks out of this node's pool.
+
+use super::Disks;
+use crate::control::Refusal;
+use crate::control::core::{find, mirrored};
+use gemel_message::message;
+use gemel_node::engine::Request;
+use gemel_rpc::management::{Plan, ShrinkPoolRequest};
+use gemel_rpc::size::show;
+use gemel_rpc::text::plan;
+
+impl Disks {
+    /// Checks that the data fits the other disks, and begins to move it there.
+    pub async fn shrink_pool(&self, request: ShrinkPoolRequest) -> Result<Plan, Refusal> {
+        let (node, state) = (&self.core.node, self.core.state());
+        if request.disks.is_empty() {
+            return Err(Refusal::Invalid(message!("shrink-no-disks")));
+        }
+        // The pool does not hold all that it must yet.
+        if let Some(record) = mirrored(&state).find(|record| !record.in_sync.contains(node)) {
+            return Err(Refusal::Impossible(message!("shrink-waits-for-resync", volume = record.name, node)));
+        }
+        let report = self.data_plane.report().await?;
+        let disks = request.disks.iter().map(|disk| find(&report, disk)).collect::<Result<Vec<_>, _>>()?;
+        let slots = disks.iter().filter_map(|disk| disk.slot).collect();
+        let after = self.data_plane.ask(|reply| Request::ShrinkPool(slots, request.dry_run, reply)).await?;
+        let paths = Vec::from_iter(disks.iter().map(|disk| disk.path.as_str())).join(", ");
+        if !request.dry_run {
+            self.core.events.log_info("pool-shrinking", message!("shrink-started", node, paths), &[]);
+        }
+        let lines = [
+            message!("shrink-plan-disks", node, paths),
+            message!(
+                "shrink-plan-capacity",
+                before = show(report.pool.capacity_bytes),
+                after = show(after),
+                used = show(report.pool.used_bytes)
+            ),
+            message!("shrink-plan-work"),
+        ];
+        Ok(plan(lines, !request.dry_run))
+    }
+}
