@@ -83,7 +83,7 @@ bench:
 	scripts/prerequisites.sh bench
 	$(BENCH) e2e -- $(CASES)
 ifneq ($(FULL),)
-	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity large cleaning copy scrub background unmapped stream replication
+	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity large cleaning copy scrub background unmapped stream replication migration
 	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
 	cargo bench -p gemel-benchmarks --bench parts -- parity
 	for part in 64 16 8; do cargo bench -p gemel-benchmarks --bench map -- $$part || exit 1; done

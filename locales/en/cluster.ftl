@@ -280,3 +280,5 @@ mirror-family-split = volumes { $volume } and { $other } share data, but differe
 mirror-former-copy-not-freed = node { $node } has not freed its former copy of volume { $volume } yet. Make sure that it is running, and try again later
 epoch-reason-redundancy-changed = an administrator turned mirroring on or off
 migration-not-finished = waiting until the migration of volume { $volume } has ended
+rotation-running = the certificate authority is being replaced: wait until `gemel status` no longer reports that
+rotation-needs-majority = a majority of the members must take part in the change of the certificate authority

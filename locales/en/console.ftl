@@ -778,3 +778,5 @@ console-pair-peer = Other node, as NAME=IP
 console-pair-witness = Witness, as NAME=IP
 console-shrink-pool-title = Take disks out
 console-shrink-pool-disks = Paths or slots of the disks, separated by spaces
+console-rotate-ca-title = Replace the certificate authority
+console-rotate-ca-force = Leave out members that are not reachable

@@ -124,3 +124,4 @@ post-snapshot-command-failed = the post-snapshot command for snapshot { $snapsho
 import-unfinished = the import into volume { $volume } has not finished
 move-reason-administrator = an administrator requested it
 pairing-addresses-invalid = each machine needs one or two addresses of its own; a node also uses the port two above
+pairing-section-missing = this node belongs to a pair, but { $path } is missing or unreadable: restore it

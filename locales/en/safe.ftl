@@ -76,3 +76,4 @@ safe-host-limit = No data is affected. Hosts that are logged in keep their sessi
 safe-policy-failed = The volumes and their earlier snapshots are unaffected.
 safe-migrating = all that hosts have written to the volume, and all that is copied. The rest is only on the source.
 safe-migration-stopped = all that hosts have written to the volume. Reads of uncopied data wait or fail.
+safe-ca-rotation = all data. Members with a certificate of the old authority are still accepted.

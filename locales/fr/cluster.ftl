@@ -279,3 +279,5 @@ mirror-family-split = les volumes { $volume } et { $other } partagent des donné
 mirror-former-copy-not-freed = le nœud { $node } n’a pas encore libéré son ancienne copie du volume { $volume }. Vérifiez qu’il fonctionne et réessayez plus tard
 epoch-reason-redundancy-changed = un administrateur a activé ou désactivé le miroir
 migration-not-finished = en attente de la fin de la migration du volume { $volume }
+rotation-running = l’autorité de certification est en cours de remplacement : attendez que `gemel status` ne le signale plus
+rotation-needs-majority = une majorité des membres doit prendre part au changement d’autorité de certification

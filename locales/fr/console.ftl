@@ -778,3 +778,5 @@ console-pair-peer = Autre nœud, sous la forme NOM=IP
 console-pair-witness = Témoin, sous la forme NOM=IP
 console-shrink-pool-title = Retirer des disques
 console-shrink-pool-disks = Chemins ou emplacements des disques, séparés par des espaces
+console-rotate-ca-title = Remplacer l’autorité de certification
+console-rotate-ca-force = Laisser de côté les membres injoignables

@@ -133,14 +133,14 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
 }
 
 /// Sets a host's CHAP secret, which both nodes then require.
-fn set_chap(site: &Site, node: &str) {
+pub fn set_chap(site: &Site, node: &str) {
     let file = site.folder.path().join("secret");
     std::fs::write(&file, SECRET).unwrap();
     let file = file.display().to_string();
     succeed(site.gemel(node, &["access", "chap", "set", HOST, "--user", "host", "--secret-file", &file]));
 }
 
-fn log_in_by_chap(site: &Site, node: &str) {
+pub fn log_in_by_chap(site: &Site, node: &str) {
     let portal = format!("{}:3260", site.address(node)).parse().unwrap();
     let log_in = |secret: &[u8]| {
         let mut settings = LoginSettings::normal(HOST, "iqn.2026-11.io.gemel:main:data");

@@ -268,6 +268,27 @@ fn a_pool_is_expanded_only_after_its_plan_was_shown() {
 }
 
 #[test]
+fn only_an_administrator_names_a_source_and_sees_the_plan_first() {
+    let (service, folder) = (Service::serving(), tempfile::tempdir().unwrap());
+    let source = folder.path().join("old").display().to_string();
+    std::fs::write(&source, vec![7; 2 << 20]).unwrap();
+    let fields = [("name", "moved"), ("source", source.as_str()), ("limit_bytes_per_second", "4K")];
+    let preview = |web: &mut Web| {
+        let key = web.form_key("/volumes");
+        web.post("/plan/migrate_volume", &[&fields[..], &[("form_key", &key)]].concat()).body
+    };
+    let (mut operator, mut administrator) =
+        (signed_in(&service, "operator"), signed_in(&service, "administrator"));
+    assert!(!preview(&mut operator).contains("It is only read"));
+    operator.act("/volumes", "migrate_volume", &fields);
+    let plan = preview(&mut administrator);
+    assert!(plan.contains("It is only read") && plan.contains("/act/migrate_volume"), "{plan}");
+    assert!(service.json(&["volume", "migrate"]).is_empty());
+    administrator.act("/volumes", "migrate_volume", &fields);
+    assert!(administrator.get("/volumes/moved").body.contains("Copying"));
+}
+
+#[test]
 fn a_viewer_cannot_flood_the_log_or_read_credentials() {
     let service = Service::serving();
     let url = "http://127.0.0.1:1/services/in-the-path";

@@ -11,6 +11,7 @@ mod api;
 mod bench;
 mod browser;
 mod browser_hosts;
+mod ca_rotation;
 mod clones;
 mod cluster_setup;
 mod compression;

@@ -112,7 +112,21 @@ impl Authority {
 
     /// Creates a CA whose certificate lists the [names of the consoles](super::console_names).
     pub(super) fn with_names(cluster: ClusterUuid, names: Vec<String>) -> Result<Self, AuthorityError> {
+        Self::generate(cluster, names, 0)
+    }
+
+    /// Creates the CA that replaces the one with this certificate.
+    pub(crate) fn succeeding(cluster: ClusterUuid, former_pem: &str) -> Result<Self, AuthorityError> {
+        Self::generate(
+            cluster,
+            crate::console_names::listed_in(former_pem).unwrap_or_default(),
+            generation_of(former_pem) + 1,
+        )
+    }
+
+    fn generate(cluster: ClusterUuid, names: Vec<String>, generation: u32) -> Result<Self, AuthorityError> {
         let (key, mut parameters) = (KeyPair::generate_for(&PKCS_ED25519)?, parameters(cluster)?);
+        parameters.serial_number = (generation > 0).then(|| u64::from(generation).into());
         parameters.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
         let certificate_pem = parameters.self_signed(&key)?.pem();
         Ok(Self { cluster, certificate_pem, key })
@@ -124,6 +138,10 @@ impl Authority {
     /// [`AuthorityError::Read`], also if this machine does not have the CA key; [`AuthorityError::OtherKey`];
     /// [`AuthorityError::Make`].
     pub fn load(directory: &Path, cluster: ClusterUuid) -> Result<Self, AuthorityError> {
+        crate::key_files::load(directory, |[own, ..]| Self::load_from(&own, cluster))
+    }
+
+    pub(crate) fn load_from(directory: &Path, cluster: ClusterUuid) -> Result<Self, AuthorityError> {
         let path = directory.join(CA_KEY_NAME);
         let authority = Self::from_pem(cluster, read(&directory.join(CA_NAME))?, &read(&path)?)?;
         if authority.key_matches_certificate() {
@@ -344,7 +362,14 @@ fn parameters(cluster: ClusterUuid) -> Result<CertificateParams, rcgen::Error> {
     Ok(parameters)
 }
 
-fn read(path: &Path) -> Result<String, AuthorityError> {
+/// The generation of the CA with this certificate, which is its serial number. A cluster's first CA has a long random one.
+pub(crate) fn generation_of(pem: &str) -> u32 {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
+    der.and_then(|der| u32::try_from(&x509_parser::parse_x509_certificate(&der).ok()?.1.serial).ok())
+        .unwrap_or(0)
+}
+
+pub(crate) fn read(path: &Path) -> Result<String, AuthorityError> {
     small_file::read_text(path).map_err(|source| AuthorityError::Read { path: path.to_owned(), source })
 }
 

@@ -5,7 +5,7 @@
 //! stored on both nodes and nowhere else. Both nodes, and any replacement node, therefore issue certificates under the
 //! same CA, and the key itself is never transmitted, stored or backed up.
 //!
-//! Invariant: the key and the subject never change for a cluster, because browsers identify a CA by them. Signatures
+//! Invariant: the key and the subject change only with the cluster CA, because browsers identify a CA by them. Signatures
 //! are deterministic (RFC 6979), so both nodes write the same CA certificate, with the same fingerprint.
 //!
 //! The CA is restricted to TLS server certificates, and to the [names of the cluster](super::console_names).

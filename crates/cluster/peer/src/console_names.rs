@@ -66,22 +66,8 @@ pub(crate) struct ConsoleNames {
 impl ConsoleNames {
     /// The names that the cluster was created with, if any.
     pub(crate) fn of(authority: &Authority) -> Option<Self> {
-        let der = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes()).ok()?;
-        let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
         let mut names = Self::default();
-        for name in &certificate.subject_alternative_name().ok()??.value.general_names {
-            let address = |bytes: &[u8]| {
-                let version_4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-                version_4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-            };
-            match name {
-                GeneralName::DNSName(host) => _ = names.add(host),
-                GeneralName::IPAddress(bytes) => {
-                    address(bytes).into_iter().for_each(|ip| names.add_address(ip))
-                }
-                _ => {}
-            }
-        }
+        listed_in(authority.certificate_pem())?.iter().for_each(|name| _ = names.add(name));
         Some(names)
     }
 
@@ -144,6 +130,21 @@ impl Default for ConsoleNames {
     fn default() -> Self {
         Self { hosts: [LOCALHOST.to_owned()].into(), networks: PRIVATE_NETWORKS.into() }
     }
+}
+
+/// The host names and addresses in a cluster CA's certificate, if it has any.
+pub(crate) fn listed_in(pem: &str) -> Option<Vec<String>> {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+    let text = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(host) => Some(host.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let version_4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            Some(version_4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+        }
+        _ => None,
+    };
+    Some(certificate.subject_alternative_name().ok()??.value.general_names.iter().filter_map(text).collect())
 }
 
 fn contains((network, bits): (IpAddr, u8), address: IpAddr) -> bool {

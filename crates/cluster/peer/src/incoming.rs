@@ -87,7 +87,7 @@ impl Incoming {
     /// The connections that complete a TLS handshake within `timeout`.
     pub(crate) fn encrypted(
         self,
-        acceptor: TlsAcceptor,
+        acceptor: impl Fn() -> TlsAcceptor,
         timeout: Duration,
     ) -> impl Stream<Item = io::Result<TlsStream<LimitedConnection>>> {
         let state = (self, acceptor, Slots::new(MAX_HANDSHAKES), JoinSet::new());
@@ -107,7 +107,7 @@ impl Incoming {
                     continue;
                 };
                 let slot = slots.take(connection.permit.address, timeout);
-                let handshake = acceptor.accept(connection);
+                let handshake = acceptor().accept(connection);
                 handshakes.spawn(async move { slot.run(handshake).await });
             };
             Some((Ok(stream), state))

@@ -304,6 +304,9 @@ impl Links {
     ) {
         let link = self.last_number.fetch_add(1, Ordering::Relaxed);
         let name = peer_identity.name.clone();
+        // A link does not outlast its CA. The two links between two members end at different times.
+        let is_first = peer_identity.key.is_some() == (name < self.introduction.name);
+        let (generation, mut ends_at) = (self.keys.generation(), None);
         let up = LinkEvent::Up(Link { number: link, greeted: peer_identity, frames: frames.clone() });
         if self.events.send(up).await.is_err() {
             return;
@@ -316,6 +319,12 @@ impl Links {
                 () = frames.closed() => break,
             };
             let Ok(Ok(Some(frame))) = received else { break };
+            if self.keys.generation() != generation {
+                let now = tokio::time::Instant::now();
+                if now >= *ends_at.get_or_insert(now + MAX_REDIAL_DELAY * if is_first { 1 } else { 4 }) {
+                    break;
+                }
+            }
             if let Some(Content::Ping(ping)) = &frame.content
                 && room_of(ping).is_some()
             {

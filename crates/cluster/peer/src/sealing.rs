@@ -15,6 +15,14 @@ impl Authority {
     }
 }
 
+/// The keys that open secrets: the one that seals them, and another while the CA is replaced.
+#[must_use]
+pub fn keys(directory: &std::path::Path, cluster: gemel_cluster::state::ClusterUuid) -> Vec<SealingKey> {
+    let load =
+        |directory: std::path::PathBuf| Authority::load_from(&directory, cluster).ok()?.sealing_key().ok();
+    crate::key_files::load(directory, |all| all.into_iter().filter_map(load).collect())
+}
+
 /// The secret of the keyed checksums in both nodes' pools.
 #[must_use]
 pub fn block_secret(authority: &Authority) -> Option<[u8; 32]> {

@@ -5,27 +5,32 @@
 //! certificate with [`Keys::check_caller`] and [`Keys::caller`]. Where clients without a
 //! certificate are allowed, each service must make that check itself.
 
+use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
-use rustls::server::{ClientCertVerifierBuilder, WebPkiClientVerifier};
-use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::{CertificateDer, ServerName};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 
+use self::configs::Configs;
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::{KeyFingerprint, KeyRefused};
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::{ClusterUuid, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_service::small_file;
+
+mod configs;
 
 /// File of the CA certificate.
 pub const CA_NAME: &str = "ca.pem";
@@ -40,14 +45,9 @@ pub const KEY_NAME: &str = "node.key";
 #[derive(Clone)]
 pub struct Keys {
     cluster: ClusterUuid,
-    authority: Certificate,
-    identity: Identity,
-    /// The configuration for outgoing connections.
-    calling: Arc<ClientConfig>,
-    /// The configuration for [`Keys::accept`].
-    accepting: Arc<ServerConfig>,
-    /// The same, but a client's certificate is optional.
-    accepting_guests: Arc<ServerConfig>,
+    directory: PathBuf,
+    /// Replaced when the CA is.
+    configs: Arc<Mutex<Arc<Configs>>>,
     own: KeyFingerprint,
     /// The control state, which records each member's key. `None` if keys are not checked against it.
     known: Option<watch::Receiver<Arc<ControlState>>>,
@@ -119,17 +119,30 @@ impl Keys {
     /// # Errors
     /// [`KeysError`].
     pub fn load(directory: &Path, cluster: ClusterUuid) -> Result<Self, KeysError> {
-        let read = |name: &str| {
-            let path = directory.join(name);
-            small_file::read_text(&path).map_err(|source| KeysError::Read { path, source })
-        };
-        let (authority, certificate, key) = (read(CA_NAME)?, read(CERTIFICATE_NAME)?, read(KEY_NAME)?);
-        let other = |reason: String| KeysError::Other { directory: directory.to_owned(), reason };
-        let (calling, [accepting, accepting_guests], own) =
-            build_configs(&authority, &certificate, &key).map_err(other)?;
-        let authority = Certificate::from_pem(authority);
-        let identity = Identity::from_pem(certificate, key);
-        Ok(Self { cluster, authority, identity, calling, accepting, accepting_guests, own, known: None })
+        let configs = Arc::new(Configs::load(directory)?);
+        Ok(Self {
+            cluster,
+            directory: directory.to_owned(),
+            own: configs.own.clone(),
+            configs: Arc::new(Mutex::new(configs)),
+            known: None,
+        })
+    }
+
+    fn configs(&self) -> Arc<Configs> {
+        let mut configs = self.configs.lock();
+        if configs.changes != *crate::key_files::changes().borrow() {
+            match Configs::load(&self.directory) {
+                Ok(loaded) => *configs = Arc::new(loaded),
+                Err(error) => tracing::warn!(%error, "cannot load the new keys"),
+            }
+        }
+        configs.clone()
+    }
+
+    /// The generation of the CA in the control state.
+    pub(crate) fn generation(&self) -> u32 {
+        self.known.as_ref().map_or(0, |known| known.borrow().authority().generation)
     }
 
     /// From now on, accepts a member only with the key that the control state records for it.
@@ -138,7 +151,7 @@ impl Keys {
         Self { known: Some(state), ..self }
     }
 
-    /// The key of this machine.
+    /// The key that this machine had when the files were first read.
     #[must_use]
     pub fn own_key(&self) -> &KeyFingerprint {
         &self.own
@@ -148,8 +161,8 @@ impl Keys {
     #[must_use]
     pub fn server(&self) -> ServerTlsConfig {
         ServerTlsConfig::new()
-            .identity(self.identity.clone())
-            .client_ca_root(self.authority.clone())
+            .identity(self.configs().identity.clone())
+            .client_ca_root(self.configs().authority.clone())
             .timeout(super::link::HANDSHAKE_TIMEOUT)
     }
 
@@ -164,8 +177,8 @@ impl Keys {
     #[must_use]
     pub fn client(&self, member: &NodeName) -> ClientTlsConfig {
         ClientTlsConfig::new()
-            .identity(self.identity.clone())
-            .ca_certificate(self.authority.clone())
+            .identity(self.configs().identity.clone())
+            .ca_certificate(self.configs().authority.clone())
             .domain_name(server_name(member, self.cluster))
     }
 
@@ -180,10 +193,12 @@ impl Keys {
         stream: S,
     ) -> io::Result<client::TlsStream<S>> {
         let name = ServerName::try_from(server_name(member, self.cluster)).map_err(io::Error::other)?;
-        let connected = TlsConnector::from(self.calling.clone()).connect(name, stream).await?;
+        let connected = TlsConnector::from(self.configs().calling.clone()).connect(name, stream).await?;
         let leaf = connected.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let key = leaf.and_then(fingerprint).ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
-        self.check_key(member, kind, &key).map_err(io::Error::other)?;
+        let (leaf, key) = leaf
+            .zip(leaf.and_then(fingerprint))
+            .ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
+        self.check_key(member, kind, leaf, &key).map_err(io::Error::other)?;
         Ok(connected)
     }
 
@@ -201,12 +216,24 @@ impl Keys {
 
     /// Performs the server's TLS handshakes. With `admits_guests`, a client may have no certificate.
     pub(crate) fn acceptor(&self, admits_guests: bool) -> TlsAcceptor {
-        TlsAcceptor::from(if admits_guests { &self.accepting_guests } else { &self.accepting }.clone())
+        TlsAcceptor::from(self.configs().accepting[usize::from(admits_guests)].clone())
     }
 
-    fn check_key(&self, member: &NodeName, kind: SeatKind, key: &KeyFingerprint) -> Result<(), KeyRefused> {
+    fn check_key(
+        &self,
+        member: &NodeName,
+        kind: SeatKind,
+        leaf: &CertificateDer<'_>,
+        key: &KeyFingerprint,
+    ) -> Result<(), KeyRefused> {
         let node = (kind == SeatKind::Node).then_some(member);
-        self.known.as_ref().map_or(Ok(()), |known| known.borrow().check_key(node, key))
+        let Some(state) = self.known.as_ref().map(|known| known.borrow().clone()) else { return Ok(()) };
+        match self.configs().signer(leaf).cmp(&Some(state.authority().generation)) {
+            Ordering::Less => Err(KeyRefused::Void),
+            Ordering::Equal => state.check_key(node, key),
+            // The state does not have the new CA's keys yet.
+            Ordering::Greater => Ok(()),
+        }
     }
 
     /// Checks that a client's certificate belongs to `member`, and returns its key fingerprint.
@@ -225,7 +252,7 @@ impl Keys {
         let name = name.map_err(|_| CallerError::OtherName)?;
         certificate.verify_is_valid_for_subject_name(&name).map_err(|_| CallerError::OtherName)?;
         let key = fingerprint(leaf).ok_or(CallerError::NoCertificate)?;
-        self.check_key(member, kind, &key)?;
+        self.check_key(member, kind, leaf, &key)?;
         Ok(key)
     }
 }
@@ -252,14 +279,20 @@ impl Keys {
         let caller = caller(&certificate, self.cluster).ok_or(CallerError::OtherName)?;
         let (name, kind) = match &caller {
             Caller::Administrator(name) => {
-                let is_revoked = self.known.as_ref().is_some_and(|known| known.borrow().is_revoked(name));
+                let is_revoked =
+                    self.known.as_ref().map(|known| known.borrow().clone()).is_some_and(|state| {
+                        // Anyone with a leaked CA can make an identity, which must not get at the new one.
+                        let oldest =
+                            state.authority().generation + u32::from(state.authority().rotation.is_some());
+                        state.is_revoked(name) || self.configs().signer(leaf) < Some(oldest)
+                    });
                 return if is_revoked { Err(CallerError::Revoked) } else { Ok(caller) };
             }
             Caller::Node(name) => (name, SeatKind::Node),
             Caller::Witness(name) => (name, SeatKind::Witness),
         };
         let key = fingerprint(leaf).ok_or(CallerError::NoCertificate)?;
-        self.check_key(&name.parse().map_err(|_| CallerError::OtherName)?, kind, &key)?;
+        self.check_key(&name.parse().map_err(|_| CallerError::OtherName)?, kind, leaf, &key)?;
         Ok(caller)
     }
 }
@@ -269,38 +302,6 @@ impl Keys {
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     Some(KeyFingerprint(Sha256::digest(certificate.subject_public_key_info().as_ref()).to_vec()))
-}
-
-/// A member's client configuration, its server configurations without and with guests, and its own key's fingerprint.
-type Configs = (Arc<ClientConfig>, [Arc<ServerConfig>; 2], KeyFingerprint);
-
-fn build_configs(authority: &str, certificate: &str, key: &str) -> Result<Configs, String> {
-    let text = |error: &dyn std::error::Error| error.to_string();
-    let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| text(&error));
-    let (authority, own) = (parse(authority)?, parse(certificate)?);
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| text(&error))?;
-    let fingerprint = fingerprint(&own).ok_or_else(|| message!("peer-certificate-unreadable").to_string())?;
-    let mut roots = RootCertStore::empty();
-    roots.add(authority).map_err(|error| text(&error))?;
-    let (provider, roots) = (Arc::new(provider()), Arc::new(roots));
-    let server = |verifier: ClientCertVerifierBuilder| {
-        let verifier = verifier.build().map_err(|error| text(&error))?;
-        let versions =
-            ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-        let verifying = versions.map_err(|error| text(&error))?.with_client_cert_verifier(verifier);
-        let mut config =
-            verifying.with_single_cert(vec![own.clone()], key.clone_key()).map_err(|error| text(&error))?;
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        config.ignore_client_order = true;
-        Ok::<_, String>(Arc::new(config))
-    };
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let accepting = [server(verifier.clone())?, server(verifier.allow_unauthenticated())?];
-    let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let roots = versions.map_err(|error| text(&error))?.with_root_certificates(roots);
-    let mut calling = roots.with_client_auth_cert(vec![own], key).map_err(|error| text(&error))?;
-    calling.alpn_protocols = vec![b"h2".to_vec()];
-    Ok((Arc::new(calling), accepting, fingerprint))
 }
 
 /// Prefers AES-128-GCM, which has 10 rounds per block where AES-256 has 14. It matches the strength of the P-256 keys.

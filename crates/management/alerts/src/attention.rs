@@ -119,6 +119,8 @@ kinds! {
     Migrating = "migrating",
     /// That disk is unavailable or has changed, or the copy cannot go on.
     MigrationStopped = "migration-stopped",
+    /// The certificate authority is being replaced.
+    CaRotation = "ca-rotation",
 }
 
 impl Kind {

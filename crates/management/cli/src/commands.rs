@@ -124,6 +124,10 @@ async fn run_cluster(endpoints: Endpoints<'_>, output: Output, verb: ClusterVerb
             let stopped = client().await?.shutdown_cluster(ShutdownClusterRequest { force }).await?;
             return output.one(stopped.get_ref(), show::cluster_shutdown);
         }
+        ClusterVerb::RotateCa(arguments) => {
+            return cluster::rotation::rotate(client().await?, output, arguments).await;
+        }
+        ClusterVerb::Rejoin(arguments) => return cluster::rotation::rejoin(output, &arguments).await,
         ClusterVerb::Pair(arguments) => {
             return cluster::pair::run(async || client().await, output, arguments).await;
         }

@@ -97,7 +97,7 @@ impl Certificate {
 
     /// Reloads the certificate when it changes, and reports its faults. Never returns.
     pub async fn watch(self: Arc<Self>, events: EventReporter) {
-        let mut warned_at: Option<Instant> = None;
+        let (mut warned_at, mut keys) = (None::<Instant>, gemel_peer::key_files::changes());
         loop {
             let this = self.clone();
             let Ok(reloaded) = tokio::task::spawn_blocking(move || this.reload()).await else { return };
@@ -116,8 +116,8 @@ impl Certificate {
                 }
                 Some(_) => {}
             }
-            tokio::time::sleep(if self.own.is_some() { RENEWAL_CHECK_INTERVAL } else { CHECK_INTERVAL })
-                .await;
+            let interval = if self.own.is_some() { RENEWAL_CHECK_INTERVAL } else { CHECK_INTERVAL };
+            let _ = tokio::time::timeout(interval, keys.changed()).await;
         }
     }
 

@@ -34,8 +34,12 @@ pub struct GeneratedCertificate {
     /// The cluster and its key directory; `None` for a single node.
     cluster: Option<(ClusterName, ClusterUuid, PathBuf)>,
     /// Set once the CA key has been found.
-    authority: OnceLock<ConsoleAuthority>,
+    authority: OnceLock<Box<Issuer>>,
 }
+
+/// A CA, and the one that has replaced it. The old one stays, because callers may have borrowed its certificate.
+#[derive(Debug)]
+struct Issuer(ConsoleAuthority, OnceLock<Box<Issuer>>);
 
 impl GeneratedCertificate {
     /// For the console of this node. Nothing is read or written yet.
@@ -49,17 +53,24 @@ impl GeneratedCertificate {
 
     /// The certificate of the issuing CA; `None` for a single node, or without the CA key.
     pub fn authority_pem(&self) -> Option<&str> {
-        self.authority.get().map(ConsoleAuthority::certificate_pem)
+        self.issuer().map(|issuer| issuer.0.certificate_pem())
     }
 
-    /// Loads the cluster's CA, unless it is already loaded or there is no cluster.
+    fn issuer(&self) -> Option<&Issuer> {
+        std::iter::successors(self.authority.get(), |issuer| issuer.1.get()).last().map(|issuer| &**issuer)
+    }
+
+    /// Loads the cluster's CA, if there is a cluster.
     ///
     /// # Errors
     /// If the CA's files cannot be read or belong to another cluster.
     pub fn find_authority(&self) -> Result<(), AuthorityError> {
-        if let (None, Some((name, uuid, directory))) = (self.authority.get(), &self.cluster) {
+        if let Some((name, uuid, directory)) = &self.cluster {
             let found = console_names::load_authority(directory, *uuid, name)?;
-            self.authority.get_or_init(|| found);
+            if self.authority_pem() != Some(found.certificate_pem()) {
+                let place = self.issuer().map_or(&self.authority, |issuer| &issuer.1);
+                place.get_or_init(|| Box::new(Issuer(found, OnceLock::new())));
+            }
         }
         Ok(())
     }
@@ -86,8 +97,8 @@ impl GeneratedCertificate {
         if is_new && is_ours && read(certificate, key).is_ok_and(|found| is_current(&found)) {
             return Ok(());
         }
-        let made = match self.authority.get() {
-            Some(authority) => authority.issue(&self.names, last_day()),
+        let made = match self.issuer() {
+            Some(Issuer(authority, _)) => authority.issue(&self.names, last_day()),
             None => self_signed(&self.names, last_day()),
         };
         let (made, made_key) = made.map_err(|error| failed(&error))?;

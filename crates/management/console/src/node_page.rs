@@ -51,6 +51,10 @@ pub async fn nodes(page: Page) -> Result<Response, Unavailable> {
                 Field::text("peer", "console-pair-peer"),
                 Field::text("witness", "console-pair-witness"),
             ]))
+        } @else {
+            (super::plan_page::dialog(&page, "rotate_ca", "console-rotate-ca-title").for_administrators().fields([
+                Field::check("force", "console-rotate-ca-force"),
+            ]))
         }
         (page.dialog("change_settings", "console-compression-title", "console-save").for_administrators().help("console-compression-help")
             .field(super::volume_page::compression_field(&page, "console-compress-new-volumes", cluster.compress())))

@@ -30,6 +30,7 @@ const CALLS: &[(&str, &str, &[&str])] = &[
     ),
     ("set_mirror", "/volumes", &["name", "mirrored"]),
     ("shrink_pool", "/disks", &["node", "disks"]),
+    ("rotate_ca", "/nodes", &["force"]),
     ("form_pair", "/nodes", &["addresses", "peer", "witness"]),
 ];
 
@@ -80,6 +81,7 @@ async fn dry_run(form: &Submission, call: &Call) -> Result<Plan, Refusal> {
     let calls = &*form.console.calls;
     let answer = match call.name {
         "migrate_volume" => calls.migrate_volume(request(form, call)?).await,
+        "rotate_ca" => calls.rotate_ca(request(form, call)?).await,
         "form_pair" => calls.form_pair(request(form, call)?).await,
         "shrink_pool" => calls.shrink_pool(request(form, call)?).await,
         _ => calls.set_mirror(request(form, call)?).await,

@@ -383,7 +383,9 @@ fn start_quorum(
     state: &StateDirectory,
     late: &DeferredRoutes,
 ) -> Result<Option<RunningQuorum>, Failure> {
-    let Some(settings) = config.pair.clone() else { return Ok(None) };
+    let Some(settings) = config.pair.clone() else {
+        return gemel_node::pairing::check_single(config, state).map(|()| None);
+    };
     gemel_node::pairing::finish(config, state)?;
     if state.control()?.is_some() {
         return Err(single_node_state(config));

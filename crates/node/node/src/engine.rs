@@ -234,6 +234,8 @@ pub enum Request {
     ShrinkPool(Vec<u8>, bool, Reply<u64>),
     /// Free the replica of a volume that has become local to the other node.
     FreeReplica(VolumeId, Reply<()>),
+    /// Makes a new version of a served volume durable, without changing its data.
+    Mark(VolumeId, Reply<()>),
     /// Report the settings that the pool has stored for a volume.
     StoredSettings(VolumeId, Reply<VolumeSettings>),
     /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns

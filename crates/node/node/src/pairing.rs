@@ -124,3 +124,16 @@ pub fn finish(config: &Config, records: &StateDirectory) -> Result<(), Box<dyn s
         Err(error) => Err(error.into()),
     }
 }
+
+/// Refuses to start a node of a pair as a single node, which would serve without a majority.
+pub fn check_single(config: &Config, records: &StateDirectory) -> Result<(), Box<dyn std::error::Error>> {
+    if config.state_dir.join(NODE_DIRECTORY).exists()
+        && config.state_dir.join("tls").exists()
+        && records.control()?.is_none()
+    {
+        return Err(message!("pairing-section-missing", path = section_path(&config.state_dir).display())
+            .to_string()
+            .into());
+    }
+    Ok(())
+}

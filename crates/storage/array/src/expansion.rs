@@ -205,7 +205,7 @@ impl Array {
     pub async fn set_fast_unused(&self, is_unused: bool) -> Result<(), ArrayError> {
         let change = |record: &mut PoolRecord| {
             let is_whole = record.layout.fast.is_within(record.members().difference(record.rebuilding()));
-            if is_unused || is_whole {
+            if is_unused || is_whole && record.staying(Tier::Fast) != MemberSet::EMPTY {
                 record.layout.is_fast_unused = is_unused;
             }
         };

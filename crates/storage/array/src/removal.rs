@@ -65,9 +65,7 @@ impl PoolRecord {
         let min = if is_double { Parity::min_disks(Tier::Capacity) } else { all.width().min(2) };
         if self.format < KEYED_FORMAT {
             return Err(message!("array-shrink-old-format"));
-        } else if self.members().difference(self.rebuilding()) != self.all_slots()
-            || !leaving.is_within(self.members())
-        {
+        } else if self.members().union(leaving).difference(self.rebuilding()) != self.all_slots() {
             return Err(message!("array-shrink-degraded"));
         } else if self.removal.leaving != MemberSet::EMPTY
             || self.layout.is_unprotected

@@ -340,7 +340,7 @@ impl Array {
     /// Puts a spare into an empty slot. Returns whether it attempted to.
     pub(super) async fn use_spare(&self) -> bool {
         let record = self.membership().record();
-        let empty = self.all_slots().difference(record.members());
+        let empty = self.all_slots().difference(record.members()).difference(self.leaving());
         let slot = empty.iter().find(|slot| self.has_spare_for(*slot) && record.may_rebuild(*slot));
         let Some(slot) = slot.filter(|_| !self.is_offline()) else {
             return false;

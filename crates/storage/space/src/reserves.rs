@@ -171,7 +171,8 @@ impl<P: PoolState> Space<P> {
 
     /// What volumes would have and need in a pool of this shape, in blocks. The need allows for writes until it has that shape.
     pub fn fit_in(&self, shape: PoolShape) -> (u64, u64) {
-        (shape.usable_blocks(), self.committed_blocks() + self.committed_blocks() / 20)
+        let (used, reserved) = (self.committed_blocks(), self.quotas.unused_reservations(&self.pool, None));
+        (shape.usable_blocks(), used + used / 20 + reserved)
     }
 
     /// Makes the cleaner free the further segments that checkpoints and tables take on these disks.

@@ -189,7 +189,7 @@ impl DataPlane {
             let version = Version { sequence: saved.sequence + 1, ..saved };
             self.store.put_volume(id, version, &Coverage::through(Version::default()).encode()).await?;
         }
-        if links.borrow().must_unlink(record, &node) {
+        if links.borrow().must_unlink(state, record, &node) {
             self.store.unlink_source(id).await?;
         }
         Ok(())

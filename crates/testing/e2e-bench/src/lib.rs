@@ -14,6 +14,7 @@ mod fresh;
 mod gemeld;
 mod goals;
 mod memory;
+mod migration;
 mod pair;
 mod plot;
 mod profile;
@@ -71,6 +72,7 @@ const OTHER_GROUPS: &[Group] = &[
     unmapped::GROUP,
     stream::GROUP,
     replication::GROUP,
+    migration::GROUP,
 ];
 
 /// Runs the groups and cases that the command line selects.

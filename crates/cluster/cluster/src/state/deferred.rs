@@ -39,6 +39,9 @@ pub(super) struct Deferred {
     /// Since format 22.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) former_replicas: BTreeMap<VolumeId, (crate::name::NodeName, u32)>,
+    /// Since format 22.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) authority: super::authority::AuthorityState,
 }
 
 /// How long a deleted volume stays for its snapshots, in milliseconds since the Unix epoch.
@@ -101,6 +104,8 @@ pub enum DeferCommand {
     Migration(super::migration::MigrationCommand),
     /// Turns mirroring on or off. Since format 22.
     Redundancy(super::redundancy::RedundancyCommand),
+    /// A step toward a generation of the certificate authority. Since format 22.
+    Authority(u32, Box<super::authority::AuthorityCommand>),
     /// The primary has dropped a deleted snapshot. Idempotent.
     SnapshotDropped {
         /// The volume.
@@ -274,6 +279,7 @@ impl ControlState {
             }
             DeferCommand::Migration(command) => self.change_migration(command)?,
             DeferCommand::Redundancy(command) => self.change_redundancy(command)?,
+            DeferCommand::Authority(generation, command) => self.change_authority(generation, *command)?,
             DeferCommand::Catalog(command) => return self.change_catalog(command),
             DeferCommand::SnapshotDropped { volume, snapshot } => {
                 let was_known =

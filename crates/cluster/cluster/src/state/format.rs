@@ -113,7 +113,10 @@ impl Command {
                 INTEGRITY_FORMAT
             }
             Self::Defer(
-                DeferCommand::Catalog(_) | DeferCommand::Migration(_) | DeferCommand::Redundancy(_),
+                DeferCommand::Catalog(_)
+                | DeferCommand::Migration(_)
+                | DeferCommand::Redundancy(_)
+                | DeferCommand::Authority(..),
             ) => INTEGRITY_FORMAT,
             Self::Hosts(HostCommand::FormerChap(_)) => INTEGRITY_FORMAT,
             Self::Batch(commands) if commands.iter().any(|own| own.format() == INTEGRITY_FORMAT) => {

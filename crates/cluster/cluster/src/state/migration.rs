@@ -7,7 +7,7 @@
 //! - No node removes its link to the source, or creates the volume without one, while an in-sync node has uncopied blocks. A
 //!   resync transfers only a volume's own blocks, so its target would lack them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -194,6 +194,12 @@ impl Migration {
         saved.copied().unwrap_or(Position { epoch, ..Position::default() })
     }
 
+    /// Whether a node has met bad sectors in the source.
+    #[must_use]
+    pub fn has_unreadable_blocks(&self) -> bool {
+        self.unreadable_blocks > 0 || self.positions.values().any(|own| own.unreadable_blocks > 0)
+    }
+
     fn has_finished(&self, record: &VolumeRecord, node: &NodeName) -> bool {
         self.position(record, node).block >= self.blocks()
     }
@@ -252,7 +258,7 @@ impl SourceIdentity {
 /// Finds the replicas whose link to a source has outlived the migration, because their pool has gone back in time. They lack
 /// copies that only a full resync transfers.
 #[derive(Default)]
-pub struct OutdatedLinks(BTreeSet<VolumeId>);
+pub struct OutdatedLinks(BTreeMap<VolumeId, u32>);
 
 impl OutdatedLinks {
     /// For a linked replica that is not exported yet: whether it must be recorded as empty.
@@ -263,15 +269,27 @@ impl OutdatedLinks {
         node: &NodeName,
         is_whole: bool,
     ) -> bool {
-        let is_current = is_whole && record.in_sync.contains(node);
+        // Every node has unlinked before the end. The primary is not reset, because both pools may have gone back.
+        let is_done = state.migrations().get(&record.id).is_some_and(|own| !own.is_active());
+        let is_current = is_whole && record.in_sync.contains(node) && (!is_done || record.primary == *node);
         let has_other = record.in_sync.iter().any(|other| other != node);
-        state.source_origin(record.id).is_none() && !is_current && has_other && self.0.insert(record.id)
+        state.source_origin(record.id).is_none()
+            && !is_current
+            && has_other
+            && self.0.insert(record.id, record.epoch).is_none()
     }
 
-    /// Whether its link must be removed now. It stays while the replica might be served.
+    /// Whether its link must be removed now. It stays while the replica might be served. Without a record of the migration, the other
+    /// copy may be incomplete too, so it stays until a resync has succeeded.
     #[must_use]
-    pub fn must_unlink(&self, record: &VolumeRecord, node: &NodeName) -> bool {
-        self.0.contains(&record.id) && !record.in_sync.contains(node)
+    pub fn must_unlink(&self, state: &ControlState, record: &VolumeRecord, node: &NodeName) -> bool {
+        let is_resynced =
+            record.began_by == Some(super::volume::Transition::Expand) && record.primary != *node;
+        let is_due = |reset_in: &u32| match state.migrations().contains_key(&record.id) {
+            true => !record.in_sync.contains(node),
+            false => is_resynced && record.epoch > *reset_in,
+        };
+        self.0.get(&record.id).is_some_and(is_due)
     }
 
     /// Forgets a replica that has no link.

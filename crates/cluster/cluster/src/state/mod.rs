@@ -11,6 +11,7 @@ pub mod access;
 pub mod administrator;
 pub mod alert;
 mod apply;
+pub mod authority;
 pub mod catalog;
 pub mod clone;
 mod command;

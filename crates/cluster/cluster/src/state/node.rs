@@ -204,6 +204,9 @@ impl ControlState {
         key: KeyFingerprint,
         is_first: bool,
     ) -> Result<Outcome, Rejection> {
+        if !is_first {
+            super::authority::AuthorityQueries::check_not_rotating(self)?;
+        }
         if !key.is_known() || !key.is_valid() {
             return Err(Rejection::BadDescription);
         }

@@ -2,6 +2,7 @@
 //!
 //! The frozen library exports these types with all their inherent methods. A new public query therefore goes into a trait.
 
+pub use super::authority::AuthorityQueries;
 pub use super::catalog::CatalogQueries;
 pub use super::deferred::DeferralQueries;
 pub use super::deletion::RetirementQueries;

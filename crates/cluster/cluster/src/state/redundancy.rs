@@ -106,6 +106,11 @@ impl ControlState {
             if record.import.is_some() {
                 return Err(Rejection::OtherImport(volume.clone()));
             }
+            // Two nodes could copy different states of the source, and nothing would compare them.
+            let migration = self.deferred.migrations.get(&record.id);
+            if migration.is_some_and(|own| own.is_active() && own.accepts_changes) {
+                return Err(Category::Conflict.because(message!("migration-not-finished", volume)));
+            }
             if record.primary != first.primary {
                 let split = message!("mirror-family-split", volume, other = first.name, node = first.primary);
                 return Err(Category::Conflict.because(split));

@@ -105,6 +105,12 @@ impl SecretContext {
     }
 }
 
+/// The context of a new CA's key, on its way to a node.
+#[must_use]
+pub fn authority_key_context() -> SecretContext {
+    SecretContext::new(&["authority-key"])
+}
+
 /// A mutable secret with its context.
 pub type SecretWithContext<'a> = (SecretContext, &'a mut Secret);
 
@@ -217,28 +223,32 @@ impl Command {
 impl ControlState {
     /// A copy with transformed secrets, for reading them or for founding a cluster.
     #[must_use]
-    pub fn with_secrets(&self, mut change: impl FnMut(SecretWithContext<'_>)) -> Self {
+    pub fn with_secrets(&self, change: impl FnMut(SecretWithContext<'_>)) -> Self {
         let mut copy = self.clone();
-        let chap = copy.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_mut(initiator));
-        let shared = copy.hosts.chap.iter_mut().flat_map(|(owner, chap)| chap.secrets_of(owner));
-        let former = copy.hosts.former_chap.values_mut().flat_map(|own| &mut own.credentials);
+        copy.change_secrets(change);
+        copy
+    }
+
+    pub(super) fn change_secrets(&mut self, mut change: impl FnMut(SecretWithContext<'_>)) {
+        let chap = self.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_mut(initiator));
+        let shared = self.hosts.chap.iter_mut().flat_map(|(owner, chap)| chap.secrets_of(owner));
+        let former = self.hosts.former_chap.values_mut().flat_map(|own| &mut own.credentials);
         chap.chain(shared)
             .chain(former.flat_map(|(owner, chap)| chap.secrets_of(owner)))
-            .chain(copy.deferred.migrations.values_mut().filter_map(|own| own.settings.secret_mut()))
+            .chain(self.deferred.migrations.values_mut().filter_map(|own| own.settings.secret_mut()))
             .for_each(&mut change);
-        for (name, target) in &mut copy.alerts {
+        for (name, target) in &mut self.alerts {
             let Ok(()) = target.change_secrets(name, self.format, |placed| {
                 change(placed);
                 Ok::<(), Infallible>(())
             });
         }
-        for (user, secret) in &mut copy.second_factors {
+        for (user, secret) in &mut self.second_factors {
             change((SecretContext::second_factor(user), secret));
         }
-        if let Some(identity) = &mut copy.remotes.identity {
+        if let Some(identity) = &mut self.remotes.identity {
             change((SecretContext::remote_identity(), identity));
         }
-        copy
     }
 
     /// Whether unencrypted secrets remain that the state's format could seal.

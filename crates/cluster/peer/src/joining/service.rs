@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use sha2::{Digest, Sha256};
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Code, Request, Response, Status};
 
@@ -130,7 +131,7 @@ impl JoinService {
         getrandom::fill(&mut secret.0).map_err(JoinServiceError::Random)?;
         let seat = Seat { name: name.clone(), kind: peer.kind() };
         let _lock = self.guard.lock();
-        self.tokens.enter(&seat, &secret, gemel_service::now_ms(), validity)?;
+        self.tokens.enter(&seat, &self.bound(&secret)?, gemel_service::now_ms(), validity)?;
         let (cluster, kind) = (settings.cluster_uuid, peer.kind());
         Ok(JoinToken { cluster, authority, secret, kind, name: name.clone(), addresses })
     }
@@ -163,7 +164,13 @@ impl JoinService {
         };
         let key = MemberKey::from_bytes(&request.public_key).map_err(|error| invalid(&error))?;
         let seat = Seat { name: name.clone(), kind };
-        if let Err(error) = self.tokens.redeem(&request.secret, &seat, &key, gemel_service::now_ms()) {
+        let secret = match request.secret[..].try_into() {
+            Ok(secret) => {
+                self.bound(&Secret(secret)).map_err(|error| Status::internal(error.to_string()))?.0.to_vec()
+            }
+            Err(_) => request.secret.clone(),
+        };
+        if let Err(error) = self.tokens.redeem(&secret, &seat, &key, gemel_service::now_ms()) {
             let is_guess = error == TokenStoreError::Unknown;
             if !is_guess || guard.handle_wrong(from, now_ms) {
                 report(JoinEvent::Refused { from, reason: error.to_message() });
@@ -217,6 +224,13 @@ impl JoinService {
             ..peer.clone()
         });
         std::iter::once(first).chain(others).collect()
+    }
+
+    /// Binds a token's secret to the CA, so that a new CA ends all tokens.
+    fn bound(&self, secret: &Secret) -> Result<Secret, JoinServiceError> {
+        let generation = crate::authority::generation_of(self.authority()?.certificate_pem());
+        let digest = Sha256::new_with_prefix(secret.0).chain_update(generation.to_le_bytes()).finalize();
+        Ok(if generation == 0 { secret.clone() } else { Secret(std::array::from_fn(|index| digest[index])) })
     }
 
     fn seats(&self) -> Vec<WireSeat> {

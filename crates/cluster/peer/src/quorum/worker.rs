@@ -109,6 +109,12 @@ impl Worker {
             incarnation,
             epoch_reasons: Arc::default(),
         };
+        let member = crate::rotation::Member {
+            name: name.clone(),
+            cluster: settings.cluster_uuid,
+            directory: settings.tls_dir,
+        };
+        tokio::spawn(member.follow(handle.clone()));
         let own_key = (name, kind, keys.own_key().clone());
         let keys = keys.knowing(handle.watch());
         let connector = start_links(introduction, keys, settings.peers, (listeners, services), inputs)?;
@@ -371,7 +377,8 @@ fn start_links(
             }
         }
     });
-    let tls = keys.acceptor(services.is_some());
+    let (own, admits_guests) = (keys.clone(), services.is_some());
+    let tls = move || own.acceptor(admits_guests);
     let is_node = introduction.kind == SeatKind::Node;
     let links = Links::new(introduction, keys.clone(), peers.clone(), events.clone());
     let services = services.unwrap_or_default().add_service(links.service());

@@ -120,7 +120,8 @@ impl Identity {
         // Accepted sockets inherit the timeout.
         let listener =
             set_timeout(&listener).and_then(|()| TcpListener::from_std(listener)).map_err(Message::plain)?;
-        Ok(Incoming::new(listener, ConnectionLimiter::default()).encrypted(acceptor, CONNECT_TIMEOUT))
+        Ok(Incoming::new(listener, ConnectionLimiter::default())
+            .encrypted(move || acceptor.clone(), CONNECT_TIMEOUT))
     }
 }
 

@@ -214,6 +214,20 @@ impl Call for messages::RevokeAdministratorRequest {
     }
 }
 
+impl Call for messages::RotateCaRequest {
+    const ROUTES: &[Route] = &[post("/cluster/rotate-ca")];
+    const ROLE: Role = Role::Administrator;
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("cluster rotate-ca{}", if self.force { " --force" } else { "" }))
+            .filter(|_| !self.dry_run)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        answer(service.control.operation.rotate_ca(&service.control.config, request.into_inner()).await)
+    }
+}
+
 impl Call for messages::FormPairRequest {
     const ROUTES: &[Route] = &[post("/cluster/pair")];
     const ROLE: Role = Role::Administrator;

@@ -6,6 +6,7 @@ use tonic::{Code, Status};
 
 use super::{ManagementService, failed_precondition, internal, invalid_name, status};
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::prelude::*;
 use gemel_message::{ToMessage, argument, message};
 use gemel_peer::backup::Backup;
 use gemel_peer::joining::service::JoinServiceError;
@@ -14,10 +15,15 @@ use gemel_rpc::error;
 use gemel_rpc::management as messages;
 
 impl ManagementService {
+    fn check_not_rotating(&self) -> Result<(), Status> {
+        self.control.core.look(|state| state.check_not_rotating()).map_err(|error| status(error.into()))
+    }
+
     pub(super) fn backup(&self) -> Result<messages::Backup, Status> {
         let Some(join_service) = &*self.join_service else {
             return Err(failed_precondition(message!("backup-needs-pair")));
         };
+        self.check_not_rotating()?;
         let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;
         let backup = self.control.core.look(|state| Backup::new(state, join_service.members(), &authority));
         let contents =
@@ -33,6 +39,7 @@ impl ManagementService {
         if self.control.core.look(|state| state.is_revoked(name.as_str())) {
             return Err(failed_precondition(message!("identity-name-revoked", name)));
         }
+        self.check_not_rotating()?;
         let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;
         let identity = authority.administrator_pem(&name).map_err(|error| internal(argument!(error)))?;
         Ok(messages::Administrator { name: name.to_string(), identity })
@@ -55,6 +62,7 @@ impl ManagementService {
         let Some(join_service) = &*self.join_service else {
             return Err(failed_precondition(message!("single-node-has-no-members")));
         };
+        self.check_not_rotating()?;
         let validity = match valid_seconds {
             0 => DEFAULT_VALIDITY,
             seconds => Duration::from_secs(seconds),

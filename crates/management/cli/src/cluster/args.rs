@@ -23,6 +23,10 @@ pub enum ClusterVerb {
     ///
     /// The service restarts once. Volumes stay local until `gemel volume set --mirror on`.
     Pair(super::pair::PairArguments),
+    /// Replace the certificate authority and the keys of all members, while hosts go on.
+    RotateCa(super::rotation::RotateArguments),
+    /// Give this member new keys after it has missed `gemel cluster rotate-ca`. Its data and settings stay.
+    Rejoin(super::rotation::RejoinArguments),
     /// Create a new join token for the other node or the witness.
     ///
     /// Use this if the token was lost or has expired, or to replace the machine.

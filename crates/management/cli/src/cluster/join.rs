@@ -105,7 +105,7 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
 }
 
 /// Parses the token from the argument, or from the first line of standard input.
-fn token(argument: &str) -> Result<JoinToken, CliError> {
+pub(super) fn token(argument: &str) -> Result<JoinToken, CliError> {
     let mut text = argument.to_owned();
     if argument == "-" {
         text.clear();
@@ -128,7 +128,7 @@ impl JoinResult {
     }
 }
 
-fn failed(error: AuthorityError) -> CliError {
+pub(super) fn failed(error: AuthorityError) -> CliError {
     CliError::Local(gemel_message::with_os_error(&error.to_message()))
 }
 

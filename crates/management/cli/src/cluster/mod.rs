@@ -12,3 +12,4 @@ pub mod join;
 pub mod pair;
 pub mod paths;
 mod protection;
+pub mod rotation;

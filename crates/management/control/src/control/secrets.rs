@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use super::Refusal;
 use super::core::{Core, changed};
@@ -21,7 +21,6 @@ use gemel_cluster::state::secret::{SEALING_FORMAT, SecretWithContext};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, message};
 use gemel_node::engine::{ChapRule, ChapSecrets};
-use gemel_peer::authority::Authority;
 use gemel_peer::sealing::seal;
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::CA_KEY_NAME;
@@ -31,8 +30,8 @@ pub(crate) struct Secrets {
     core: Arc<Core>,
     /// The directory of the certificate authority, and its cluster. `None` on a single node.
     authority: Option<(PathBuf, ClusterUuid)>,
-    /// Cached after the first successful load.
-    key: OnceLock<SealingKey>,
+    /// The keys, with the count of changes to their files at which they were loaded.
+    keys: Mutex<(u64, Arc<[SealingKey]>)>,
     // A lock because rules are built by several tasks, which may move between threads; held only briefly.
     not_opened: Mutex<BTreeSet<InitiatorName>>,
 }
@@ -40,30 +39,28 @@ pub(crate) struct Secrets {
 impl Secrets {
     pub(super) fn new(core: &Arc<Core>, pair: Option<&PeerSettings>) -> Self {
         let authority = pair.map(|settings| (settings.tls_dir.clone(), settings.cluster_uuid));
-        Self { core: core.clone(), authority, key: OnceLock::new(), not_opened: Mutex::default() }
+        Self { core: core.clone(), authority, keys: Mutex::default(), not_opened: Mutex::default() }
     }
 
-    /// The sealing key. `None` if there is no certificate authority, or its key is missing.
-    fn key(&self) -> Option<&SealingKey> {
-        if self.key.get().is_none() {
-            let (directory, cluster) = self.authority.as_ref()?;
-            let key = Authority::load(directory, *cluster).and_then(|authority| authority.sealing_key());
-            // A task that won the race has stored the same key.
-            let _ = self.key.set(key.ok()?);
+    /// The keys that open secrets; the first also seals them. None if there is no certificate authority, or its key is missing.
+    fn keys(&self) -> Arc<[SealingKey]> {
+        let (mut cached, changes) = (self.keys.lock(), *gemel_peer::key_files::changes().borrow());
+        if let Some((directory, cluster)) = &self.authority
+            && (cached.1.is_empty() || cached.0 != changes)
+        {
+            *cached = (changes, gemel_peer::sealing::keys(directory, *cluster).into());
         }
-        self.key.get()
+        cached.1.clone()
     }
 
     pub(super) fn open(&self, (place, secret): SecretWithContext<'_>) -> Result<(), UnsealError> {
-        match self.key() {
-            Some(key) => key.open(&place, secret),
-            None if secret.is_sealed() => Err(UnsealError),
-            None => Ok(()),
-        }
+        let is_open = !secret.is_sealed() || self.keys().iter().any(|key| key.open(&place, secret).is_ok());
+        is_open.then_some(()).ok_or(UnsealError)
     }
 
     pub(super) fn seal(&self, placed: SecretWithContext<'_>) -> Result<(), Refusal> {
-        let Some(key) = self.key() else {
+        let keys = self.keys();
+        let Some(key) = keys.first() else {
             return Err(Refusal::Broken(message!("secrets-cannot-encrypt", reason = self.missing_key())));
         };
         seal(key, placed).map_err(random_failed)
@@ -157,7 +154,7 @@ impl Secrets {
 
     /// Warns at startup if this node cannot open secrets, so that the problem is known before a failover needs them.
     pub(super) fn report_missing_key(&self) {
-        if self.key().is_none() {
+        if self.keys().is_empty() {
             let message = message!("secrets-cannot-decrypt", reason = self.missing_key());
             self.core.events.log_warning("authority-key-missing", message, &[]);
         }
@@ -169,7 +166,7 @@ impl Secrets {
         let closed: BTreeSet<InitiatorName> = closed.filter_map(|rule| rule.initiator.parse().ok()).collect();
         let mut known = self.not_opened.lock();
         for initiator in closed.difference(&known) {
-            let message = if self.key().is_some() {
+            let message = if !self.keys().is_empty() {
                 message!("chap-encrypted-with-other-key", initiator)
             } else {
                 message!("chap-cannot-decrypt", initiator, reason = self.missing_key())

@@ -46,7 +46,9 @@ use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolRe
 use gemel_node::event_log::EventReporter;
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_peer::authority::Authority;
+use gemel_peer::key_files;
 use gemel_peer::sealing::block_secret;
+use gemel_peer::settings::PeerSettings;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
@@ -68,6 +70,8 @@ pub struct DiskPool {
     pub(super) encryption: Rc<Encryption>,
     /// For the keyed checksums, until the cluster's format allows them.
     block_secret: Cell<Option<BlockSecret>>,
+    /// The pair, and the count of changes to its keys that the store has followed.
+    pair: Option<(PeerSettings, Cell<u64>)>,
     records: VolumeRecords,
     /// Whether the pool is an older copy of itself.
     is_rolled_back: bool,
@@ -185,6 +189,7 @@ impl DiskPool {
             registry,
             departures: Rc::new(Departures::load(&node.state_dir)),
             encryption,
+            pair: node.pair.clone().map(|pair| (pair, Cell::new(0))),
             block_secret: Cell::new(prepare_block_key(&store, node).await?),
             records: VolumeRecords::new(store.clone()),
             is_rolled_back: verified.staleness.is_some(),
@@ -292,9 +297,6 @@ pub(super) fn note_disks(array: &Array, configured: &[PathBuf], pages: &mut Regi
         disks.iter().map(|disk| (disk.uuid.to_string(), disk.path.as_ref().map(PathBuf::from))).collect();
     pages.note_members(paths.iter().filter_map(|(_, path)| path.clone()), configured);
     pages.note_paths(paths);
-    // They may be gone or used for something else by the next start.
-    let leaving = disks.iter().filter(|disk| array.leaving().contains(disk.slot));
-    pages.optional.extend(leaving.filter_map(|disk| disk.path.as_ref().map(PathBuf::from)));
     let fast = disks.iter().filter(|disk| array.tier_of_slot(disk.slot) == Tier::Fast);
     pages.fast = fast.filter_map(|disk| pages.last_paths.get(&disk.uuid.to_string()).cloned()).collect();
     ownership::note_generation(array, pages);
@@ -325,16 +327,18 @@ async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockS
     store.confirm_unkeyed_reads(!gemel_service::trusts_old_crcs());
     let mut own = BlockSecret::default();
     getrandom::fill(&mut own).map_err(|error| message!("pool-no-random-bytes", error))?;
-    let common = node
-        .pair
-        .as_ref()
-        .and_then(|pair| block_secret(&Authority::load(&pair.tls_dir, pair.cluster_uuid).ok()?));
-    let secret = common.inspect(|secret| store.set_pair_secret(*secret)).unwrap_or(own);
+    let secret = node.pair.as_ref().and_then(|pair| share_block_secret(store, pair)).unwrap_or(own);
     if !store.array().allows(KEYED_FORMAT) {
         return Ok(Some(secret));
     }
     store.use_keyed_checksums(secret).await;
     Ok(None)
+}
+
+/// Tells the store the secret with which the nodes compare checksums. It changes with the certificate authority.
+fn share_block_secret(store: &Store, pair: &PeerSettings) -> Option<BlockSecret> {
+    block_secret(&Authority::load(&pair.tls_dir, pair.cluster_uuid).ok()?)
+        .inspect(|secret| store.set_pair_secret(*secret))
 }
 
 impl Pool for DiskPool {
@@ -481,6 +485,13 @@ impl Pool for DiskPool {
     }
 
     fn allow_format(&self, format: u32) {
+        // This runs for each new control state, and one follows each change of the keys.
+        let changes = *key_files::changes().borrow();
+        if let Some((pair, seen)) = &self.pair
+            && seen.replace(changes) != changes
+        {
+            share_block_secret(&self.store, pair);
+        }
         self.store.array().allow_format(pool_format::of_control_format(format));
         self.store.allow_sharing(self.store.array().allows(SHARING_FORMAT));
         if self.store.array().allows(KEYED_FORMAT)

@@ -85,6 +85,15 @@ impl<P: Pool> DataThread<P> {
             }
             Request::Group(request) => self.handle_group(request),
             Request::Migration(request) => self.handle_migration(request),
+            Request::Mark(id, reply) => self.spawn_on(reply, async move |thread| {
+                let (_, durable) = thread
+                    .device(id)?
+                    .append_mark()
+                    .ok_or_else(|| EngineError::Failed(gemel_message::message!("volume-mirror-changing")))?;
+                durable
+                    .await
+                    .map_err(|error| EngineError::Failed(gemel_message::ToMessage::to_message(&error)))
+            }),
             Request::FreeReplica(id, reply) => {
                 self.spawn_on(reply, async move |thread| thread.free_replica(id).await)
             }

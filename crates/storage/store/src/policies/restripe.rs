@@ -204,9 +204,12 @@ impl Restripe {
         if leaving.is_empty() || self.is_on_leaving(array.slots(Tier::Fast)) && !array.is_fast_unused() {
             return leaving.is_empty();
         }
-        if !(self.rewrite(|members| self.is_on_leaving(members)).await
-            && self.may_run()
-            && array.finish_removal().await.is_ok())
+        let is_stuck =
+            self.segments.table().iter().any(|(_, own)| own.is_unknown && self.is_on_leaving(own.members));
+        if is_stuck
+            || !(self.rewrite(|members| self.is_on_leaving(members)).await
+                && self.may_run()
+                && array.finish_removal().await.is_ok())
         {
             return false;
         }

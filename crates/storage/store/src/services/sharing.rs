@@ -15,7 +15,7 @@
 //!
 //! `volume` blocks writes to the source during a copy, and `mirror` handles a replica whose source differs.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
@@ -50,7 +50,7 @@ part! {
         ranges_at_last_sweep: Cell<usize>,
         /// The key with which both nodes of a pair name blocks to each other. It differs from the pool's only if the pool got
         /// its key in another cluster.
-        pair_key: OnceCell<BlockKey>,
+        pair_key: RefCell<Option<BlockKey>>,
     }
     uses {
         env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, log: Log,
@@ -150,7 +150,7 @@ impl Sharing {
     /// The keys of digests: the one that this node uses, and the one that the other node may use around an upgrade.
     fn digest_keys(&self) -> [BlockKey; 2] {
         let own = self.env.array.block_key();
-        let keyed = self.pair_key().unwrap_or(own).clone();
+        let keyed = self.pair_key.borrow().as_ref().unwrap_or(own).clone();
         if own.is_set() { [keyed, BlockKey::default()] } else { [BlockKey::default(), keyed] }
     }
 
@@ -349,17 +349,14 @@ impl Sharing {
         }
     }
 
-    pub(crate) fn pair_key(&self) -> Option<&BlockKey> {
-        self.pair_key.get()
-    }
-
     pub(crate) fn set_pair_secret(&self, secret: BlockSecret) {
-        self.pair_key.get_or_init(|| BlockKey::new(secret));
+        self.pair_key.replace(Some(BlockKey::new(secret)));
     }
 
     /// Whether `block` is the data for which the other node has `checksum`.
     pub(crate) fn has_peer_checksum(&self, block: &[u8], checksum: Crc32) -> bool {
-        let mut keys = self.pair_key().into_iter().chain([self.env.array.block_key()]);
+        let pair_key = self.pair_key.borrow();
+        let mut keys = pair_key.iter().chain([self.env.array.block_key()]);
         // A plain CRC proves nothing. A resync then goes by versions alone.
         keys.any(|key| key.is_set() && key.checksum(block) == checksum)
     }

@@ -124,7 +124,7 @@ const SNAPSHOTS: Subject = Subject {
     ],
 };
 
-/// Foreign disks that are taken over, mirrors that are turned on and off, and disks that leave a pool.
+/// Foreign disks that are taken over, mirrors that are turned on and off, disks that leave a pool, and a new CA.
 const MOVING_IN: Subject = Subject {
     percent: 25,
     opening: "gemel volume export db full.raw --force; gemel volume migrate OLD-DISK $new_name --limit 256K",
@@ -134,6 +134,7 @@ const MOVING_IN: Subject = Subject {
             "MigrateVolume",
             "gemel volume migrate OLD-DISK $new_name --limit (256K|1M|0) (||--local); (|write $new_name $range $pattern); read $new_name",
         ),
+        (2, "RotateCa", "gemel cluster rotate-ca"),
         (
             2,
             "ShrinkPool",

@@ -147,7 +147,7 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
         "rehearsal" => view.live().any(|volume| volume.rehearsed_label().is_some()),
         "replicas-orphaned" if alert["severity"] != "info" => is_interrupted,
         _ if alert["severity"] == "info" => true,
-        "migrating" | "migration-stopped" => is_hindered,
+        "ca-rotation" | "migrating" | "migration-stopped" => is_hindered,
         "pool-filling" => is_full(cluster),
         "volume-quota" => is_at_quota,
         "not-served" => has_lost_volume,

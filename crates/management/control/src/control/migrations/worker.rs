@@ -201,10 +201,15 @@ impl Task<'_> {
         };
         let (began, turn, source) =
             (Instant::now(), self.turns.acquire().await, Box::new(self.source.clone()));
-        let stepped = data_plane
-            .ask(|reply| Request::Migration(MigrationRequest::Step(volume, source, step, reply)))
-            .await?;
+        let mut stepping = std::pin::pin!(
+            data_plane.ask(|reply| Request::Migration(MigrationRequest::Step(volume, source, step, reply)))
+        );
+        let in_time = tokio::time::timeout(MAX_TURN, &mut stepping).await;
         drop(turn);
+        let stepped = match in_time {
+            Ok(stepped) => stepped?,
+            Err(_) => stepping.await?,
+        };
         let reason = match stepped {
             None => return Ok(None),
             Some(Ok(done)) => {
@@ -239,3 +244,5 @@ const POLL: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(3);
+/// A source that hangs keeps the others waiting no longer than this.
+const MAX_TURN: Duration = Duration::from_secs(15);

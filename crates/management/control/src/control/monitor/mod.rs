@@ -117,6 +117,7 @@ impl Monitor {
         ));
         items.extend(self.verifications.damage_alerts(state));
         items.extend(self.migrations.alerts(state));
+        items.extend(super::operation::rotation::alert(state));
         items.extend(self.disks.resync_reserve_alert(state, &report.pool));
         items.extend(self.disks.savings_alert(state, &report.pool));
         items.extend(self.disks.failing_disk_alerts(&report.pool));

@@ -1,6 +1,7 @@
 //! Commands for operating nodes: settings, maintenance and shutdown.
 
 mod pairing;
+pub(super) mod rotation;
 pub(super) mod stopping;
 
 use std::sync::Arc;

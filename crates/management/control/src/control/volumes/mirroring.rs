@@ -41,6 +41,10 @@ impl Volumes {
         if request.dry_run {
             return Ok(plan(lines, false));
         }
+        // A local volume opens only with a version of its current epoch, which a takeover may have left it without.
+        for record in family.iter().filter(|_| !is_on) {
+            self.data_plane.ask(|reply| Request::Mark(record.id, reply)).await?;
+        }
         self.core.change(command.into()).await?;
         let message =
             if is_on { message!("mirror-turned-on", volume) } else { message!("mirror-turned-off", volume) };
@@ -48,7 +52,9 @@ impl Volumes {
         self.open_local_volumes().await;
         self.data_plane.store_labels(family.iter().map(|own| own.id).collect()).await?;
         for before in family {
-            self.core.wait_for_record(before.id, |now| now.epoch > before.epoch + 1).await;
+            if !self.core.wait_for_record(before.id, |now| now.epoch > before.epoch + 1).await {
+                return Err(Refusal::Impossible(message!("mirror-changed-not-served", volume = before.name)));
+            }
         }
         Ok(plan(lines, true))
     }
@@ -72,7 +78,17 @@ impl Volumes {
                 Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = record.name))
             })?;
             let has_other_copy = !is_on && record.in_sync.len() == 2;
-            if has_other_copy && outlook.damage.iter().any(|own| own.volume == record.id) {
+            if !is_on && !has_other_copy && !self.snapshots.forced_volumes(record.name.as_str()).is_empty() {
+                return Err(Refusal::Impossible(message!("mirror-off-after-force", volume = record.name)));
+            }
+            // Neither node can read the bad sectors of a migration's source.
+            let has_bad_source = self
+                .core
+                .state()
+                .migrations()
+                .get(&record.id)
+                .is_some_and(|own| own.is_active() && own.has_unreadable_blocks());
+            if has_other_copy && !has_bad_source && outlook.damage.iter().any(|own| own.volume == record.id) {
                 return Err(Refusal::Impossible(message!("mirror-copy-damaged", volume = record.name, node)));
             }
             stored_bytes += outlook.stored_bytes(served);
@@ -114,10 +130,13 @@ impl Volumes {
     }
 
     async fn free_former_replica(&self, volume: VolumeId, epoch: u32) -> Result<(), Refusal> {
-        // An outdated state may name a replica that is in use again.
+        // An outdated or restored state may name a replica that is in use again.
         self.core.refresh().await?;
-        let is_due =
-            self.core.state().former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch);
+        self.inventory.reconcile().await?;
+        let is_due = self.core.look(|state| {
+            state.former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch)
+                && state.volume_by_id(volume).is_none_or(|record| record.recovery.is_none())
+        });
         // Only this node has the protected snapshots that a forced primary has given up.
         let aside = self.data_plane.ask(|reply| Request::SetAside(volume, reply)).await?;
         if is_due && !aside.iter().any(|own| own.record.is_protected(self.snapshots.time_for(&own.record))) {

@@ -75,7 +75,7 @@ impl<P: Pool> Mirrored<P> {
             let saved = self.save_coverage(id, &Coverage::through(Version::default())).await;
             saved.inspect_err(|_| links.borrow_mut().forget(id))?;
         }
-        if links.borrow().must_unlink(record, &self.own) {
+        if links.borrow().must_unlink(state, record, &self.own) {
             store.unlink_source(id).await.map_err(|error| error.to_message())?;
         }
         Ok(())

@@ -96,7 +96,7 @@ impl Tiering {
         }
         self.tiers.heat.borrow_mut().resize(fast_blocks(&self.env.array) / REGION_BLOCKS);
         self.space.set_demotion_blocks(segment_blocks(&self.env.array));
-        if !self.tiers.is_on.replace(true) {
+        if !self.tiers.is_started.replace(true) {
             self.env.runtime.spawn(Box::pin(self.clone().run_demotion()));
             self.env.runtime.spawn(Box::pin(self.clone().run_promotion()));
             self.env.runtime.spawn(Box::pin(self.clone().promote_map()));

@@ -28,7 +28,7 @@ pub(crate) use heat::{REGION_BLOCKS, Region};
 part! {
     /// The state of tiering.
     pub(crate) struct Tiers {
-        pub(crate) is_on: Cell<bool>,
+        pub(crate) is_started: Cell<bool>,
         /// It is being recorded as unused, so nothing may be written to it.
         pub(crate) is_closing: Cell<bool>,
         /// The policies other than the default.
@@ -67,7 +67,7 @@ impl FastState {
 impl Tiers {
     /// Whether the pool has a fast tier.
     pub(crate) fn is_on(&self) -> bool {
-        self.is_on.get()
+        self.is_started.get() && self.env.array.slots(Tier::Fast) != MemberSet::EMPTY
     }
 
     pub(crate) fn is_kept_off(&self, volume: VolumeId) -> bool {

@@ -1,0 +1,229 @@
+//! A member's part in [replacing the CA](gemel_cluster::state::authority).
+//!
+//! The new CA's key reaches each node through the control state, sealed with a key from ECDH on P-256. Neither the witness nor
+//! the holder of the old CA can open it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use p256::{PublicKey, SecretKey};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+use crate::authority::{
+    Authority, AuthorityError, MemberKey, MemberKeyPair, Subject, generation_of, read, write_secret,
+};
+use crate::quorum::QuorumHandle;
+use crate::tls::{CA_NAME, KEY_NAME, fingerprint};
+use crate::{key_files, sealing};
+use gemel_cluster::name::NodeName;
+use gemel_cluster::sealing::SealingKey;
+use gemel_cluster::state::authority::{AuthorityCommand, Grant, Issued, Offer, Progress, Rotation, Step};
+use gemel_cluster::state::prelude::*;
+use gemel_cluster::state::secret::{Secret, authority_key_context};
+use gemel_cluster::state::{ClusterUuid, Command, ControlState};
+
+/// A node or the witness.
+pub(crate) struct Member {
+    pub(crate) name: NodeName,
+    pub(crate) cluster: ClusterUuid,
+    /// Its key directory.
+    pub(crate) directory: PathBuf,
+}
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+impl Member {
+    /// Takes each step when it is due.
+    pub(crate) async fn follow(self, quorum: QuorumHandle) {
+        let (member, mut states) = (Arc::new(self), quorum.watch());
+        loop {
+            let (own, state) = (member.clone(), quorum.state());
+            let seen = state.authority().clone();
+            let is_idle = match tokio::task::spawn_blocking(move || own.act(&state)).await {
+                Ok(Ok(Some(command))) => match quorum.apply(command).await {
+                    Ok(_) if *quorum.state().authority() != seen => continue,
+                    _ => false,
+                },
+                Ok(Ok(None)) => seen.rotation.is_none(),
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "cannot update the key directory");
+                    false
+                }
+                Err(_) => return,
+            };
+            tokio::select! {
+                is_open = async { states.wait_for(|state| *state.authority() != seen).await.is_ok() } => if !is_open { return },
+                () = tokio::time::sleep(RETRY_INTERVAL), if !is_idle => {}
+            }
+        }
+    }
+
+    /// Does what `state` asks of this member, and returns what to propose. The state may be older than the member's files.
+    pub(crate) fn act(&self, state: &ControlState) -> Result<Option<Command>> {
+        let (own, known) = (self.generation()?, state.authority());
+        let Some(rotation) = &known.rotation else {
+            key_files::complete_switch(&self.directory)?;
+            if own == known.generation {
+                key_files::forget_former(&self.directory)?;
+            }
+            // A restored cluster has not recorded its generation. A member that is only behind still has the former CA.
+            let is_restored =
+                own > known.generation && !key_files::load(&self.directory, |[.., former]| former.exists());
+            return Ok(is_restored.then(|| AuthorityCommand::Finish.toward(own)));
+        };
+        let next = known.generation + 1;
+        let is_due = |progress: &&Progress| {
+            progress.step == rotation.step() && (own < next || own == next && progress.step >= Step::Switch)
+        };
+        let Some(progress) = rotation.members.get(&self.name).filter(is_due) else { return Ok(None) };
+        let command = self.take_step(state, rotation, own == next).unwrap_or_else(|error| {
+            let failed = Progress { failure: Some(error.to_string()), ..progress.clone() };
+            (failed != *progress).then(|| AuthorityCommand::Report(self.name.clone(), failed))
+        });
+        Ok(command.map(|command| command.toward(next)))
+    }
+
+    fn take_step(
+        &self,
+        state: &ControlState,
+        rotation: &Rotation,
+        has_switched: bool,
+    ) -> Result<Option<AuthorityCommand>> {
+        let report = |step, offer| {
+            Ok(Some(AuthorityCommand::Report(self.name.clone(), Progress { step, offer, failure: None })))
+        };
+        let granted =
+            rotation.issued.as_ref().and_then(|issued| Some((issued, issued.grants.get(&self.name)?)));
+        match (rotation.step(), granted) {
+            (Step::Offer, _) => report(Step::Trust, Some(self.offer()?)),
+            (Step::Switch, _) if has_switched => {
+                key_files::complete_switch(&self.directory)?;
+                report(Step::Finish, None)
+            }
+            (step @ (Step::Trust | Step::Switch), Some((issued, grant))) => {
+                if rotation.members[&self.name].offer != Some(self.offer()?) {
+                    return Err(gemel_message::message!("rotation-keys-lost").to_string().into());
+                }
+                self.trust(issued, grant)?;
+                if step == Step::Trust {
+                    return report(Step::Switch, None);
+                }
+                key_files::switch(&self.directory, &grant.certificate)?;
+                report(Step::Finish, None)
+            }
+            _ if !is_node(state, &self.name) => Ok(None),
+            (Step::Finish, _) => self.reseal(state).map(Some),
+            _ => Ok(Some(AuthorityCommand::Issue(self.issue(state, rotation)?))),
+        }
+    }
+
+    fn generation(&self) -> Result<u32> {
+        Ok(generation_of(&key_files::load(&self.directory, |[own, ..]| read(&own.join(CA_NAME)))?))
+    }
+
+    fn offer(&self) -> Result<Offer> {
+        let key = MemberKeyPair::load_or_create(&key_files::next(&self.directory)?.join(KEY_NAME))?;
+        Ok(Offer { key: key.public_key().as_bytes().to_vec(), exchange_key: point(&self.exchange_key()?) })
+    }
+
+    fn exchange_key(&self) -> Result<SecretKey> {
+        let path = key_files::next(&self.directory)?.join("exchange.key");
+        if !path.exists() {
+            write_secret(&path, &hex::encode(random_key()?.to_bytes()))?;
+        }
+        Ok(SecretKey::from_slice(&hex::decode(read(&path)?)?)?)
+    }
+
+    fn issue(&self, state: &ControlState, rotation: &Rotation) -> Result<Issued> {
+        let former = read(&self.directory.join(CA_NAME))?;
+        let (authority, exchange) = (Authority::succeeding(self.cluster, &former)?, random_key()?);
+        let mut grants = BTreeMap::new();
+        for (name, progress) in &rotation.members {
+            let offer = progress.offer.as_ref().ok_or(AuthorityError::NoKey)?;
+            let (subject, mut authority_key) = match is_node(state, name) {
+                true => (Subject::Node(name.clone()), Some(Secret::new(authority.key_pem()))),
+                false => (Subject::Witness(name.clone()), None),
+            };
+            if let Some(secret) = &mut authority_key {
+                sealing::seal(
+                    &shared_key(&exchange, &offer.exchange_key)?,
+                    (authority_key_context(), secret),
+                )?;
+            }
+            let certificate = authority.certify(&subject, &MemberKey::from_bytes(&offer.key)?)?;
+            let key = fingerprint(&CertificateDer::from_pem_slice(certificate.as_bytes())?)
+                .ok_or(AuthorityError::NoKey)?;
+            grants.insert(name.clone(), Grant { certificate, key, authority_key });
+        }
+        Ok(Issued {
+            certificate: authority.certificate_pem().to_owned(),
+            exchange_key: point(&exchange),
+            grants,
+        })
+    }
+
+    fn trust(&self, issued: &Issued, grant: &Grant) -> Result<()> {
+        let mut key = grant.authority_key.clone();
+        if let Some(secret) = &mut key {
+            shared_key(&self.exchange_key()?, &issued.exchange_key)?
+                .open(&authority_key_context(), secret)?;
+        }
+        Ok(key_files::trust(&self.directory, &issued.certificate, key.as_ref().and_then(Secret::clear))?)
+    }
+
+    /// Seals some of the old key's secrets with the new one, or finishes if none is left.
+    fn reseal(&self, state: &ControlState) -> Result<AuthorityCommand> {
+        // A node that lacked the old key leaves this to the other one.
+        let former =
+            key_files::load(&self.directory, |[.., former]| Authority::load_from(&former, self.cluster))?
+                .sealing_key()?;
+        let (key, mut due) = (Authority::load(&self.directory, self.cluster)?.sealing_key()?, Vec::new());
+        // Each is opened in place, because the context of one secret may contain another.
+        drop(state.with_secrets(|(place, secret)| {
+            if let Secret::Sealed { sealed } = secret.clone()
+                && key.open(&place, secret).is_err()
+                && former.open(&place, secret).is_ok()
+            {
+                due.push((sealed, place, secret.clone()));
+            }
+        }));
+        let mut texts = BTreeMap::new();
+        for (text, place, mut secret) in due.into_iter().take(MAX_RESEALED_AT_ONCE) {
+            sealing::seal(&key, (place, &mut secret))?;
+            if let Secret::Sealed { sealed } = secret {
+                texts.insert(text, sealed);
+            }
+        }
+        Ok(if texts.is_empty() { AuthorityCommand::Finish } else { AuthorityCommand::Reseal(texts) })
+    }
+}
+
+fn is_node(state: &ControlState, name: &NodeName) -> bool {
+    state.nodes().any(|(node, _)| node == name)
+}
+
+fn random_key() -> Result<SecretKey> {
+    let mut bytes = zeroize::Zeroizing::new([0; 32]);
+    getrandom::fill(&mut *bytes)?;
+    Ok(SecretKey::from_slice(&*bytes)?)
+}
+
+fn point(key: &SecretKey) -> Vec<u8> {
+    p256::Sec1Point::from(key.public_key()).as_bytes().to_vec()
+}
+
+fn shared_key(own: &SecretKey, other: &[u8]) -> Result<SealingKey> {
+    let shared =
+        p256::ecdh::diffie_hellman(own.to_nonzero_scalar(), PublicKey::from_sec1_bytes(other)?.as_affine());
+    Ok(SealingKey::derive(shared.raw_secret_bytes().as_ref()))
+}
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// They must fit into one log entry.
+const MAX_RESEALED_AT_ONCE: usize = 256;
+
+#[cfg(test)]
+mod tests;

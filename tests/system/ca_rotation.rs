@@ -1,0 +1,65 @@
+//! `gemel cluster rotate-ca` on real processes.
+
+use serde_json::Value;
+
+use crate::cluster_setup::{log_in_by_chap, set_chap};
+use crate::support::host::{Host, Load};
+use crate::support::service::wait_until;
+use crate::support::site::{Site, gemel, is_secret, succeed};
+
+#[test]
+fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
+    let mut site = Site::complete();
+    let run = |site: &Site, line: &str| site.gemel("a", &Vec::from_iter(line.split(' ')));
+    let json = |site: &Site, line: &str| {
+        serde_json::from_str::<Value>(&succeed(run(site, &format!("{line} --json")))).unwrap()
+    };
+    let wait_in_sync =
+        |site: &Site| wait_until("in sync", || json(site, "volume show data")["state"] == "in-sync");
+    let rejoin = |site: &Site, token: &Value| {
+        let keys = site.file("b", "tls").display().to_string();
+        gemel(&["cluster", "rejoin", token["token"].as_str().unwrap(), "--tls-dir", &keys].map(str::to_owned))
+    };
+    succeed(run(&site, "volume create data --size 8M --primary a"));
+    succeed(run(&site, "access allow data *"));
+    set_chap(&site, "a");
+    wait_in_sync(&site);
+    let portals = ["a", "b"].map(|node| format!("{}:3260", site.address(node)).parse().unwrap());
+    let mut host = Host::new("load", "iqn.2026-11.io.gemel:main:data", portals, 0..256);
+    host.fill();
+    let load = Load::start(vec![host], || ());
+    let paths = ["a/tls/ca.key", "b/tls/ca.key", "w/tls/node.key", "b/state/console-ca.crt"]
+        .map(|name| site.folder.path().join(name));
+    let files = || paths.each_ref().map(|path| std::fs::read(path).unwrap());
+    let (before, token) = (files(), json(&site, "cluster token b"));
+
+    succeed(run(&site, "cluster rotate-ca --dry-run"));
+    succeed(site.administer("b", &["volume", "list"]));
+    succeed(run(&site, "cluster rotate-ca"));
+    wait_until("all keys are new", || files().iter().zip(&before).all(|(new, old)| new != old));
+    assert!(files()[0] == files()[1] && is_secret(&paths[1]) && !site.file("w", "tls/ca.key").exists());
+    assert!(!site.administer("b", &["volume", "list"]).status.success());
+    // Whoever has an old token can learn the new CA's public key.
+    let parse = |token: &Value| {
+        token["token"].as_str().unwrap().parse::<gemel_peer::joining::token::JoinToken>().unwrap()
+    };
+    let mut adapted = parse(&token);
+    adapted.authority = parse(&json(&site, "cluster token w")).authority;
+    assert!(!rejoin(&site, &serde_json::json!({ "token": adapted.to_string() })).status.success());
+    std::fs::remove_file(site.file("a", "admin.pem")).unwrap();
+    succeed(run(&site, &format!("cluster administrator add anne {}", site.file("a", "admin.pem").display())));
+    succeed(site.administer("b", &["volume", "list"]));
+    log_in_by_chap(&site, "b");
+
+    site.kill("b");
+    wait_until("b is missed", || !run(&site, "cluster rotate-ca --dry-run").status.success());
+    load.wait_for_more();
+    assert!(succeed(run(&site, "cluster rotate-ca --force")).contains("b is left out"));
+    succeed(rejoin(&site, &json(&site, "cluster token b")));
+    site.start("b");
+    site.wait_until_all_vote();
+    wait_in_sync(&site);
+    site.kill("a");
+    load.finish();
+    log_in_by_chap(&site, "b");
+}
