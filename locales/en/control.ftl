@@ -748,3 +748,6 @@ status-ca-rotation = the certificate authority is being replaced; step { $step }
 action-follow-rotation = if this lasts, start or repair that member, or stop it and run `gemel cluster rotate-ca --force`
 mirror-changed-not-served = the setting is changed, but volume { $volume } is not served again yet: follow `gemel status`
 mirror-off-after-force = the primary of volume { $volume } was forced, so the other node may have protected snapshots of its own: wait until it has resynced
+pairing-state-outdated = the pool has volume { $volume } as mirrored, so the state directory is from before `gemel cluster pair`. Restore a newer one, or join this machine to the pair again
+action-rejoin-member = if { $member } has missed a change of the certificate authority, make a token with `gemel cluster token`, run `gemel cluster rejoin` there, and restart it
+rotation-finished = the certificate authority is replaced, and the old one is refused

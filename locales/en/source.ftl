@@ -20,3 +20,4 @@ source-is-own = the source is a disk of a pool, or part of this node's configura
 source-not-raw = the file is not a raw image: use `gemel volume import`
 source-other-disk = the source is now { $found } with { $found_bytes } bytes, and was { $expected } with { $expected_bytes }
 source-was-written = the source was written after the migration began
+source-protocol-error = the iSCSI session failed: { $error }

@@ -747,3 +747,6 @@ status-ca-rotation = l’autorité de certification est en cours de remplacement
 action-follow-rotation = si cela dure, démarrez ou réparez ce membre, ou arrêtez-le et lancez `gemel cluster rotate-ca --force`
 mirror-changed-not-served = le réglage est modifié, mais le volume { $volume } n’est pas encore servi à nouveau : suivez `gemel status`
 mirror-off-after-force = le primaire du volume { $volume } a été forcé ; l’autre nœud peut donc avoir ses propres instantanés protégés : attendez sa resynchronisation
+pairing-state-outdated = le pool a le volume { $volume } en miroir : le répertoire d’état date donc d’avant `gemel cluster pair`. Restaurez-en un plus récent, ou faites à nouveau adhérer cette machine à la paire
+action-rejoin-member = si { $member } a manqué un changement d’autorité de certification, créez un jeton avec `gemel cluster token`, lancez-y `gemel cluster rejoin`, puis redémarrez-le
+rotation-finished = l’autorité de certification est remplacée, et l’ancienne est refusée

@@ -20,3 +20,4 @@ source-is-own = la source est un disque d’un pool, ou fait partie de la config
 source-not-raw = le fichier n’est pas une image brute : utilisez `gemel volume import`
 source-other-disk = la source est maintenant { $found } avec { $found_bytes } octets, au lieu de { $expected } avec { $expected_bytes }
 source-was-written = la source a été modifiée après le début de la migration
+source-protocol-error = la session iSCSI a échoué : { $error }

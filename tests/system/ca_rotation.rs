@@ -1,5 +1,7 @@
 //! `gemel cluster rotate-ca` on real processes.
 
+use gemel_peer::authority::Authority;
+use gemel_peer::joining::token::JoinToken;
 use serde_json::Value;
 
 use crate::cluster_setup::{log_in_by_chap, set_chap};
@@ -31,7 +33,7 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
     let paths = ["a/tls/ca.key", "b/tls/ca.key", "w/tls/node.key", "b/state/console-ca.crt"]
         .map(|name| site.folder.path().join(name));
     let files = || paths.each_ref().map(|path| std::fs::read(path).unwrap());
-    let (before, token) = (files(), json(&site, "cluster token b"));
+    let before = files();
 
     succeed(run(&site, "cluster rotate-ca --dry-run"));
     succeed(site.administer("b", &["volume", "list"]));
@@ -39,13 +41,6 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
     wait_until("all keys are new", || files().iter().zip(&before).all(|(new, old)| new != old));
     assert!(files()[0] == files()[1] && is_secret(&paths[1]) && !site.file("w", "tls/ca.key").exists());
     assert!(!site.administer("b", &["volume", "list"]).status.success());
-    // Whoever has an old token can learn the new CA's public key.
-    let parse = |token: &Value| {
-        token["token"].as_str().unwrap().parse::<gemel_peer::joining::token::JoinToken>().unwrap()
-    };
-    let mut adapted = parse(&token);
-    adapted.authority = parse(&json(&site, "cluster token w")).authority;
-    assert!(!rejoin(&site, &serde_json::json!({ "token": adapted.to_string() })).status.success());
     std::fs::remove_file(site.file("a", "admin.pem")).unwrap();
     succeed(run(&site, &format!("cluster administrator add anne {}", site.file("a", "admin.pem").display())));
     succeed(site.administer("b", &["volume", "list"]));
@@ -54,7 +49,13 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
     site.kill("b");
     wait_until("b is missed", || !run(&site, "cluster rotate-ca --dry-run").status.success());
     load.wait_for_more();
+    let old = json(&site, "cluster token b");
     assert!(succeed(run(&site, "cluster rotate-ca --force")).contains("b is left out"));
+    // Whoever has an old token can learn the new CA's public key.
+    let mut adapted: JoinToken = old["token"].as_str().unwrap().parse().unwrap();
+    adapted.authority =
+        Authority::load(&site.file("a", "tls"), adapted.cluster).unwrap().public_key().unwrap();
+    assert!(!rejoin(&site, &serde_json::json!({ "token": adapted.to_string() })).status.success());
     succeed(rejoin(&site, &json(&site, "cluster token b")));
     site.start("b");
     site.wait_until_all_vote();

@@ -99,6 +99,11 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     );
     host.fill();
     succeed(run(&site, "a", "snapshot create data@first"));
+    let [state, single] = ["state", "single"].map(|name| site.file("a", name));
+    site.kill("a");
+    assert!(std::process::Command::new("cp").arg("-a").args([&state, &single]).status().unwrap().success());
+    site.start("a");
+    site.wait_for("a");
     let load = Load::start(vec![host], || ());
 
     assert!(
@@ -130,6 +135,11 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     assert!(succeed(run(&site, "b", "snapshot list data")).contains("first"));
     let log = std::fs::read(site.file("w", "state").join(gemel_peer::log_file::LOG_NAME)).unwrap();
     assert!(!String::from_utf8_lossy(&log).contains(SECRET), "the witness gets only sealed secrets");
+
+    std::fs::remove_dir_all(&state).and_then(|()| std::fs::rename(single, state)).unwrap();
+    site.start("a");
+    wait_until("the single node's state is refused", || site.log("a").contains("is from before"));
+    assert!(!run(&site, "a", "volume list").status.success());
 }
 
 /// Sets a host's CHAP secret, which both nodes then require.

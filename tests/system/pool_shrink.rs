@@ -27,7 +27,8 @@ fn a_disk_and_the_fast_tier_leave_through_a_crash_and_the_rest_stays_redundant()
     let pool: serde_json::Value =
         serde_json::from_str(&node.administer(&["--json", "pool", "show"])).unwrap();
     let most = format!("{}M", (pool["capacity_bytes"].as_u64().unwrap() * 3 / 4) >> 20);
-    node.administer(&["volume", "create", "large", "--size", &most, "--reserve", &most]);
+    node.administer(&["volume", "create", "large", "--size", &most]);
+    node.administer(&["volume", "set", "large", "--reserve", &most]);
     assert!(refusal(&["0"]).contains("remaining disks hold"));
     node.administer(&["volume", "set", "large", "--reserve", "0"]);
 

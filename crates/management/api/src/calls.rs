@@ -531,12 +531,12 @@ mod tests {
     fn only_queries_are_left_out_of_the_audit_log() {
         let calls = calls_without_audit();
         assert!(calls.contains(&"list_volumes") && !calls.contains(&"get_backup"), "{calls:?}");
-        // With `catch_up`, a node only waits for the other. With `verify_part`, it has the other read.
+        // With `catch_up`, a node only waits for the other. With `verify_part` and `check_source`, it has the other read.
         // `join_cut` only times the other's recovery points.
         let is_query = |name: &&str| {
             name.starts_with("get_")
                 || name.starts_with("list_")
-                || ["catch_up", "join_cut", "verify_part"].contains(name)
+                || ["catch_up", "check_source", "join_cut", "verify_part"].contains(name)
         };
         assert!(calls.iter().all(is_query), "{calls:?}");
     }

@@ -133,7 +133,8 @@ async fn connect_remotely(
     let tls = parsed.tls_config(keys.client()).map_err(|error| CliError::Local(root_cause(&error)))?;
     let tls = tls.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
     let failed = |reason: String, is_distrust| Failure { text: format!("{address} ({reason})"), is_distrust };
-    let distrust = || failed(format!("{} is for a different cluster", path.display()), true);
+    let distrust =
+        || failed(format!("{} is for a different cluster, or older than its CA", path.display()), true);
     Ok(match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect()).await {
         Ok(Ok(channel)) => match probe(&channel).await {
             Ok(()) => Ok(channel),

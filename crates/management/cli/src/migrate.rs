@@ -111,6 +111,7 @@ fn state(own: &Migration) -> String {
         "done" => format!("copied and compared; {source} can be unplugged"),
         _ if own.stopped => format!("stopped: {waiting}"),
         _ if !waiting.is_empty() => format!("{phase}, {percent} % done, waiting: {waiting}"),
+        "finishing" => format!("finishing; keep {source} connected"),
         _ => format!("{phase}, {percent} % of {} done; keep {source} connected", size::show(own.size_bytes)),
     };
     match own.unreadable_bytes {

@@ -167,7 +167,7 @@ fn nonzero(count: std::io::Result<usize>) -> Result<usize, Message> {
 
 /// An error may quote the target.
 fn printable(error: &InitiatorError) -> Message {
-    Message::plain(String::from_iter(error.to_string().escape_default().take(200)))
+    message!("source-protocol-error", error = String::from_iter(error.to_string().escape_default().take(200)))
 }
 
 fn closed() -> Message {

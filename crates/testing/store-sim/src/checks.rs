@@ -13,7 +13,7 @@ impl PoolUnderTest {
     pub(super) fn check_members(&self, store: &Store, missing: MemberSet) -> Result<(), String> {
         self.find_added_slots(store)?;
         let live = store.array().live();
-        let all = store.array().geometry().all_slots();
+        let all = store.array().all_slots();
         if self.plan.theme == Theme::Healing {
             return self.find_slots(store);
         }

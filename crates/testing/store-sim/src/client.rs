@@ -348,7 +348,7 @@ impl Client {
     ) -> Result<(), StoreError> {
         let version = Version { epoch: self.epoch, sequence };
         let array = self.store.array();
-        let left = array.geometry().all_slots().difference(array.live());
+        let left = array.all_slots().difference(array.live());
         let pending = &self.site.pending_blocks;
         pending.set(pending.get() + extent.count);
         let done = async {

@@ -17,7 +17,7 @@ impl PoolUnderTest {
     /// Ends an incarnation: collects its statistics and cuts the power, whatever is in progress.
     pub(super) fn die(&self, world: &Rc<World>, store: &Store) -> Result<(), String> {
         let statistics = store.statistics();
-        let (all, live) = (store.array().geometry().all_slots(), store.array().live());
+        let (all, live) = (store.array().all_slots(), store.array().live());
         let is_wide =
             |members: MemberSet| members == all && live != all && store.array().geometry().disk_count > 1;
         let segments = store.segments();

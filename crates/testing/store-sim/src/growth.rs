@@ -167,9 +167,7 @@ impl PoolUnderTest {
         while store.restripe_progress().is_some() && store.array().is_whole() {
             executor_sleep(executor, Duration::from_millis(20)).await;
         }
-        if store.array().is_whole()
-            && store.array().parity().is_converting(store.array().geometry().all_slots())
-        {
+        if store.array().is_whole() && store.array().parity().is_converting(store.array().all_slots()) {
             return Err("restriping has ended before the conversion to double parity".to_owned());
         }
         check_redundancy(store)?;

@@ -333,7 +333,7 @@ impl PoolUnderTest {
                 self.note(|report| report.rebuilt_segments += store.statistics().rebuilt_segments.get());
                 return self.scrub_all(store).await;
             }
-            let lost = store.array().geometry().all_slots().difference(store.array().live());
+            let lost = store.array().all_slots().difference(store.array().live());
             if let Some(place) = lost.iter().next().filter(|place| may_rebuild(store, *place)) {
                 self.replace(random, world, store, place).await?;
             }

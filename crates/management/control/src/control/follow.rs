@@ -12,6 +12,7 @@ use super::members::ReportedPresence;
 use super::members::decisions::ReportedDecisions;
 use super::{Control, OwnPortals, machine};
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::prelude::*;
 use gemel_message::message;
 use gemel_peer::quorum::QuorumHandle;
 
@@ -25,6 +26,8 @@ struct FollowState {
     members: BTreeMap<NodeName, ReportedPresence>,
     /// The addresses at which members were reported unreachable.
     silent: BTreeMap<NodeName, Vec<String>>,
+    /// The generation of the certificate authority.
+    generation: Option<u32>,
 }
 
 impl Control {
@@ -57,6 +60,10 @@ impl Control {
         self.members.report_members(&quorum.status(), &mut done.members);
         self.members.report_links(&quorum.status(), &mut done.silent);
         self.members.report_decisions(&quorum.state(), &mut done.last_reported);
+        let generation = quorum.state().authority().generation;
+        if done.generation.replace(generation).is_some_and(|before| before < generation) {
+            self.core.events.log_info("ca-rotation-finished", message!("rotation-finished"), &[]);
+        }
         let _change_lock = self.core.change_lock().await;
         // A failed step is retried on the next pass.
         let _ = self.data_plane.catch_up().await;

@@ -90,6 +90,7 @@ impl PoolInventory {
         let is_first = self.found.lock().is_none();
         inventory.is_rolled_back &= is_first;
         if is_first {
+            self.check_not_paired(&inventory)?;
             self.rename_replaced(&inventory).await?;
         }
         // This node's copy of the state may be stale. After one round through the log it is current.
@@ -120,6 +121,20 @@ impl PoolInventory {
                     decode(&alert.message, &alert.message_text),
                     &[],
                 );
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a single node's state that is older than its pairing. The other node may be serving the same volumes.
+    fn check_not_paired(&self, inventory: &Inventory) -> Result<(), Refusal> {
+        let state = self.core.state();
+        for (id, stored) in inventory.volumes.iter().filter(|_| self.core.quorum().is_none()) {
+            if let Some((label, record)) = stored.label.as_ref().zip(state.volume_by_id(*id))
+                && label.redundancy == Redundancy::Mirrored
+                && label.revision > record.revision
+            {
+                return Err(Refusal::Impossible(message!("pairing-state-outdated", volume = record.name)));
             }
         }
         Ok(())

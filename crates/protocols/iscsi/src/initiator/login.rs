@@ -150,7 +150,8 @@ impl Login {
             Phase::Method => match value("AuthMethod") {
                 Some("CHAP") if self.settings.chap.is_some() => {
                     self.phase = Phase::Algorithm;
-                    self.request(false, &[("CHAP_A", "7,5".to_owned())]);
+                    // tgtd takes the first, and means SHA-1 by 7.
+                    self.request(false, &[("CHAP_A", "5,7".to_owned())]);
                 }
                 _ => return Err(InitiatorError::Protocol("no authentication method was agreed on")),
             },

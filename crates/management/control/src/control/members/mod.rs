@@ -298,7 +298,12 @@ impl Members {
                     ),
                     false => (
                         message!("status-member-unreachable", member = located, reason, consequence),
-                        message!("action-start-member", member),
+                        match self.core.look(|state| state.authority().generation > 0)
+                            && reason.as_str().contains("certificate")
+                        {
+                            true => message!("action-rejoin-member", member),
+                            false => message!("action-start-member", member),
+                        },
                     ),
                 };
                 items.push(Kind::MemberUnreachable.item(Severity::Warning, name.as_str(), message, action));
