@@ -15,7 +15,7 @@ const WITHOUT_GENERATOR: &[(&str, &str)] = &[
         "AdoptVolumes",
         "it needs the loss of the records on all members, and a walk has one accident at a time",
     ),
-    ("FormPair", "a walk starts with a pair, and has no machines for a second one at the third site"),
+    ("FormPair", "it is part of the installation, in walks `with single-first`"),
     ("StopVolumes", "only a node calls it, for ShutdownCluster"),
     ("JoinSnapshotGroup", "only a node calls it, for CreateSnapshotGroup"),
     ("StreamEvents", "it changes nothing, but a stream has no declaration that says so"),

@@ -27,8 +27,10 @@ pub fn draw(seed: u64, count: usize) -> Vec<Act> {
             drawing.add(template, false);
         }
     }
-    let subjects =
-        Vec::from_iter(SUBJECTS.iter().filter(|subject| drawing.random.random_ratio(subject.percent, 100)));
+    // The last subject goes by the seed's number, which leaves the draws of the fixed seeds as they are.
+    let (last, drawn) = SUBJECTS.split_last().unwrap();
+    let drawn = drawn.iter().filter(|subject| drawing.random.random_ratio(subject.percent, 100));
+    let subjects = Vec::from_iter(drawn.chain((seed % u64::from(100 / last.percent) == 2).then_some(last)));
     subjects.iter().for_each(|subject| drawing.add(subject.opening, false));
     let generators = Vec::from_iter(subjects.iter().flat_map(|subject| subject.generators));
     while drawing.acts.len() < count {

@@ -127,14 +127,14 @@ const SNAPSHOTS: Subject = Subject {
 /// Foreign disks that are taken over, mirrors that are turned on and off, disks that leave a pool, and a new CA.
 const MOVING_IN: Subject = Subject {
     percent: 25,
-    opening: "gemel volume export db full.raw --force; gemel volume migrate OLD-DISK $new_name --limit 256K",
+    opening: "(|with single-first); gemel volume export db full.raw --force; gemel volume migrate OLD-DISK $new_name --limit 256K",
     generators: &[
         (
             3,
             "MigrateVolume",
             "gemel volume migrate OLD-DISK $new_name --limit (256K|1M|0) (||--local); (|write $new_name $range $pattern); read $new_name",
         ),
-        (2, "RotateCa", "gemel cluster rotate-ca"),
+        (2, "RotateCa", "gemel cluster rotate-ca --no-wait; settle"),
         (
             2,
             "ShrinkPool",

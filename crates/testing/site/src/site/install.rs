@@ -58,14 +58,7 @@ impl Site {
         fs::write(self.programs.path("secret"), "a-secret-of-some-length\n").unwrap();
         self.insist(&format!("gemeld key new {}", self.programs.path("pool.key")))?;
         self.lay_links();
-        let [a, b, w] = ["a", "b", "w"].map(|name| self.address(name, CLUSTER_PORT));
-        let place = self.unpack("a", 4);
-        let created = self.insist(&format!(
-            "gemel --json cluster init campus --name a --address {a} --peer b={b} --witness w={w} {place}"
-        ))?;
-        created.text("uuid").clone_into(&mut self.cluster_uuid);
-        self.format_and_start("a")?;
-        for (name, token) in ["b", "w"].into_iter().zip(created.list("tokens")) {
+        for (name, token) in ["b", "w"].into_iter().zip(self.install_first_node()?) {
             self.join(name, token.text("token"), 4)?;
         }
         self.insist(&format!("{} pool show --node b", self.gemel_at("a")))?;
@@ -86,6 +79,27 @@ impl Site {
             self.add_users("far", "far")?;
         }
         Ok(())
+    }
+
+    /// Returns the join tokens of b and w.
+    fn install_first_node(&mut self) -> Result<Vec<Value>, Violation> {
+        let [a, b, w] = ["a", "b", "w"].map(|name| self.address(name, CLUSTER_PORT));
+        let (place, members) = (self.unpack("a", 4), format!("--address {a} --peer b={b} --witness w={w}"));
+        if !self.layout.has("single-first") {
+            let created =
+                self.insist(&format!("gemel --json cluster init campus --name a {members} {place}"))?;
+            created.text("uuid").clone_into(&mut self.cluster_uuid);
+            return self.format_and_start("a").map(|()| created.list("tokens").to_vec());
+        }
+        self.insist(&format!("gemel cluster init campus --single --name a {place}"))?;
+        self.format_and_start("a")?;
+        let gemel = self.gemel_at("a") + " --json";
+        self.insist(&format!("{gemel} cluster pair {members}"))?;
+        self.insist(&format!("{gemel} cluster show"))?.text("uuid").clone_into(&mut self.cluster_uuid);
+        // The walk's own `[pair]` section leads over its links.
+        self.stop("a", Some(super::Signal::KILL));
+        self.start("a");
+        ["b", "w"].iter().map(|name| self.insist(&format!("{gemel} cluster token {name}"))).collect()
     }
 
     /// Installs a new machine as a member of the pair.
@@ -115,10 +129,12 @@ impl Site {
         let home = self.programs.path(name);
         let mut text = format!("state_dir = '{home}/state'\n");
         text += &if name == "w" { "name = 'w'\n".to_owned() } else { self.node_settings(name, &home) };
-        if name != "far" {
+        if name != "far" && !self.cluster_uuid.is_empty() {
+            let keys = if Path::new(&home).join("state/pair.toml").exists() { "state/tls" } else { "tls" };
             let (listen, uuid) = (self.address(name, CLUSTER_PORT), &self.cluster_uuid);
-            text +=
-                &format!("[pair]\nlisten = ['{listen}']\ncluster_uuid = '{uuid}'\ntls_dir = '{home}/tls'\n");
+            text += &format!(
+                "[pair]\nlisten = ['{listen}']\ncluster_uuid = '{uuid}'\ntls_dir = '{home}/{keys}'\n"
+            );
             if name != "w" {
                 text += &format!("mirror_listen = ['{}']\n", self.address(name, MIRROR_PORT));
             }
