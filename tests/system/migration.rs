@@ -25,6 +25,15 @@ fn image(path: &Path, seed: u64) -> Vec<u8> {
     data
 }
 
+/// Waits for the end of a migration, which may take longer than one command of a test.
+pub fn finish(cluster: &Cluster, volume: &str, limit: &str) {
+    cluster.administer("b", &["volume", "migrate", volume, "--limit", limit]);
+    cluster.wait_until("the migration is done", || {
+        cluster.try_ask("a", &["volume", "migrate", volume]).is_some_and(|own| own["phase"] == "done")
+    });
+    cluster.administer("b", &["volume", "migrate", volume, "--wait"]);
+}
+
 fn stderr(output: std::process::Output) -> String {
     assert!(!output.status.success());
     String::from_utf8(output.stderr).unwrap()
@@ -85,7 +94,7 @@ fn a_lun_of_tgtd_is_taken_over_through_an_outage_and_a_failover() {
     let array = serve("old");
     cluster.spawn("a");
     cluster.wait_in_sync("b", "data");
-    cluster.administer("a", &["volume", "migrate", "data", "--limit", "0", "--wait"]);
+    finish(&cluster, "data", "0");
     drop(array);
     for node in NODES {
         cluster.move_volume("data", node);
@@ -111,7 +120,7 @@ fn hosts_go_on_with_the_data_of_another_array() {
     let load = Load::start(vec![moved], || ());
     load.wait_for_more();
     cluster.administer("b", &["volume", "set", "data", "--mirror", "on"]);
-    cluster.administer("b", &["volume", "migrate", "data", "--limit", "16M", "--wait"]);
+    finish(&cluster, "data", "16M");
     host.check_all();
     old.kill();
     cluster.kill("a");

@@ -176,7 +176,7 @@ fn a_file_system_moves_from_lio_through_an_outage_and_a_failover() {
 
     cluster.spawn("a");
     cluster.wait_in_sync("b", VOLUME);
-    cluster.administer("b", &["volume", "migrate", VOLUME, "--limit", "0", "--wait"]);
+    crate::migration::finish(&cluster, VOLUME, "0");
     host.run(&format!(
         "echo 0 >{group}/enable; umount /mnt; echo 3 >/proc/sys/vm/drop_caches; e2fsck -fn /volume 2>&1; mount /volume /mnt
         for file in old1 old2 old3 new; do cmp /mnt/$file /tmp/files/$file; done; md5sum -c /tmp/sum"

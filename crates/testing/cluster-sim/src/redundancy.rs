@@ -29,7 +29,10 @@ pub(super) async fn turn_off_and_on(cluster: &Rc<Cluster>) -> Result<(), String>
 pub(super) async fn set(cluster: &Rc<Cluster>, redundancy: Redundancy) -> Result<(), String> {
     for _ in 0..400 {
         let state = cluster.newest_state.borrow().clone();
-        let family = state.family(state.volume_by_id(VOLUMES[0]).ok_or("the volume is gone")?);
+        // A clone that was detached meanwhile is a family of its own.
+        let local =
+            state.volumes().find(|record| record.redundancy == Redundancy::Local && !record.is_deleted());
+        let family = state.family(local.or(state.volume_by_id(VOLUMES[0])).ok_or("the volume is gone")?);
         let primary = member_named(&family[0].primary);
         if family[0].redundancy == redundancy {
             return Ok(());

@@ -117,7 +117,14 @@ fn superblock(array: &Array, random: &Random) -> Vec<u8> {
         generation: 1 << 40,
         geometry: array.geometry(),
         layout: array.layout(),
-        disks: array.status().iter().map(|disk| DiskRecord { uuid: disk.uuid, member: true }).collect(),
+        // The status lacks the slots that a shrink has removed.
+        disks: array
+            .status()
+            .iter()
+            .cycle()
+            .take(array.geometry().disk_count)
+            .map(|disk| DiskRecord { uuid: disk.uuid, member: true })
+            .collect(),
         parity: gemel_array::Parity::default(),
         rebuilds: [None; 2],
         root: Vec::new(),
