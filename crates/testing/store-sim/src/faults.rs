@@ -84,7 +84,11 @@ impl PoolUnderTest {
             if self.plan.loses_all_disks && random.coin() {
                 executor_sleep(executor, delay_at(random.below(100))).await;
                 let lose_cache = random.coin();
-                self.media().iter().for_each(|medium| medium.disappear(lose_cache));
+                // A disk that is being added would otherwise stay, and record that another has failed.
+                self.media()
+                    .iter()
+                    .chain(&*self.being_added.borrow())
+                    .for_each(|medium| medium.disappear(lose_cache));
                 self.note(|report| report.all_disks_gone += 1);
             }
         };

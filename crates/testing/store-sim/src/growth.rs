@@ -49,6 +49,7 @@ impl PoolUnderTest {
         self.find_added_slots(store)?;
         let (array, tier) = (store.array(), Tier::ALL[random.index(2)]);
         let mut new = NewDisks { tier, disks: Vec::new(), overwrite_foreign: false, unused_bytes: 0 };
+        let outages = self.outages();
         let mut adds_parity = false;
         let member = array.slots(tier).iter().next().map(|slot| self.media()[slot.index()].size_bytes());
         if random.below(3) == 0
@@ -88,6 +89,7 @@ impl PoolUnderTest {
                 return Ok(());
             }
             Err(ExpandError::Interrupted) if store.is_offline() => return Ok(()),
+            Err(ExpandError::Disk(_)) if self.outages() > outages => return Ok(()),
             Err(error) => return Err(format!("expansion: {error}")),
         }
         self.reached.set(Some(array.geometry()));
@@ -98,6 +100,13 @@ impl PoolUnderTest {
             }
             _ => check_redundancy(store),
         }
+    }
+
+    /// How often all disks have disappeared, those being added included.
+    fn outages(&self) -> u64 {
+        let mut count = 0;
+        self.note(|report| count = report.all_disks_gone);
+        count
     }
 
     async fn shrink(&self, random: &Random, store: &Store) {
