@@ -193,7 +193,7 @@ pub enum VolumeVerb {
     },
     /// Delete a volume.
     ///
-    /// It is kept for a day with its snapshots, unless its space or its name is needed earlier.
+    /// It is kept for a day with its snapshots, unless its space is needed earlier. It is renamed if another volume takes its name.
     Delete {
         #[arg(value_name = "NAME", required = true, help = HELP)]
         names: Vec<String>,
