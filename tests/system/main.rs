@@ -8,6 +8,7 @@ use gemel_harness as support;
 
 mod alerts;
 mod api;
+mod backup_guide;
 mod bench;
 mod browser;
 mod browser_hosts;
