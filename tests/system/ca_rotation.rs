@@ -4,6 +4,7 @@ use gemel_peer::authority::Authority;
 use gemel_peer::joining::token::JoinToken;
 use serde_json::Value;
 
+use crate::support::platform::output;
 use crate::cluster_setup::{log_in_by_chap, set_chap};
 use crate::support::host::{Host, Load};
 use crate::support::service::wait_until;
@@ -34,11 +35,21 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
         .map(|name| site.folder.path().join(name));
     let files = || paths.each_ref().map(|path| std::fs::read(path).unwrap());
     let before = files();
+    let mirror_connections = |site: &Site| {
+        let mut list = std::process::Command::new("ss");
+        list.args(["-Htn", "state", "established", "dst", &format!("{}:3263", site.address("b"))]);
+        Vec::from_iter(output(list).lines().map(|line| line.split_whitespace().nth(2).unwrap().to_owned()))
+    };
+    let with_old_keys = mirror_connections(&site);
+    assert!(!with_old_keys.is_empty());
 
     succeed(run(&site, "cluster rotate-ca --dry-run"));
     succeed(site.administer("b", &["volume", "list"]));
     succeed(run(&site, "cluster rotate-ca"));
     wait_until("all keys are new", || files().iter().zip(&before).all(|(new, old)| new != old));
+    wait_until("no connection rests on the old keys", || {
+        mirror_connections(&site).iter().all(|own| !with_old_keys.contains(own))
+    });
     assert!(files()[0] == files()[1] && is_secret(&paths[1]) && !site.file("w", "tls/ca.key").exists());
     assert!(!site.administer("b", &["volume", "list"]).status.success());
     std::fs::remove_file(site.file("a", "admin.pem")).unwrap();
@@ -46,6 +57,7 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
     succeed(site.administer("b", &["volume", "list"]));
     log_in_by_chap(&site, "b");
 
+    wait_in_sync(&site);
     site.kill("b");
     wait_until("b is missed", || !run(&site, "cluster rotate-ca --dry-run").status.success());
     load.wait_for_more();

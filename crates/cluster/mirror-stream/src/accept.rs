@@ -29,6 +29,7 @@ use gemel_base::buffer::BufferPool;
 use gemel_cluster::versions::MIRROR_HEALS_HISTORY;
 use gemel_message::{Message, message};
 use gemel_mirror::{FromReplica, ToReplica};
+use gemel_peer::tls::until_authority_is_replaced;
 use gemel_peer::incoming::ConnectionLimiter;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MIN_REDIAL_DELAY, root_cause};
 use gemel_peer::status;
@@ -75,7 +76,15 @@ pub(super) fn start(
     let listeners: Result<Vec<_>, _> = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect();
     let listeners = listeners.map_err(|error| MirrorSetupError(Message::plain(root_cause(&error))))?;
     let spawn = |listener| tokio::task::spawn_local(listen(server.clone(), listener)).abort_handle();
-    Ok(listeners.into_iter().map(spawn).collect())
+    let closing = tokio::task::spawn_local(close_after_rotations(server.clone())).abort_handle();
+    Ok(listeners.into_iter().map(spawn).chain([closing]).collect())
+}
+
+async fn close_after_rotations(server: Rc<Server>) {
+    loop {
+        until_authority_is_replaced(&server.greeting.keys).await;
+        server.services.iter().for_each(|(_, newest)| drop(newest.take()));
+    }
 }
 
 async fn listen(server: Rc<Server>, listener: tokio::net::TcpListener) {

@@ -21,6 +21,7 @@ use super::{
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
+use gemel_peer::tls::until_authority_is_replaced;
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
 use gemel_peer::status;
 use gemel_scsi::forward::message::FromServing;
@@ -63,7 +64,13 @@ impl Dialer {
             let began = Instant::now();
             let doublings = (timeouts / addresses.len() as u32).min(MAX_TIMEOUT_DOUBLINGS);
             let silence = self.greeting.timeout * (1 << doublings);
-            let trouble = self.call(&addresses, index, silence).await.err().unwrap_or_else(|| {
+            let ended = tokio::select! {
+                () = until_authority_is_replaced(&self.greeting.keys) => {
+                    Err(LinkFailure::unreachable(message!("mirror-link-replaced")))
+                }
+                ended = self.call(&addresses, index, silence) => ended,
+            };
+            let trouble = ended.err().unwrap_or_else(|| {
                 timeouts += 1;
                 let seconds = format!("{:.1}", silence.as_secs_f64());
                 LinkFailure::unreachable(message!("mirror-link-nothing-received", seconds))

@@ -297,6 +297,20 @@ impl Keys {
     }
 }
 
+/// Completes when a rotation has ended. A connection that is checked only at its start must then be closed.
+pub fn until_authority_is_replaced(keys: &Keys) -> impl Future<Output = ()> + use<> {
+    let (before, known) = (keys.generation(), keys.known.clone());
+    async move {
+        let is_replaced = match known {
+            Some(mut known) => known.wait_for(|state| state.authority().generation > before).await.is_ok(),
+            None => false,
+        };
+        if !is_replaced {
+            std::future::pending().await
+        }
+    }
+}
+
 /// The fingerprint of a certificate's key; `None` if the certificate is invalid.
 #[must_use]
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {

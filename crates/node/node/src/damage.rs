@@ -75,4 +75,5 @@ impl VerifiedPart {
     }
 }
 
-const MAX_RANGES: usize = 256;
+/// The most ranges in [`AffectedData`].
+pub const MAX_RANGES: usize = 256;

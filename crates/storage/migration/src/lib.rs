@@ -6,11 +6,14 @@
 //! Guarantee: after a step, every view of the volume has a durable entry for each block that the step has passed. The control
 //! state decides which pass is due (`gemel_cluster::state::migration`).
 
+pub mod mutant;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 
+use crate::mutant::Mutant;
 use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::Message;
@@ -156,6 +159,9 @@ impl<S: LocalStore> Copier<'_, S> {
             match (data, state) {
                 (Some(data), State::Uncopied) => self.copy(blocks.start, data).await?,
                 (Some(data), _) => self.compare(blocks, data).await?,
+                (None, State::Uncopied) if mutant::is(Mutant::BadSectorAsZeros) => {
+                    self.copy(blocks.start, Bytes::from_static(&ZEROS)).await?
+                }
                 (None, State::Uncopied) => {
                     self.append(vec![BlockWrite::Unreadable {
                         address: BlockAddress(blocks.start),
@@ -194,6 +200,7 @@ impl<S: LocalStore> Copier<'_, S> {
                 continue;
             }
             match ours {
+                Some(_) if mutant::is(Mutant::DifferenceIgnored) => {}
                 Some(_) => return Err(StepError::Differs(block)),
                 None => self.copy(block, theirs.slice_ref(expected)).await?,
             }
@@ -259,7 +266,7 @@ impl<S: LocalStore> Copier<'_, S> {
         };
         loop {
             let at = oldest()?;
-            let answer = query(at).await;
+            let answer = query(if mutant::is(Mutant::SnapshotsNotCopied) { Version::GREATEST } else { at }).await;
             if oldest()? == at {
                 return answer;
             }

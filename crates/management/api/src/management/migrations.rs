@@ -1,6 +1,7 @@
 //! The calls that take over foreign disks, and that turn a volume's mirror on or off.
 
 use super::*;
+use gemel_control::control::volumes::mirroring::OtherCopy;
 use gemel_rpc::text::plan;
 
 impl Call for messages::MigrateVolumeRequest {
@@ -100,8 +101,13 @@ impl Call for messages::SetMirrorRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let set =
-            async |message| service.control.volumes.set_mirror(message, service.other_pool().await).await;
+        let set = async |message: Self| {
+            let migrated = match service.control.volumes.migrated_from_bad_source(&message.name) {
+                Some(name) => service.ask_other(messages::GetVerificationRequest { name }).await,
+                None => None,
+            };
+            service.control.volumes.set_mirror(message, OtherCopy { pool: service.other_pool().await, migrated }).await
+        };
         service.route(request, |message| service.control.core.primary_of(&message.name), set).await
     }
 }

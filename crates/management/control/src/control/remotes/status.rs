@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Remotes;
 use crate::control::attention::Kind;
 use crate::control::now_ms;
+use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::prelude::*;
@@ -122,6 +123,7 @@ pub(crate) fn replication_message(
         state: match alert_kind(own, &activity) {
             _ if has_outlived_source(state, own) => "stopped",
             Some(Kind::ReplicationDiverged) => "diverged",
+            _ if !is_paused && waits_for_migration(state, record).is_some() => "waiting",
             Some(Kind::ReplicationFailed) if unanswered.is_none() => "failed",
             _ if activity.transfer.is_some() => "transferring",
             _ if is_paused => "paused",

@@ -4,22 +4,41 @@ use std::time::Duration;
 
 use super::Volumes;
 use crate::control::Refusal;
-use gemel_base::units::VolumeId;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::redundancy::RedundancyCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
+use gemel_node::damage::{MAX_RANGES, VolumeDamage};
 use gemel_node::engine::Request;
 use gemel_pair::ReplicaState;
-use gemel_rpc::management::{Plan, Pool, SetMirrorRequest};
+use gemel_rpc::management::{Plan, Pool, SetMirrorRequest, Verification};
 use gemel_rpc::size::show;
 use gemel_rpc::text::plan;
 
+/// What the other node has reported.
+pub struct OtherCopy {
+    /// Its pool.
+    pub pool: Option<Pool>,
+    /// Its damage to [`Volumes::migrated_from_bad_source`].
+    pub migrated: Option<Verification>,
+}
+
 impl Volumes {
-    /// Changes the family of a volume that this node serves. `peer` is the other node's pool.
-    pub async fn set_mirror(&self, request: SetMirrorRequest, peer: Option<Pool>) -> Result<Plan, Refusal> {
+    /// The volume in the family of `volume` that is being migrated from a source with bad sectors.
+    pub fn migrated_from_bad_source(&self, volume: &str) -> Option<String> {
+        let state = self.core.state();
+        let has_bad_source = |record: &&VolumeRecord| {
+            state.migrations().get(&record.id).is_some_and(|own| own.is_active() && own.has_unreadable_blocks())
+        };
+        let family = state.family(state.volume(&volume.parse().ok()?)?);
+        family.into_iter().find(has_bad_source).map(|record| record.name.to_string())
+    }
+
+    /// Changes the family of a volume that this node serves.
+    pub async fn set_mirror(&self, request: SetMirrorRequest, peer: OtherCopy) -> Result<Plan, Refusal> {
         let is_on = request.mirrored.ok_or_else(|| Refusal::Invalid(message!("mirror-setting-missing")))?;
         let (volume, redundancy): (VolumeName, _) =
             (request.name.parse()?, if is_on { Redundancy::Mirrored } else { Redundancy::Local });
@@ -63,7 +82,7 @@ impl Volumes {
         &self,
         family: &[&VolumeRecord],
         is_on: bool,
-        peer: Option<Pool>,
+        peer: OtherCopy,
     ) -> Result<Vec<Message>, Refusal> {
         let (report, outlook, node) =
             (self.data_plane.report().await?, self.data_plane.ask_outlook().await?, &self.core.node);
@@ -81,14 +100,10 @@ impl Volumes {
             if !is_on && !has_other_copy && !self.snapshots.forced_volumes(record.name.as_str()).is_empty() {
                 return Err(Refusal::Impossible(message!("mirror-off-after-force", volume = record.name)));
             }
-            // Neither node can read the bad sectors of a migration's source.
-            let has_bad_source = self
-                .core
-                .state()
-                .migrations()
-                .get(&record.id)
-                .is_some_and(|own| own.is_active() && own.has_unreadable_blocks());
-            if has_other_copy && !has_bad_source && outlook.damage.iter().any(|own| own.volume == record.id) {
+            let is_bad_source = |own: &VolumeDamage| {
+                peer.migrated.iter().any(|theirs| theirs.volume == record.name.as_str() && is_unreadable_too(own, theirs))
+            };
+            if has_other_copy && outlook.damage.iter().any(|own| own.volume == record.id && !is_bad_source(own)) {
                 return Err(Refusal::Impossible(message!("mirror-copy-damaged", volume = record.name, node)));
             }
             stored_bytes += outlook.stored_bytes(served);
@@ -96,7 +111,7 @@ impl Volumes {
         }
         let (volumes, size) =
             (Vec::from_iter(family.iter().map(|own| own.name.as_str())).join(", "), show(stored_bytes));
-        let effect = match peer {
+        let effect = match peer.pool {
             _ if !is_on => message!("mirror-plan-off", size, node),
             None => return Err(Refusal::Impossible(message!("mirror-other-pool-unavailable"))),
             Some(pool) => {
@@ -147,4 +162,45 @@ impl Volumes {
     }
 }
 
+/// Whether the other node cannot read any of this data either.
+fn is_unreadable_too(own: &VolumeDamage, theirs: &Verification) -> bool {
+    // The last range of a full list includes readable blocks.
+    let mut exact = theirs.problems.iter().filter(|it| it.kind == "unreadable" && it.ranges.len() < MAX_RANGES);
+    !own.is_in_map
+        && exact.any(|theirs| {
+            let is_covered = |blocks: &std::ops::Range<u64>| {
+                let [start, end] = [blocks.start, blocks.end].map(|block| block * BLOCK_SIZE as u64);
+                theirs.ranges.iter().any(|it| it.offset_bytes <= start && end - it.offset_bytes <= it.length_bytes)
+            };
+            own.data.ranges.iter().all(is_covered)
+                && (theirs.current || !own.data.is_current)
+                && own.data.snapshots.iter().all(|name| theirs.snapshots.contains(name))
+        })
+}
+
 const INTERVAL: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_node::damage::AffectedData;
+    use gemel_rpc::management::{ByteRange, VolumeProblem};
+
+    #[test]
+    fn a_bad_source_excuses_only_what_the_other_copy_lacks_too() {
+        let own = |blocks: &[u64], is_current, is_in_map| {
+            let ranges = blocks.iter().map(|block| *block..block + 1).collect();
+            VolumeDamage { volume: VolumeId(1), is_in_map, data: AffectedData { ranges, is_current, ..Default::default() } }
+        };
+        let theirs = |count| {
+            let ranges = vec![ByteRange { offset_bytes: 8192, length_bytes: 8192 }; count];
+            let problems = vec![VolumeProblem { kind: "unreadable".into(), ranges, ..Default::default() }];
+            Verification { problems, ..Default::default() }
+        };
+        assert!(is_unreadable_too(&own(&[2, 3], false, false), &theirs(1)));
+        assert!(!is_unreadable_too(&own(&[2], false, false), &theirs(MAX_RANGES)));
+        for needed in [own(&[2, 4], false, false), own(&[1], false, false), own(&[2], true, false), own(&[2], false, true)] {
+            assert!(!is_unreadable_too(&needed, &theirs(1)), "{needed:?}");
+        }
+    }
+}
