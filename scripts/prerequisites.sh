@@ -1,6 +1,6 @@
 #!/bin/sh
 # Lists and installs the missing Debian packages that a make target needs.
-# Usage: prerequisites.sh demo|site|test|full|bench|cost|deb|deny|api|python
+# Usage: prerequisites.sh demo|site|test|full|bench|cost|deb|release|deny|api|python
 #
 # No installed package is removed. Where QEMU's iSCSI module cannot be added to the installed QEMU, Debian's qemu-utils
 # and the module are unpacked below target/tools/ and used from there.
@@ -49,6 +49,10 @@ if [ "$1" = api ] || [ "$1" = python ]; then
     python3 -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"
 elif [ "$1" = cost ]; then
     need valgrind valgrind
+elif [ "$1" = release ]; then
+    need apt-ftparchive apt-utils
+    need gpg gnupg
+    need python3 python3
 elif [ "$1" = deb ]; then
     # For a clean test system, its network, an initiator, an HTTP client, and a mail server with a certificate.
     need mmdebstrap mmdebstrap
@@ -90,6 +94,8 @@ elif [ "$1" != demo ] && [ "$1" != site ]; then
     /usr/bin/perl -MJSON -e 1 2>/dev/null || missing="$missing libjson-perl"
     # The array that is migrated from, and the benchmarks' peer. The tests run the program directly.
     need tgtd tgt
+    # For the backup guide.
+    need borg borgbackup
     # A mail server for alerts.
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || missing="$missing python3-aiosmtpd"
 fi
@@ -137,14 +143,14 @@ if [ "$1" = api ] && [ ! -x target/tools/schemathesis/bin/schemathesis ]; then
     target/tools/schemathesis/bin/pip install --quiet schemathesis==4.32.5
 fi
 
-# The linter and the type checker for scripts/shapes.
-if [ "$1" = python ] && [ ! -x target/tools/python-lint/bin/mypy ]; then
-    echo "prerequisites: installing ruff and mypy into target/tools/python-lint"
+# The linters and the type checker for the Python scripts and the Ansible role.
+if [ "$1" = python ] && [ ! -x target/tools/python-lint/bin/ansible-lint ]; then
+    echo "prerequisites: installing ruff, mypy and ansible-lint into target/tools/python-lint"
     python3 -m venv target/tools/python-lint
-    target/tools/python-lint/bin/pip install --quiet ruff==0.17.8 mypy==2.5.0
+    target/tools/python-lint/bin/pip install --quiet ruff==0.17.8 mypy==2.5.0 ansible-lint==25.1.3 ansible-core==2.18.2
 fi
 
-case "$1" in demo | site | cost | deb | api | python) exit 0 ;; esac
+case "$1" in demo | site | cost | deb | release | api | python) exit 0 ;; esac
 
 [ "$1" != test ] || cargo_tool cargo-nextest
 

@@ -65,3 +65,52 @@ groups:
         annotations:
           summary: "Write latency p99 of {{ $labels.volume }} is above 134 ms"
           description: "Check for a slow disk, a resync or a full pool: gemel status, gemel disk list."
+      - alert: GemelSpaceLow
+        expr: max by (job) (gemel_check_state{check="space"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A pool or a quota is filling up"
+          description: "See pool-filling and volume-quota in docs/manual/runbook.md."
+      - alert: GemelPathMissing
+        expr: max by (job) (gemel_check_state{check="paths"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A host lacks a path, or was turned away"
+          description: "Run gemel host list, and gemel initiator check on the host."
+      - alert: GemelSnapshotLate
+        expr: max by (job) (gemel_check_state{check="snapshots"}) > 0 or max by (job, volume) (gemel_snapshot_age_seconds) > 8 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Scheduled snapshots fail or are old {{ $labels.volume }}"
+          description: "See snapshot-failed and policy-failed in docs/manual/runbook.md."
+      - alert: GemelReplicaLate
+        expr: max by (job) (gemel_check_state{check="replication"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica is older than its objective, or its replication has failed"
+          description: "Run gemel replication list."
+      - alert: GemelScrubLate
+        expr: gemel_check_state{check="scrub"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scrub of {{ $labels.instance }} is overdue, or data is damaged"
+          description: "Run gemel status and gemel pool scrub status."
+      - alert: GemelClockWrong
+        expr: abs(gemel_time_seconds - timestamp(gemel_time_seconds)) > 30
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from that of Prometheus"
+          description: "Schedules and recovery points go by this clock. Check NTP on both machines."
+      - alert: GemelExpiry
+        expr: max by (job) (gemel_check_state{check="expiry"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate or an API token expires soon"
+          description: "See certificate-expires and token-expires in docs/manual/runbook.md."

@@ -751,3 +751,5 @@ mirror-off-after-force = the primary of volume { $volume } was forced, so the ot
 pairing-state-outdated = the pool has volume { $volume } as mirrored, so the state directory is from before `gemel cluster pair`. Restore a newer one, or join this machine to the pair again
 action-rejoin-member = if { $member } has missed a change of the certificate authority, make a token with `gemel cluster token`, run `gemel cluster rejoin` there, and restart it
 rotation-finished = the certificate authority is replaced, and the old one is refused
+status-no-recipient = this cluster alerts no one, so a failure can go unnoticed
+action-add-recipient = add a recipient with `gemel alert add mail` or `gemel alert add webhook`

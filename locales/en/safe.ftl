@@ -77,3 +77,4 @@ safe-policy-failed = The volumes and their earlier snapshots are unaffected.
 safe-migrating = all that hosts have written to the volume, and all that is copied. The rest is only on the source.
 safe-migration-stopped = all that hosts have written to the volume. Reads of uncopied data wait or fail.
 safe-ca-rotation = all data. Members with a certificate of the old authority are still accepted.
+safe-no-recipient = all data.

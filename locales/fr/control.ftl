@@ -750,3 +750,5 @@ mirror-off-after-force = le primaire du volume { $volume } a été forcé ; l’
 pairing-state-outdated = le pool a le volume { $volume } en miroir : le répertoire d’état date donc d’avant `gemel cluster pair`. Restaurez-en un plus récent, ou faites à nouveau adhérer cette machine à la paire
 action-rejoin-member = si { $member } a manqué un changement d’autorité de certification, créez un jeton avec `gemel cluster token`, lancez-y `gemel cluster rejoin`, puis redémarrez-le
 rotation-finished = l’autorité de certification est remplacée, et l’ancienne est refusée
+status-no-recipient = ce cluster n’alerte personne : une panne peut passer inaperçue
+action-add-recipient = ajoutez un destinataire avec `gemel alert add mail` ou `gemel alert add webhook`

@@ -77,3 +77,4 @@ safe-policy-failed = Les volumes et leurs instantanés antérieurs ne sont pas t
 safe-migrating = tout ce que les hôtes ont écrit dans le volume et tout ce qui est copié. Le reste n’est que sur la source.
 safe-migration-stopped = tout ce que les hôtes ont écrit dans le volume. Les lectures de données non copiées attendent ou échouent.
 safe-ca-rotation = toutes les données. Les membres munis d’un certificat de l’ancienne autorité sont encore acceptés.
+safe-no-recipient = toutes les données.

@@ -1,5 +1,6 @@
 //! The `gemel` binary: the command line.
 
 fn main() -> std::process::ExitCode {
+    gemel_version::register();
     gemel_setup::run_command_line()
 }

@@ -60,4 +60,24 @@ flock --shared /run/gemel-initiator/locks/*.exports "$gemel" initiator repair
 is_mapped
 "$gemel" initiator repair
 if is_mapped; then false; fi
+
+# A host that was connected with the defaults of nvme-cli, to two addresses of one node.
+for number in 1 2; do
+    mkdir -p /sys/class/nvme/nvme$number/nvme0c${number}n1
+    cd /sys/class/nvme/nvme$number
+    for setting in hostnqn=nqn.host subsysnqn=nqn.2026-11.io.gemel:main:host:db state=live cntlid=$number ctrl_loss_tmo=600 \
+        address=traddr=192.0.2.$number,trsvcid=4420 nvme0c${number}n1/nsid=1 nvme0c${number}n1/wwid=eui.602676dd9a08551b2fccb4660eec74b5; do
+        echo "${setting#*=}" >"${setting%%=*}"
+    done
+done
+if "$gemel" initiator check >/run/report; then false; fi
+grep 'ctrl_loss_tmo is 600 s' /run/report
+grep 'no working path to a second node' /run/report
+grep 'gemel initiator connect --protocol nvme 192.0.2.1:4420 192.0.2.2:4420' /run/report
+echo 20000 >cntlid
+if "$gemel" initiator check | grep 'second node'; then false; fi
+echo inaccessible >nvme0c2n1/ana_state
+"$gemel" initiator check | grep 'second node'
+echo '/dev/gemel/wal /srv/wal ext4 _netdev' >/etc/fstab
+"$gemel" initiator check | grep 'for /srv/wal, does not exist'
 echo passed

@@ -72,7 +72,7 @@ fn the_guide_restores_what_it_backed_up() {
         server.succeed(&format!("gemel volume export {volume} {volume}.raw"));
         server.succeed(&format!("gemel volume export {volume}-restored - | cmp - {volume}.raw"));
     }
-    server.succeed("test -s main.backup");
+    server.succeed("grep -q 'PRIVATE KEY' main.backup");
 
     // An earlier backup is restored too. Truncated and misplaced streams do not change it.
     let listed = server.succeed("gemel-backup list");
@@ -92,10 +92,14 @@ fn the_guide_restores_what_it_backed_up() {
     server.succeed("gemel volume export earlier - | cmp - earlier.raw");
 
     // Pruning removes the whole of the old chain, and nothing of the new one.
-    server.succeed(full);
+    server.back_up(full);
     let archives = server.succeed("borg list --short");
     let (old_chain, _) = backups[0].split_once('.').unwrap();
     assert!(archives.lines().count() == 3 && !archives.contains(old_chain), "{archives}");
+
+    server.succeed("gemel volume resize db --size 32M; gemel volume export db grown.raw");
+    server.back_up(incremental);
+    server.succeed("gemel-backup restore $(gemel-backup list | tail -n1) db grown; gemel volume export grown - | cmp - grown.raw");
 }
 
 /// A home directory with the guide's script and settings.

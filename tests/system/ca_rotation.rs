@@ -4,9 +4,9 @@ use gemel_peer::authority::Authority;
 use gemel_peer::joining::token::JoinToken;
 use serde_json::Value;
 
-use crate::support::platform::output;
 use crate::cluster_setup::{log_in_by_chap, set_chap};
 use crate::support::host::{Host, Load};
+use crate::support::platform::output;
 use crate::support::service::wait_until;
 use crate::support::site::{Site, gemel, is_secret, succeed};
 

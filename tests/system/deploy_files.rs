@@ -234,14 +234,8 @@ fn multipath_reads_its_configuration() {
     {
         assert!(device.contains(line), "{line} in {text}");
     }
-    // The guide shows the same file.
+    // The guide shows the commands for ESXi as they are shipped.
     let guide = include_str!("../../docs/manual/install.md");
-    let own = read("hosts/multipath-gemel.conf");
-    let lines = own.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.for_each(|line| assert!(guide.contains(line), "{line}"));
-    let own = read("hosts/iscsid-gemel.conf");
-    let lines = own.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.for_each(|line| assert!(guide.contains(line), "{line}"));
     let own = read("hosts/esx-claim-rule.sh");
     let lines = own.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.for_each(|line| assert!(guide.contains(line), "{line}"));

@@ -49,6 +49,7 @@ mod limits;
 mod luns;
 mod migration;
 mod mixed_versions;
+mod monitoring;
 mod negative_login;
 mod negative_session;
 mod nvme;
@@ -86,6 +87,7 @@ mod power;
 #[cfg(target_arch = "x86_64")]
 mod power_cuts;
 mod proxmox;
+mod put_back;
 mod quorum_processes;
 mod real_initiators;
 mod real_initiators_options;

@@ -1,4 +1,4 @@
-//! The most common setup: a Linux host with open-iscsi, dm-multipath and ext4, configured as in docs/manual/install.md. It is
+//! The most common setup: a Linux host with open-iscsi, dm-multipath and ext4, configured as in docs/manual/hosts.md. It is
 //! a virtual machine with Debian's kernel (`scripts/linux-host.sh`). `fstrim` frees space, the host sees a resize, and
 //! killing or isolating the primary loses nothing that `fsync` has confirmed.
 
@@ -10,14 +10,14 @@ use crate::support::rooms::Rooms;
 
 const VOLUME: &str = "vm";
 
-/// Logs in with the commands and files of docs/manual/install.md.
+/// Logs in with the commands and files of docs/manual/hosts.md.
 fn log_in(host: &mut LinuxHost, cluster: &Cluster) {
     let deploy = |file| std::fs::read_to_string(Path::new("deploy/hosts").join(file)).unwrap();
     host.put("/etc/multipath/conf.d/gemel.conf", &deploy("multipath-gemel.conf"));
     host.put("/etc/multipath/conf.d/clusters.conf", "defaults {\nreservation_key file\n}");
     host.put("/etc/iscsi/iscsid.conf", &deploy("iscsid-gemel.conf"));
     host.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.1993-08.org.debian:01:host1");
-    let guide = include_str!("../../docs/manual/install.md");
+    let guide = include_str!("../../docs/manual/hosts.md");
     let (_, commands) = guide.split_once("```sh\nsystemctl enable --now open-iscsi multipathd\n").unwrap();
     // What systemd would start.
     host.run("iscsid\nmultipathd");

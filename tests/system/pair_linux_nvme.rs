@@ -29,8 +29,9 @@ fn connect(cluster: &Cluster, name: &str, options: impl FnOnce(&mut LinuxHost) -
     cluster.administer("a", &["host", "add", name, nqn.trim()]);
     cluster.administer("a", &["access", "allow", VOLUME, &format!("host:{name}"), "--lun", "auto"]);
     let (guide, options) = (include_str!("../../docs/manual/hosts.md"), options(&mut host));
-    for (line, node) in guide.lines().filter(|line| line.starts_with("--transport=tcp")).zip(NODES) {
-        let line = line.replace("192.0.2.1", Rooms::portal(node)).replace("192.0.2.2", Rooms::portal(node));
+    let timeouts = guide.split('`').find(|part| part.starts_with("--keep-alive-tmo=")).unwrap();
+    for node in NODES {
+        let line = format!("--transport=tcp --traddr={} --trsvcid=4420 {timeouts}", Rooms::portal(node));
         host.put("/etc/nvme/discovery.conf", &format!("{line} {options}"));
     }
     host.run(&format!(

@@ -29,10 +29,10 @@ use gemel_base::buffer::BufferPool;
 use gemel_cluster::versions::MIRROR_HEALS_HISTORY;
 use gemel_message::{Message, message};
 use gemel_mirror::{FromReplica, ToReplica};
-use gemel_peer::tls::until_authority_is_replaced;
 use gemel_peer::incoming::ConnectionLimiter;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MIN_REDIAL_DELAY, root_cause};
 use gemel_peer::status;
+use gemel_peer::tls::until_authority_is_replaced;
 use gemel_scsi::forward::message::ToServing;
 
 /// The connections of one listener that have not been admitted or rejected yet.

@@ -21,9 +21,9 @@ use super::{
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
-use gemel_peer::tls::until_authority_is_replaced;
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
 use gemel_peer::status;
+use gemel_peer::tls::until_authority_is_replaced;
 use gemel_scsi::forward::message::FromServing;
 use gemel_threads::IoThreads;
 

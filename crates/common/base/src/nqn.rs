@@ -1,5 +1,8 @@
 //! NVMe Qualified Names (NVMe 1.4 section 7.9) of hosts and subsystems.
 
+/// Each node has its own range of this many controller identifiers, counted from 1. Hosts tell the nodes apart by them.
+pub const CONTROLLER_IDS_OF_NODE: u16 = 0x3ff0;
+
 /// Whether a name is meant as an NQN. The others are iSCSI names.
 #[must_use]
 pub fn is_nqn(name: &str) -> bool {

@@ -1,6 +1,7 @@
 //! What the programs do alike: parsing their arguments, reporting a fatal error and waiting for the signal to stop.
 
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -10,12 +11,26 @@ use gemel_message::Message;
 /// Exit code for a usage error (EX_USAGE).
 pub const USAGE: u8 = 64;
 
+static VERSION: OnceLock<&str> = OnceLock::new();
+
+/// Sets the text of [`version`], once.
+pub fn set_version(text: &'static str) {
+    VERSION.get_or_init(|| text);
+}
+
+/// The version of this program, with its commit if that is known.
+#[must_use]
+pub fn version() -> &'static str {
+    VERSION.get().unwrap_or(&env!("CARGO_PKG_VERSION"))
+}
+
 /// Parses the arguments of this process.
 ///
 /// # Errors
 /// The exit code, after printing the help or a usage error.
 pub fn arguments<A: clap::Parser>() -> Result<A, ExitCode> {
-    A::try_parse().map_err(|message| {
+    let matches = A::command().version(version()).try_get_matches();
+    matches.and_then(|mut matches| A::from_arg_matches_mut(&mut matches)).map_err(|message| {
         let code = if message.use_stderr() { USAGE } else { 0 };
         terminal::print_usage(message);
         ExitCode::from(code)

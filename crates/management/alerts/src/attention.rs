@@ -121,6 +121,8 @@ kinds! {
     MigrationStopped = "migration-stopped",
     /// The certificate authority is being replaced.
     CaRotation = "ca-rotation",
+    /// The cluster sends its alerts to no one.
+    NoRecipient = "no-recipient",
 }
 
 impl Kind {

@@ -39,7 +39,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
     match arguments.noun {
         Noun::Setup(wanted) => setup(wanted).await?,
         Noun::Demo(demo) => demo::run(&demo).await?,
-        Noun::Initiator(wanted) => initiator::run(&wanted, output).await?,
+        Noun::Initiator(wanted) => return initiator::run(&wanted, output).await,
         Noun::Api(wanted) => initiator::call(&wanted, output).await?,
         Noun::Completions { shell } => print(&manual::completions(shell))?,
         Noun::Man { directory } => manual::pages(&directory)?,
@@ -52,6 +52,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
         Noun::Support(SupportVerb::Bundle { file }) => {
             output.one(&support::run(client().await, file).await?, support::Created::text)?
         }
+        Noun::Check(wanted) => return crate::check::run(&wanted, output).await,
         Noun::Status => return status(&mut client().await?, output).await,
         Noun::Cluster(verb) => run_cluster(endpoints, output, verb).await?,
         Noun::Node(verb) => run_node(&mut client().await?, output, verb).await?,
@@ -361,8 +362,11 @@ impl Output {
         self.done_with_text(result, name, &format!("{result} {name}"))
     }
 
-    /// Writes a secret to a new file, and says so.
+    /// Writes a secret to a new file and says so, or to standard output.
     fn save(self, file: &Path, contents: &str) -> Result<(), CliError> {
+        if file == Path::new("-") {
+            return print(contents);
+        }
         cluster::backup::keep(file, contents)?;
         let file = file.display().to_string();
         self.done_with_text("kept", &file, &format!("saved {file}"))

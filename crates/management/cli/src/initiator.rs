@@ -7,7 +7,7 @@ use super::commands::Output;
 use super::error::CliError;
 use super::show::table;
 use gemel_client::{ApiError, ApiOptions, Client, Method, Protocol};
-use gemel_initiator::{Disk, Host, HostError, Machine, Owner, Unattached};
+use gemel_initiator::{Connector, Disk, Host, HostError, Machine, Owner, Report, Unattached};
 use gemel_rpc::size::show as size;
 use gemel_service::terminal;
 
@@ -25,6 +25,23 @@ pub struct InitiatorArguments {
 
 #[derive(Debug, Subcommand)]
 enum InitiatorVerb {
+    /// Connect the volumes that are mapped to this host: now, at each boot, and when a node returns. Needs no API token.
+    Connect {
+        /// The addresses of both nodes, as IP or IP:PORT. They are added to those of earlier calls.
+        #[arg(value_name = "NODE")]
+        nodes: Vec<String>,
+        /// Run as the service.
+        #[arg(long, hide = true, conflicts_with = "nodes")]
+        watch: bool,
+    },
+    /// Check this host's paths, timeouts, multipath and mounts, and say what is wrong. Exits with 1 if something is.
+    Check,
+    #[command(flatten)]
+    WithToken(TokenVerb),
+}
+
+#[derive(Debug, Subcommand)]
+enum TokenVerb {
     /// Register this host, and set up iSCSI and multipath, or NVMe/TCP, for gemel's disks. The first attach also does this.
     Setup {
         /// Also keep this host's LVM away from the disks of guests.
@@ -82,17 +99,57 @@ pub struct ApiArguments {
 }
 
 /// Runs `gemel initiator`.
-pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<(), CliError> {
+pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<u8, CliError> {
+    let machine = &Machine::at("/");
+    let connector = Connector { machine, protocol: arguments.api.protocol.unwrap_or_default() };
+    match &arguments.verb {
+        InitiatorVerb::Connect { watch: true, .. } => {
+            connector.watch(terminal::notice).await.map_err(host_error)?
+        }
+        InitiatorVerb::Connect { nodes, .. } => {
+            for warning in
+                connector.install(&[&nodes[..], &arguments.api.portals].concat()).await.map_err(host_error)?
+            {
+                terminal::notice(&format!("warning: {warning}; the service keeps trying"));
+            }
+            output.one(&machine.check().await, report)?;
+        }
+        InitiatorVerb::Check if !rustix::process::geteuid().is_root() => {
+            return Err(CliError::usage("run this as root"));
+        }
+        InitiatorVerb::Check => {
+            let found = machine.check().await;
+            return output.one(&found, report).map(|()| u8::from(!found.problems.is_empty()));
+        }
+        InitiatorVerb::WithToken(verb) => run_with_token(arguments, verb, output).await?,
+    }
+    Ok(0)
+}
+
+fn report(found: &Report) -> String {
+    let rows = found.disks.iter().map(|(disk, portals)| vec![disk.clone(), portals.join(", ")]);
+    let disks = if found.disks.is_empty() { String::new() } else { table(&["DISK", "PATHS"], rows) + "\n" };
+    let problems = String::from_iter(
+        found.problems.iter().map(|own| format!("problem: {}\n  -> {}\n", own.message, own.action)),
+    );
+    disks + if problems.is_empty() { "No problem was found.\n" } else { &problems }
+}
+
+async fn run_with_token(
+    arguments: &InitiatorArguments,
+    verb: &TokenVerb,
+    output: Output,
+) -> Result<(), CliError> {
     let (settings, machine) = (arguments.api.settings().map_err(api_error)?, Machine::at("/"));
-    if matches!(arguments.verb, InitiatorVerb::Repair) && !machine.has_sessions() {
+    if matches!(verb, TokenVerb::Repair) && !machine.has_sessions() {
         return output.done_with_text("repaired", "", "no volume is attached");
     }
     let name = arguments.name.clone().unwrap_or_else(Machine::name);
     let host = Host::open(&settings, machine.clone(), &name).await.map_err(host_error)?;
     // LVM would find a volume group both in a namespace and in the device on top.
     let has_namespaces = settings.protocol == Protocol::Nvme;
-    match &arguments.verb {
-        InitiatorVerb::Setup { guest } => {
+    match verb {
+        TokenVerb::Setup { guest } => {
             host.prepare().await.map_err(host_error)?;
             hide_from_lvm(&machine, *guest || has_namespaces).await;
             host.register().await.map_err(host_error)?;
@@ -100,7 +157,7 @@ pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<(), C
                 format!("host       {}\ninitiator  {}\n", own.host, own.initiator)
             })
         }
-        InitiatorVerb::Attach { volume, read_only, guest, link } => {
+        TokenVerb::Attach { volume, read_only, guest, link } => {
             hide_from_lvm(&machine, *guest || has_namespaces).await;
             let owner = if *guest { Owner::Guest } else { Owner::Host };
             let mut disk = host.attach(volume.trim(), *read_only, owner).await.map_err(host_error)?;
@@ -110,11 +167,11 @@ pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<(), C
             warn(&disk);
             output.one(&disk, |disk| format!("{}\n", disk.device.display()))
         }
-        InitiatorVerb::Detach { volume } => {
+        TokenVerb::Detach { volume } => {
             host.detach(volume.trim()).await.map_err(host_error)?;
             output.done("detached", volume)
         }
-        InitiatorVerb::Grow { volume } => match host.grow(volume.trim()).await.map_err(host_error)? {
+        TokenVerb::Grow { volume } => match host.grow(volume.trim()).await.map_err(host_error)? {
             Some(disk) => {
                 warn(&disk);
                 output.one(&disk, |disk| format!("{} has {}\n", disk.volume, size(disk.size_bytes)))
@@ -125,8 +182,8 @@ pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<(), C
                 &format!("{volume} is not attached to this host"),
             ),
         },
-        InitiatorVerb::List => output.list(&host.disks().await.map_err(host_error)?, disks),
-        InitiatorVerb::Repair => match host.repair(Unattached::Unmap).await.map_err(host_error)?[..] {
+        TokenVerb::List => output.list(&host.disks().await.map_err(host_error)?, disks),
+        TokenVerb::Repair => match host.repair(Unattached::Unmap).await.map_err(host_error)?[..] {
             [] => output.done("repaired", &host.identity().host),
             ref problems => Err(CliError::Local(problems.join("\n"))),
         },

@@ -11,6 +11,7 @@ mod access;
 mod alert;
 mod args;
 mod bench;
+mod check;
 pub mod client;
 pub mod cluster;
 mod commands;
@@ -71,6 +72,10 @@ pub type RunSetup = fn(SetupArguments) -> LocalBoxFuture<'static, Result<(), Cli
 pub fn run(setup: RunSetup) -> ExitCode {
     let arguments = match program::arguments::<args::Arguments>() {
         Ok(arguments) => arguments,
+        Err(code) if code != ExitCode::SUCCESS && is_check() => {
+            let _ = commands::print("GEMEL UNKNOWN - invalid arguments: see gemel check --help\n");
+            return ExitCode::from(check::UNKNOWN);
+        }
         Err(code) => return code,
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -88,4 +93,9 @@ pub fn run(setup: RunSetup) -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// Whether an invalid command line is meant for the monitoring plugin, which has exit codes of its own.
+fn is_check() -> bool {
+    std::env::args_os().skip(1).find(|word| word != "--json").is_some_and(|word| word == "check")
 }

@@ -89,7 +89,7 @@ pub async fn run(connected: Result<Client, CliError>, file: Option<PathBuf>) -> 
 
 impl Bundle {
     async fn gather(&mut self, connected: Result<Client, CliError>) -> Result<(), CliError> {
-        self.add("version.txt", &format!("gemel {}\n", env!("CARGO_PKG_VERSION")))?;
+        self.add("version.txt", &format!("gemel {}\n", gemel_service::program::version()))?;
         match connected {
             Ok(mut client) => self.add_cluster(&mut client).await?,
             Err(error) => self.add_missing("cluster", &error.to_string())?,

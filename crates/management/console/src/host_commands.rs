@@ -103,8 +103,10 @@ fn steps(kind: &str, volume: &Volume, target: &str, portals: &[String]) -> Optio
                  multipathd reconfigure\n"
             );
             let find = format!(
-                "{}\n# Must show a path to each node. The disk is {device}\nmultipath -ll {wwid}\n",
-                log_in(target, portals)
+                "{}\n# Must show a path to each node. The disk is {device}\nmultipath -ll {wwid}\n\n\
+                 # With gemel-tools, this also adds a path that was down at boot:\n# gemel initiator connect '{}'\n",
+                log_in(target, portals),
+                portals.join("' '")
             );
             let format = format!(
                 "# The plugin gemel-proxmox needs none of these steps, and gives each virtual disk its own volume.\n\
@@ -187,27 +189,15 @@ fn nvme_steps(
             note("The nodes do not listen for NVMe/TCP. Set nvme.portals in gemeld.toml on both.")
         }
         "linux" | "proxmox" => {
-            let add = each(&|(host, port)| {
-                format!(
-                    "LINE='--transport=tcp --traddr={host} --trsvcid={port} {NVME_SETTINGS}'\n\
-                     grep -qsxF -- \"$LINE\" /etc/nvme/discovery.conf || echo \"$LINE\" >> /etc/nvme/discovery.conf"
-                )
-            });
-            let prepare = format!(
-                "# Needs nvme-cli.\necho nvme-tcp > /etc/modules-load.d/nvme-tcp.conf\nmodprobe nvme-tcp\n\
-                 {add}systemctl enable nvmf-autoconnect\n"
-            );
             let device = format!("/dev/disk/by-id/nvme-{id}");
             let find = format!(
-                "nvme connect-all\nudevadm settle\n\n# Must show a path to each node.\nnvme list-subsys $(readlink -f {device})\n"
+                "# Needs nvme-cli and gemel-tools. The disk is {device}\ngemel initiator connect --protocol nvme '{}'\n",
+                portals.join("' '")
             );
             let format = format!(
                 "vgcreate {name} {device}\npvesm add lvm {name} --vgname {name} --shared 1 --content images\n"
             );
-            [(ONCE, prepare), (EACH_HOST, find)]
-                .into_iter()
-                .chain((kind == "proxmox").then_some((ONE_HOST, format)))
-                .collect()
+            [(EACH_HOST, find)].into_iter().chain((kind == "proxmox").then_some((ONE_HOST, format))).collect()
         }
         "esxi" => {
             let connect = each(&|(host, port)| {
@@ -223,9 +213,6 @@ fn nvme_steps(
         _ => note(&format!("This kind of host needs iSCSI: gemel volume set {name} --protocol iscsi")),
     }
 }
-
-/// As in docs/manual/hosts.md.
-const NVME_SETTINGS: &str = "--keep-alive-tmo=2 --reconnect-delay=2 --ctrl-loss-tmo=-1";
 
 /// Logs open-iscsi in at the portals where it has no session yet, and scans for new LUNs.
 fn log_in(target: &str, portals: &[String]) -> String {
@@ -279,12 +266,11 @@ mod tests {
             let text: String =
                 steps(kind, &nvme, "nqn.x", &portals).unwrap().into_iter().map(|step| step.1).collect();
             assert!(
-                ["192.0.2.1 ", "2001:db8::2 ", "eui.6abc"].iter().all(|part| text.contains(part)),
+                ["192.0.2.1", "2001:db8::2", "eui.6abc"].iter().all(|part| text.contains(part)),
                 "{text}"
             );
             assert!(std::process::Command::new("sh").args(["-n", "-c", &text]).status().unwrap().success());
         }
-        assert!(include_str!("../../../../docs/manual/hosts.md").contains(NVME_SETTINGS));
         assert_eq!(steps("", &volume, "", &[]), None);
     }
 }

@@ -9,7 +9,7 @@ use gemel_node::engine::{
 };
 use gemel_rpc::json::name;
 use gemel_rpc::management::{
-    Health, NodeState, ReadCache, Replication, Severity, Status, VolumeState, WitnessState,
+    Checks, Health, NodeState, ReadCache, Replication, Severity, Status, VolumeState, WitnessState,
 };
 use gemel_volume::statistics::{OperationKind, OperationStatistics};
 
@@ -29,6 +29,26 @@ pub fn page(report: &EngineReport, status: &Status) -> String {
 #[must_use]
 pub fn compact_page(report: &EngineReport, status: &Status) -> String {
     render(report, status, true)
+}
+
+/// The checks, and those of their measurements that the page lacks.
+pub(crate) fn checks(checks: &Checks) -> String {
+    let mut page = Page::default();
+    let states = checks.checks.iter().map(|check| (vec![label("check", &check.name)], check.state.into()));
+    page.gauge("gemel_check_state", "0 ok, 1 warning, 2 critical, as in `gemel check`.", states);
+    page.gauge("gemel_time_seconds", "The node's clock.", unlabelled(checks.time_ms / 1000));
+    for (name, subject, help) in [
+        ("snapshot_age_seconds", Some("volume"), "Age of the newest snapshot of a volume with a schedule."),
+        ("scrub_age_seconds", None, "Time since the last complete scrub."),
+        ("token_left_seconds", None, "Time until the next API token expires."),
+        ("alert_recipients", None, "Recipients of alerts by mail or webhook."),
+    ] {
+        let own = checks.measurements.iter().filter(|own| own.name == name);
+        let series =
+            own.map(|own| (Vec::from_iter(subject.map(|subject| label(subject, &own.about))), own.value));
+        page.gauge(&format!("gemel_{name}"), help, series);
+    }
+    page.text
 }
 
 fn render(report: &EngineReport, status: &Status, is_compact: bool) -> String {

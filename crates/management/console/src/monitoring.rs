@@ -10,6 +10,7 @@ use super::Console;
 use super::rest::bearer;
 use super::visitor::Visitor;
 use crate::metrics;
+use gemel_control::control::grade;
 use gemel_rpc::json::name;
 use gemel_rpc::management::Health;
 
@@ -36,9 +37,13 @@ pub async fn metrics(
         }
         Ok(report) => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
-            let status = console.control.monitor.status_by(&report);
+            let monitor = &console.control.monitor;
+            let status = monitor.status_by(&report);
+            let own = monitor.own_measurements(&status, &console.control.config).await;
+            let checks = grade(&status, [own, monitor.cluster_measurements(&status)].concat(), None);
             let page = if is_compact { metrics::compact_page } else { metrics::page };
-            ([(header::CONTENT_TYPE, kind)], page(&report, &status)).into_response()
+            ([(header::CONTENT_TYPE, kind)], page(&report, &status) + &metrics::checks(&checks))
+                .into_response()
         }
         Err(refusal) => (StatusCode::SERVICE_UNAVAILABLE, refusal.to_string()).into_response(),
     }

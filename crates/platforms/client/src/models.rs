@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct Caller {
@@ -116,4 +116,30 @@ pub struct Portal {
     pub address: std::net::SocketAddr,
     pub prefix: Option<u8>,
     pub preferred: bool,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Checks {
+    pub cluster: String,
+    pub time_ms: u64,
+    pub checks: Vec<Check>,
+    pub measurements: Vec<Measurement>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Check {
+    pub name: String,
+    pub state: u8,
+    pub problems: Vec<String>,
+    pub notices: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Measurement {
+    pub check: String,
+    pub name: String,
+    pub about: String,
+    pub value: u64,
+    pub warning: Option<u64>,
+    pub critical: Option<u64>,
 }

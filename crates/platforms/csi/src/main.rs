@@ -1,5 +1,6 @@
 //! The `gemel-csi` binary.
 
 fn main() -> std::process::ExitCode {
+    gemel_version::register();
     gemel_csi::run()
 }

@@ -54,12 +54,22 @@ pub fn short_name(text: &str, max: usize) -> String {
     if stem.is_empty() { digest } else { format!("{stem}-{digest}") }
 }
 
+/// Whether an initiator name is that of an [`Identity`].
+pub(crate) fn is_managed(initiator: &str) -> bool {
+    [INITIATOR_PREFIX, NVME_PREFIX].iter().any(|prefix| initiator.starts_with(prefix))
+}
+
+/// Whether a target or subsystem is a gemel cluster's.
+pub(crate) fn is_gemel(target: &str) -> bool {
+    ["iqn.2026-11.io.gemel:", "nqn.2026-11.io.gemel:"].iter().any(|prefix| target.starts_with(prefix))
+}
+
 fn digest(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..6])
 }
 
-pub(crate) const INITIATOR_PREFIX: &str = "iqn.2026-11.io.gemel.host:";
-pub(crate) const NVME_PREFIX: &str = "nqn.2026-11.io.gemel.host:";
+const INITIATOR_PREFIX: &str = "iqn.2026-11.io.gemel.host:";
+const NVME_PREFIX: &str = "nqn.2026-11.io.gemel.host:";
 
 #[cfg(test)]
 mod tests {

@@ -58,7 +58,11 @@ impl Host {
             ("node.session.auth.username_in", TARGET_USER),
             ("node.session.auth.password_in", &placeholders.outgoing),
         ];
-        let settings = SETTINGS.into_iter().chain(secrets).flat_map(|(key, value)| ["-n", key, "-v", value]);
+        let settings = SETTINGS
+            .into_iter()
+            .chain(TIMEOUTS)
+            .chain(secrets)
+            .flat_map(|(key, value)| ["-n", key, "-v", value]);
         if self.node(target, portal, &[], &[]).await.is_err() {
             self.node(target, portal, &["-o", "new"], &[]).await?;
         }
@@ -108,13 +112,16 @@ fn files(path: &Path) -> Vec<PathBuf> {
 
 /// Where the distributions' builds of open-iscsi keep their records.
 const RECORDS: [&str; 2] = ["/etc/iscsi/nodes", "/var/lib/iscsi/nodes"];
-const SETTINGS: [(&str, &str); 10] = [
+const SETTINGS: [(&str, &str); 5] = [
     ("node.startup", "manual"),
     ("node.conn[0].startup", "manual"),
     // A disk appears only when it is attached, under its lock.
     ("node.session.scan", "manual"),
     ("node.session.auth.authmethod", "CHAP"),
     ("node.session.nr_sessions", "1"),
+];
+
+pub(crate) const TIMEOUTS: [(&str, &str); 5] = [
     ("node.session.initial_login_retry_max", "1"),
     ("node.conn[0].timeo.login_timeout", "5"),
     // As in deploy/hosts/iscsid-gemel.conf.
@@ -124,5 +131,5 @@ const SETTINGS: [(&str, &str); 10] = [
 ];
 
 /// Exit codes of iscsiadm.
-const SESSION_EXISTS: i32 = 15;
-const NO_RECORDS: i32 = 21;
+pub(crate) const SESSION_EXISTS: i32 = 15;
+pub(crate) const NO_RECORDS: i32 = 21;

@@ -1,6 +1,8 @@
 //! The host's side of a volume on Linux: logging in with open-iscsi, scanning one LUN, multipath, growing and detaching.
 //! With NVMe/TCP, a session is a controller, and a linear device takes the place of the multipath device (`nvme`).
 //!
+//! [`Connector`] is for volumes that an administrator maps. The rest is about [`Host`], which maps its own.
+//!
 //! It keeps no state of its own. The array says which LUNs the host has, and sysfs says which disks exist, so every
 //! operation can be repeated after a crash at any step. It logs in under an initiator name of its own, and so leaves the
 //! host's other sessions and disks alone.
@@ -11,6 +13,8 @@
 //! - A LUN number is released only while the host has no disk at it.
 
 mod attach;
+mod check;
+mod connect;
 mod detach;
 mod identity;
 mod iscsi;
@@ -31,6 +35,8 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 
+pub use self::check::{Problem, Report};
+pub use self::connect::Connector;
 pub use self::identity::{Identity, short_name};
 pub use self::machine::{Machine, run};
 pub use self::repair::Unattached;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use crate::HostError;
-use crate::identity::{INITIATOR_PREFIX, NVME_PREFIX};
+use crate::identity::is_managed;
 use crate::sysfs::Sysfs;
 
 /// A Linux machine.
@@ -34,9 +34,7 @@ impl Machine {
     /// Whether it has a session that this crate has made, with any cluster.
     #[must_use]
     pub fn has_sessions(&self) -> bool {
-        self.sysfs()
-            .initiators()
-            .any(|name| [INITIATOR_PREFIX, NVME_PREFIX].iter().any(|prefix| name.starts_with(prefix)))
+        self.sysfs().initiators().any(|name| is_managed(&name))
     }
 
     pub(crate) fn has_systemd(&self) -> bool {
@@ -50,6 +48,11 @@ impl Machine {
     /// Where one of its files is.
     pub(crate) fn path(&self, path: impl AsRef<Path>) -> PathBuf {
         self.root.join(path.as_ref().strip_prefix("/").unwrap_or(path.as_ref()))
+    }
+
+    /// The text of one of its files; empty if that cannot be read.
+    pub(crate) fn read(&self, path: &str) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.path(path)).unwrap_or_default()).into_owned()
     }
 
     /// Runs one of its programs, which must succeed, and returns the output.
@@ -118,6 +121,7 @@ fn package_of(program: &str) -> &'static str {
     match program {
         "iscsiadm" => "; install open-iscsi (RHEL: iscsi-initiator-utils) on the host",
         "multipath" | "multipathd" => "; install multipath-tools (RHEL: device-mapper-multipath) on the host",
+        "nvme" => "; install nvme-cli on the host",
         "dmsetup" => "; install dmsetup (RHEL: device-mapper) on the host",
         _ => "",
     }

@@ -90,4 +90,4 @@ const FILE: &str = "/etc/multipath.conf";
 const HEAD: &str = "# Written by gemel, because there was none. See also /etc/multipath/conf.d.\n";
 const SETTING: &str =
     "    # Added by gemel: take only the disks in /etc/multipath/wwids.\n    find_multipaths strict";
-const OWN_WWIDS: &str = "3602676d";
+pub(crate) const OWN_WWIDS: &str = "3602676d";

@@ -83,4 +83,4 @@ impl Host {
 
 pub(crate) const FABRICS: &str = "/dev/nvme-fabrics";
 /// As in docs/manual/hosts.md.
-const SETTINGS: &str = "keep_alive_tmo=2,reconnect_delay=2,ctrl_loss_tmo=-1";
+pub(crate) const SETTINGS: &str = "keep_alive_tmo=2,reconnect_delay=2,ctrl_loss_tmo=-1";

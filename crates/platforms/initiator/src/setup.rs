@@ -41,16 +41,14 @@ impl Machine {
     }
 
     pub(crate) async fn prepare_nvme(&self) -> Result<(), HostError> {
-        let read = |path| std::fs::read_to_string(self.path(path)).unwrap_or_default();
-        let is_current =
-            || read(NVME_APPLIED_FILE) == NVME_UDEV_RULES && read(NVME_UDEV_FILE) == NVME_UDEV_RULES;
+        let is_current = || {
+            self.read(NVME_APPLIED_FILE) == NVME_UDEV_RULES && self.read(NVME_UDEV_FILE) == NVME_UDEV_RULES
+        };
         if is_current() {
             return Ok(());
         }
         let _lock = self.lock("setup", FlockOperation::NonBlockingLockExclusive).await?;
-        if !self.path("/sys/module/nvme_tcp").exists() {
-            self.run(&["modprobe", "nvme-tcp"]).await?;
-        }
+        self.load_nvme().await?;
         self.run(&["dmsetup", "version"]).await?;
         // Reading the file lists the options that the kernel knows. Each read returns them again.
         let mut options = [0; 4096];
@@ -62,14 +60,22 @@ impl Machine {
                 "this kernel has no NVMe authentication (CONFIG_NVME_HOST_AUTH): use a newer one, or iSCSI";
             return Err(HostError::Local(reason.to_owned()));
         }
-        if read("/sys/module/nvme_core/parameters/multipath").trim() != "Y" {
-            let reason =
-                "this kernel's NVMe multipath is off: boot it with nvme_core.multipath=Y, or use iSCSI";
-            return Err(HostError::Local(reason.to_owned()));
-        }
         self.install(NVME_UDEV_FILE, NVME_UDEV_RULES)?;
         self.run(&["udevadm", "control", "--reload"]).await?;
         self.install(NVME_APPLIED_FILE, NVME_UDEV_RULES).map(drop)
+    }
+
+    pub(crate) async fn load_nvme(&self) -> Result<(), HostError> {
+        if !self.path("/sys/module/nvme_tcp").exists() {
+            self.run(&["modprobe", "nvme-tcp"]).await?;
+        }
+        self.check_nvme_multipath()
+    }
+
+    pub(crate) fn check_nvme_multipath(&self) -> Result<(), HostError> {
+        let reason = "this kernel's NVMe multipath is off: boot it with nvme_core.multipath=Y, or use iSCSI";
+        let is_on = self.read("/sys/module/nvme_core/parameters/multipath").trim() == "Y";
+        is_on.then_some(()).ok_or_else(|| HostError::Local(reason.to_owned()))
     }
 
     /// Keeps the host's LVM from seeing the volume groups of guests. Does nothing on a host without LVM.

@@ -2,10 +2,12 @@
 //!
 //! Reading never waits for a disk. Writing can, so it runs on a thread of its own, with a timeout.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::identity::{is_gemel, is_managed};
 use crate::machine::file_error;
 use crate::sessions::Chap;
 use crate::{HostError, PROTOCOLS, map_uuid};
@@ -20,7 +22,7 @@ pub(crate) struct Session {
     pub(crate) target: String,
     pub(crate) portal: Option<SocketAddr>,
     pub(crate) is_logged_in: bool,
-    protocol: Protocol,
+    pub(crate) protocol: Protocol,
     directory: PathBuf,
 }
 
@@ -79,6 +81,24 @@ impl Sysfs {
         entries(&self.0.join("class/iscsi_session"))
             .filter_map(|(_, session)| read(&session, "initiatorname"))
             .chain(entries(&self.0.join("class/nvme")).filter_map(|(_, own)| read(&own, "hostnqn")))
+    }
+
+    /// The sessions with gemel targets, each with whether [`crate::Host`] manages it.
+    pub(crate) fn all_sessions(&self) -> Vec<(Session, bool)> {
+        let of_initiator = |name: String| {
+            let own = self.sessions(&name).into_iter().filter(|session| is_gemel(&session.target));
+            own.map(move |session| (session, is_managed(&name)))
+        };
+        BTreeSet::from_iter(self.initiators()).into_iter().flat_map(of_initiator).collect()
+    }
+
+    /// A block device, and all that it is a partition of or is built on.
+    pub(crate) fn stack(&self, name: &str) -> Vec<String> {
+        let directory = self.0.join("class/block").join(name);
+        let whole = read(&directory, "partition")
+            .and_then(|_| Some(directory.canonicalize().ok()?.parent()?.file_name()?.to_str()?.to_owned()));
+        let below = paths(&directory).into_iter().chain(whole).flat_map(|name| self.stack(&name));
+        [name.to_owned()].into_iter().chain(below).collect()
     }
 
     pub(crate) fn sessions(&self, initiator: &str) -> Vec<Session> {
@@ -146,6 +166,17 @@ impl Sysfs {
 }
 
 impl Session {
+    /// An attribute of the session or its connection.
+    pub(crate) fn setting(&self, name: &str) -> Option<String> {
+        let connection =
+            self.directory.ancestors().nth(2)?.join(format!("iscsi_connection/connection{}:0", self.id));
+        read(&self.directory, name).or_else(|| read(&connection, name))
+    }
+
+    pub(crate) async fn set(&self, name: &str, value: &str) -> Result<(), HostError> {
+        write(self.directory.join(name), value.to_owned()).await
+    }
+
     pub(crate) fn devices(&self) -> Vec<Device> {
         if self.protocol == Protocol::Nvme {
             return entries(&self.directory).filter_map(namespace).collect();
@@ -186,6 +217,14 @@ impl Session {
 
     /// Looks for one LUN, and for no other. A controller looks for all its namespaces, in the background.
     pub(crate) async fn scan(&self, lun: u16) -> Result<(), HostError> {
+        self.scan_for(&if lun < 256 { u64::from(lun) } else { u64::from(lun) | FLAT_SPACE }.to_string()).await
+    }
+
+    pub(crate) async fn scan_all(&self) -> Result<(), HostError> {
+        self.scan_for("-").await
+    }
+
+    async fn scan_for(&self, number: &str) -> Result<(), HostError> {
         if self.protocol == Protocol::Nvme {
             return write(self.directory.join("rescan_controller"), "1".to_owned()).await;
         }
@@ -193,7 +232,6 @@ impl Session {
         let session = self.directory.join("device").canonicalize().map_err(gone)?;
         let host = session.parent().unwrap_or(&session);
         let file = host.join("scsi_host").join(host.file_name().unwrap_or_default()).join("scan");
-        let number = if lun < 256 { u64::from(lun) } else { u64::from(lun) | FLAT_SPACE };
         write(file, format!("- - {number}")).await
     }
 }
@@ -213,6 +251,11 @@ impl Device {
     /// `MAJOR:MINOR`.
     pub(crate) fn number(&self) -> Option<String> {
         read(self.block.as_ref()?, "dev")
+    }
+
+    /// Whether NVMe's multipath would use it.
+    pub(crate) fn is_accessible(&self) -> bool {
+        read(&self.directory, "ana_state").is_none_or(|state| state.ends_with("optimized"))
     }
 
     pub(crate) fn is_offline(&self) -> bool {

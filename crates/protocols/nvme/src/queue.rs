@@ -20,6 +20,7 @@ use crate::fields::Fields;
 use crate::io::{self, Plain};
 use crate::status::Status;
 use crate::{Mutant, limits};
+use gemel_base::nqn::CONTROLLER_IDS_OF_NODE;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_scsi::command::Response;
@@ -138,10 +139,10 @@ impl<D: BlockDevice + 'static> Controllers<D> {
     fn create(&self, association: Association, keep_alive: Duration) -> Option<Rc<Controller<D>>> {
         // Each node has its own range, because identifiers must be unique in a subsystem.
         let next = |_| {
-            self.created.set((self.created.get() + 1) % IDS_OF_NODE);
-            self.portal_group % 4 * IDS_OF_NODE + self.created.get() + 1
+            self.created.set((self.created.get() + 1) % CONTROLLER_IDS_OF_NODE);
+            self.portal_group % 4 * CONTROLLER_IDS_OF_NODE + self.created.get() + 1
         };
-        let id = (0..IDS_OF_NODE).map(next).find(|id| !self.all.borrow().contains_key(id))?;
+        let id = (0..CONTROLLER_IDS_OF_NODE).map(next).find(|id| !self.all.borrow().contains_key(id))?;
         let controller =
             Rc::new(Controller::new((id, self.portal_group), association, keep_alive, self.runtime.clone()));
         self.all.borrow_mut().insert(id, controller.clone());
@@ -425,7 +426,6 @@ impl<D: BlockDevice + 'static> Queue<D> {
     }
 }
 
-const IDS_OF_NODE: u16 = 0x3ff0;
 const AUTHENTICATION_INTERVAL: Duration = Duration::from_millis(4);
 const CONNECT_BYTES: usize = 1024;
 /// In the result of Connect.

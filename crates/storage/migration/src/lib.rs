@@ -266,7 +266,8 @@ impl<S: LocalStore> Copier<'_, S> {
         };
         loop {
             let at = oldest()?;
-            let answer = query(if mutant::is(Mutant::SnapshotsNotCopied) { Version::GREATEST } else { at }).await;
+            let answer =
+                query(if mutant::is(Mutant::SnapshotsNotCopied) { Version::GREATEST } else { at }).await;
             if oldest()? == at {
                 return answer;
             }

@@ -42,6 +42,40 @@ impl Call for messages::GetStatusRequest {
     }
 }
 
+impl Call for messages::GetChecksRequest {
+    const ROUTES: &[Route] = &[get("/checks")];
+    const ROLE: Role = Role::Viewer;
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let (monitor, config) = (&service.control.monitor, &service.control.config);
+        if is_forwarded(&request) {
+            let measurements =
+                monitor.own_measurements(&monitor.status().await.map_err(status)?, config).await;
+            return Ok(Response::new(messages::Checks { measurements, ..Default::default() }));
+        }
+        let (status, theirs) = tokio::join!(
+            service.get_status(Request::new(messages::GetStatusRequest {})),
+            service.ask_other(Self {})
+        );
+        let status = status?.into_inner();
+        // The other node's pool is then unknown, which must not look like health.
+        let is_complete = theirs.is_some() && status.pools.len() == status.nodes.len();
+        let silent = service.reachable_others().next().filter(|_| !is_complete);
+        let mut all = monitor.own_measurements(&status, config).await;
+        all.extend(
+            theirs.unwrap_or_default().measurements.into_iter().chain(monitor.cluster_measurements(&status)),
+        );
+        all.sort_by(|one, other| (&one.name, &one.about).cmp(&(&other.name, &other.about)));
+        // Both nodes may report a volume that is moving.
+        all.dedup_by(|one, other| (&one.name, &one.about) == (&other.name, &other.about));
+        Ok(Response::new(gemel_control::control::grade(
+            &status,
+            all,
+            silent.as_ref().map(|node| node.as_str()),
+        )))
+    }
+}
+
 impl Call for messages::GetClusterRequest {
     const ROUTES: &[Route] =
         &[get("/cluster"), get("/members/{name}").item("get_member", &[("members", BY_NAME)])];
@@ -54,7 +88,7 @@ impl Call for messages::GetClusterRequest {
 }
 
 impl Call for messages::ChangeSettingsRequest {
-    const ROUTES: &[Route] = &[patch("/cluster")];
+    const ROUTES: &[Route] = &[patch("/cluster"), put("/cluster").named("put_cluster")];
     const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {

@@ -1,7 +1,7 @@
 //! The calls that take over foreign disks, and that turn a volume's mirror on or off.
 
 use super::*;
-use gemel_control::control::volumes::mirroring::OtherCopy;
+use gemel_control::control::OtherCopy;
 use gemel_rpc::text::plan;
 
 impl Call for messages::MigrateVolumeRequest {
@@ -106,7 +106,11 @@ impl Call for messages::SetMirrorRequest {
                 Some(name) => service.ask_other(messages::GetVerificationRequest { name }).await,
                 None => None,
             };
-            service.control.volumes.set_mirror(message, OtherCopy { pool: service.other_pool().await, migrated }).await
+            service
+                .control
+                .volumes
+                .set_mirror(message, OtherCopy { pool: service.other_pool().await, migrated })
+                .await
         };
         service.route(request, |message| service.control.core.primary_of(&message.name), set).await
     }

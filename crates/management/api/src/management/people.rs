@@ -7,6 +7,13 @@ impl Call for messages::SetAlertRequest {
         &[put("/alerts"), put("/alerts/{name}").shaped(Shape::Within("alert")).named("put_alert")];
     const ROLE: Role = Role::Administrator;
 
+    // Only a recipient that was read has this field, whose 0 the message cannot tell from its absence.
+    fn complete(request: &mut serde_json::Value, _: &gemel_cluster::state::ControlState) {
+        if let Some(delivered_ms) = request.pointer_mut("/alert/delivered_ms").filter(|own| **own == 0) {
+            *delivered_ms = 1.into();
+        }
+    }
+
     fn audit(&self) -> Option<String> {
         audited(format!("alert add {}", self.alert.as_ref().map_or("", |alert| alert.name.as_str())))
     }

@@ -91,7 +91,7 @@ impl Call for messages::ListRemotesRequest {
 }
 
 impl Call for messages::SetRemoteRequest {
-    const ROUTES: &[Route] = &[patch("/remotes/{name}")];
+    const ROUTES: &[Route] = &[patch("/remotes/{name}"), put("/remotes/{name}").named("put_remote")];
     const ROLE: Role = Role::Administrator;
 
     fn audit(&self) -> Option<String> {
@@ -174,7 +174,8 @@ impl Call for messages::ListReplicationsRequest {
 }
 
 impl Call for messages::SetReplicationRequest {
-    const ROUTES: &[Route] = &[patch("/replications/{volume}")];
+    const ROUTES: &[Route] =
+        &[patch("/replications/{volume}"), put("/replications/{volume}").named("put_replication")];
     const ROLE: Role = Role::Administrator;
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {

@@ -162,7 +162,7 @@ fn retires(labels: &std::collections::BTreeMap<String, String>) -> bool {
 }
 
 impl Call for messages::SetVolumeRequest {
-    const ROUTES: &[Route] = &[patch("/volumes/{name}")];
+    const ROUTES: &[Route] = &[patch("/volumes/{name}"), put("/volumes/{name}").named("put_volume")];
     const ROLE: Role = Role::Operator;
 
     fn role(&self, _: &Actor) -> Role {

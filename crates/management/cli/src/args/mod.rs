@@ -76,6 +76,10 @@ pub struct Arguments {
 pub enum Noun {
     /// Show the health of the cluster, its problems, and how to fix them.
     Status,
+    /// Check the cluster for Nagios, Icinga or Centreon, over the REST API.
+    ///
+    /// A viewer's token is enough. Exit codes: 0 ok, 1 warning, 2 critical or no node answers, 3 unknown.
+    Check(crate::check::CheckArguments),
     /// Create, join and manage the cluster (two nodes and a witness).
     #[command(subcommand)]
     Cluster(ClusterVerb),
@@ -115,7 +119,7 @@ pub enum Noun {
     /// Show the connected hosts and their paths.
     #[command(subcommand)]
     Host(HostVerb),
-    /// Attach volumes to this Linux host, with multipath and CHAP (run as root).
+    /// Connect this Linux host, attach volumes, and check its settings (run as root).
     Initiator(InitiatorArguments),
     /// Send a request to the REST API, through whichever node answers.
     Api(ApiArguments),

@@ -44,7 +44,7 @@ pub enum ClusterVerb {
     ///
     /// The backup contains members, volume definitions, access lists, secrets and keys, but no volume data.
     Backup {
-        /// File to create. Protect it like a private key.
+        /// File to create, or `-` for standard output. Protect it like a private key.
         file: PathBuf,
     },
     /// Recreate a cluster from a backup after both nodes have lost their state directories.
@@ -105,7 +105,7 @@ pub enum AdministratorVerb {
     Add {
         /// Administrator name: lowercase letters, digits and hyphens.
         name: String,
-        /// File to create. Protect it like a private key.
+        /// File to create, or `-` for standard output. Protect it like a private key.
         file: PathBuf,
     },
     /// Permanently revoke all identity files of an administrator.

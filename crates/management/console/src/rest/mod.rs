@@ -6,6 +6,7 @@
 
 mod error_codes;
 mod openapi;
+mod put_back;
 mod selection;
 
 use axum::Json;
@@ -72,21 +73,39 @@ pub async fn answer(
         }
     }
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
-    let read = Selection::take(route, &mut fields)
-        .and_then(|selection| Ok((selection, request(route, &fields, &body)?)));
-    let (selection, request) = match read {
-        Ok((selection, request)) => (selection, Value::Object(request)),
-        Err(reason) => return status_error(&gemel_rpc::error::status(Code::InvalidArgument, reason)),
+    let answered = async {
+        let body = object(&body).map_err(invalid)?;
+        match put_back::PutBack::recognize(route, &body) {
+            Some(put_back) => put_back.apply(&console, &actor, fields, body).await.map(Some),
+            None => call(&console, &actor, route, fields, body).await,
+        }
     };
-    let answered = match route.call {
-        EVENTS => find_events(&console, &actor, request).await,
-        call => console.calls.call(actor, call, request).await.map(|answer| answer.value),
-    };
-    match answered.map(|answer| selection.apply(route, answer)) {
+    match answered.await {
         Ok(Some(answer)) => Json(answer).into_response(),
         Ok(None) => error(StatusCode::NOT_FOUND, "not-found", &message!("rest-item-not-found", path)),
         Err(refusal) => status_error(&refusal),
     }
+}
+
+/// Makes the call of a route. `None` if the item that it selects does not exist.
+async fn call(
+    console: &Console,
+    actor: &Actor,
+    route: &Route,
+    mut fields: Texts,
+    body: Map<String, Value>,
+) -> Result<Option<Value>, Status> {
+    let selection = Selection::take(route, &mut fields).map_err(invalid)?;
+    let request = Value::Object(request(route, &fields, body).map_err(invalid)?);
+    let answer = match route.call {
+        EVENTS => find_events(console, actor, request).await?,
+        call => console.calls.call(actor.clone(), call, request).await?.value,
+    };
+    Ok(selection.apply(route, answer))
+}
+
+fn invalid(reason: Message) -> Status {
+    gemel_rpc::error::status(Code::InvalidArgument, reason)
 }
 
 async fn find_events(console: &Console, actor: &Actor, request: Value) -> Result<Value, Status> {
@@ -187,14 +206,18 @@ fn decoded(part: &str) -> Option<String> {
     Some(if value.is_empty() && !part.contains('=') { name.into_owned() } else { format!("{name}={value}") })
 }
 
+fn object(body: &[u8]) -> Result<Map<String, Value>, Message> {
+    serde_json::from_slice(if body.is_empty() { b"{}" } else { body })
+        .map_err(|error| Message::plain(format!("the request body is not a JSON object: {error}")))
+}
+
 /// Assembles the request of a call from the URL's fields and the body.
-fn request(route: &Route, fields: &[(String, String)], body: &Bytes) -> Result<Map<String, Value>, Message> {
+fn request(
+    route: &Route,
+    fields: &[(String, String)],
+    mut request: Map<String, Value>,
+) -> Result<Map<String, Value>, Message> {
     let name = route.request().map_or("", |request| request.name);
-    let mut request = match body.as_ref() {
-        [] => Map::new(),
-        body => serde_json::from_slice(body)
-            .map_err(|error| Message::plain(format!("the request body is not a JSON object: {error}")))?,
-    };
     schema::read_strings(name, &mut request).map_err(|error| error.to_message())?;
     let given = fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let given = schema::read(name, given).map_err(|error| error.to_message())?;
@@ -305,7 +328,7 @@ mod tests {
     #[test]
     fn a_request_is_made_of_address_and_body() {
         let request = |name: &str, fields: &[(String, String)], body: &Bytes| {
-            request(ROUTES.iter().find(|route| route.name == name).unwrap(), fields, body)
+            request(ROUTES.iter().find(|route| route.name == name).unwrap(), fields, object(body)?)
         };
         let fields = [("name".to_owned(), "v".to_owned()), ("force".to_owned(), "true".to_owned())];
         let made = request("delete_volume", &fields, &Bytes::new()).unwrap();

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use super::Refusal;
+use super::attention::Kind;
 use super::core::{Core, changed};
 use super::secrets::Secrets;
 use crate::alerts::severity;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::Command;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::alert::{AlertTarget, Channel, Level, MINUTES_PER_DAY, MailSecurity};
 use gemel_cluster::state::secret::Secret;
 use gemel_message::message;
@@ -22,8 +24,12 @@ pub struct Recipients {
 impl Recipients {
     /// Adds an alert recipient, replacing any that has the same name.
     pub async fn set_alert(&self, request: messages::SetAlertRequest) -> Result<messages::Alert, Refusal> {
-        let alert = request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required")))?;
+        let mut alert =
+            request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required")))?;
         let name: AlertName = alert.name.parse()?;
+        if let Some((_, stored)) = self.alert_targets().iter().find(|(known, _)| *known == name) {
+            keep_secrets(&mut alert, &stored.channel);
+        }
         let target = target(alert)?;
         let shown = match &target.channel {
             Channel::Mail { server, port, to, .. } => {
@@ -66,6 +72,40 @@ impl Recipients {
             (name.clone(), target)
         });
         targets.collect()
+    }
+}
+
+/// The notice that there is no recipient.
+pub(super) fn missing_alert(state: &ControlState) -> Option<messages::Attention> {
+    (state.cluster().is_some() && state.alerts().next().is_none()).then(|| {
+        Kind::NoRecipient.item(
+            messages::Severity::Info,
+            "",
+            message!("status-no-recipient"),
+            message!("action-add-recipient"),
+        )
+    })
+}
+
+/// Fills in the secrets that [`message()`] leaves out, as long as they would go to the same server.
+fn keep_secrets(alert: &mut messages::Alert, stored: &Channel) {
+    let text = |secret: &Secret| secret.clear().unwrap_or_default().to_owned();
+    match (stored, &mut alert.mail, &mut alert.webhook) {
+        (Channel::Mail { server, port, credentials: Some((user, password)), .. }, Some(mail), _)
+            if mail.password.is_empty()
+                && (&mail.server, mail.port, &mail.user) == (server, (*port).into(), user) =>
+        {
+            mail.password = text(password);
+        }
+        (Channel::Webhook { url, token }, _, Some(webhook))
+            if alert.delivered_ms > 0 && webhook.url == stored.to_string() =>
+        {
+            webhook.url = text(url);
+            if webhook.token.is_empty() {
+                webhook.token = token.as_ref().map(text).unwrap_or_default();
+            }
+        }
+        _ => {}
     }
 }
 

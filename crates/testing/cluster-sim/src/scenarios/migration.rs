@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::migration::{SIZE_BLOCKS, UNTOUCHED, finish, settings};
-use gemel_migration::mutant::{self, Mutant};
 use gemel_base::units::BlockAddress;
 use gemel_cluster::state::migration::{Migration, MigrationCommand, MigrationQueries, Phase};
 use gemel_cluster::state::volume::Redundancy;
+use gemel_migration::mutant::{self, Mutant};
 use gemel_store_api::{BlockStore, StoreError};
 
 const BLOCK: u64 = UNTOUCHED.start + 3;
@@ -119,7 +119,9 @@ fn the_mutants_of_migrations_are_found() {
         let fails = |scenario: fn()| mutant::with(bug, || std::panic::catch_unwind(scenario)).is_err();
         let is_found = match bug {
             Mutant::BadSectorAsZeros => fails(a_bad_sector_is_an_error_for_its_block_alone),
-            Mutant::DifferenceIgnored => fails(a_written_source_stops_the_migration_until_one_copy_is_accepted),
+            Mutant::DifferenceIgnored => {
+                fails(a_written_source_stops_the_migration_until_one_copy_is_accepted)
+            }
             Mutant::SnapshotsNotCopied => (1..30).any(|seed| !mutant::with(bug, || run(seed)) && run(seed)),
         };
         assert!(is_found, "{bug:?}");

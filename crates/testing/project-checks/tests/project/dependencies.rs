@@ -15,7 +15,7 @@ const FOLDERS: &[&str] =
 const LAYERS: &[&[&str]] = &[
     &["message"],
     &["base", "service", "admission", "threads", "protocol-model"],
-    &["throttle"],
+    &["throttle", "version"],
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "initiator", "counterparts", "migration"],
     &["map"],

@@ -20,6 +20,7 @@ pub(super) struct Differences(BTreeMap<String, (Message, Instant)>);
 impl Monitor {
     /// Records the shared settings of this node and of `other`, and how far their clocks are apart.
     pub fn compare_nodes(&self, other: &str, settings: [&[String]; 2], skew: Duration) {
+        *self.observed.clock_offset.lock() = Some(skew);
         self.observed.differences.lock().update(
             [self.core.node.as_str(), other],
             settings,
@@ -126,8 +127,8 @@ fn severity(key: &str, lasted: Duration) -> Option<Severity> {
 }
 
 const KEY_FILE: &str = "pool.key_file";
-const CLOCK: &str = "clock";
-const MAX_SKEW: Duration = Duration::from_secs(30);
+pub(super) const CLOCK: &str = "clock";
+pub(super) const MAX_SKEW: Duration = Duration::from_secs(30);
 const WARNING_DELAY: Duration = Duration::from_secs(900);
 
 #[cfg(test)]

@@ -1,15 +1,17 @@
 //! Builds the status: the control state and the data plane's report as protocol messages.
 
+pub(super) mod checks;
 mod differences;
 mod faults;
 mod long_work;
+mod measurements;
 pub(super) mod next_loss;
 pub(super) mod redundancy;
 mod watchdog;
 mod why;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::attention::Kind;
 use super::core::{Core, clamp, mirrored};
@@ -72,6 +74,8 @@ pub(super) struct Observed {
     differences: Mutex<differences::Differences>,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
+    clock_offset: Mutex<Option<Duration>>,
+    newest_snapshots: Mutex<measurements::NewestSnapshots>,
 }
 
 impl Monitor {
@@ -123,6 +127,7 @@ impl Monitor {
         items.extend(self.disks.failing_disk_alerts(&report.pool));
         items.extend(self.disks.unencrypted_disks_alert(&report.pool));
         items.extend(self.snapshots.quiesced_hosts_alert());
+        items.extend(super::recipients::missing_alert(state));
         self.explain(&mut items, &report.pool);
         items.sort_by_key(|item| std::cmp::Reverse(item.severity));
         let mut nodes = self.members.other_nodes(state);

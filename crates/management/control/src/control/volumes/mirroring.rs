@@ -31,7 +31,10 @@ impl Volumes {
     pub fn migrated_from_bad_source(&self, volume: &str) -> Option<String> {
         let state = self.core.state();
         let has_bad_source = |record: &&VolumeRecord| {
-            state.migrations().get(&record.id).is_some_and(|own| own.is_active() && own.has_unreadable_blocks())
+            state
+                .migrations()
+                .get(&record.id)
+                .is_some_and(|own| own.is_active() && own.has_unreadable_blocks())
         };
         let family = state.family(state.volume(&volume.parse().ok()?)?);
         family.into_iter().find(has_bad_source).map(|record| record.name.to_string())
@@ -101,9 +104,13 @@ impl Volumes {
                 return Err(Refusal::Impossible(message!("mirror-off-after-force", volume = record.name)));
             }
             let is_bad_source = |own: &VolumeDamage| {
-                peer.migrated.iter().any(|theirs| theirs.volume == record.name.as_str() && is_unreadable_too(own, theirs))
+                peer.migrated
+                    .iter()
+                    .any(|theirs| theirs.volume == record.name.as_str() && is_unreadable_too(own, theirs))
             };
-            if has_other_copy && outlook.damage.iter().any(|own| own.volume == record.id && !is_bad_source(own)) {
+            if has_other_copy
+                && outlook.damage.iter().any(|own| own.volume == record.id && !is_bad_source(own))
+            {
                 return Err(Refusal::Impossible(message!("mirror-copy-damaged", volume = record.name, node)));
             }
             stored_bytes += outlook.stored_bytes(served);
@@ -165,12 +172,16 @@ impl Volumes {
 /// Whether the other node cannot read any of this data either.
 fn is_unreadable_too(own: &VolumeDamage, theirs: &Verification) -> bool {
     // The last range of a full list includes readable blocks.
-    let mut exact = theirs.problems.iter().filter(|it| it.kind == "unreadable" && it.ranges.len() < MAX_RANGES);
+    let mut exact =
+        theirs.problems.iter().filter(|it| it.kind == "unreadable" && it.ranges.len() < MAX_RANGES);
     !own.is_in_map
         && exact.any(|theirs| {
             let is_covered = |blocks: &std::ops::Range<u64>| {
                 let [start, end] = [blocks.start, blocks.end].map(|block| block * BLOCK_SIZE as u64);
-                theirs.ranges.iter().any(|it| it.offset_bytes <= start && end - it.offset_bytes <= it.length_bytes)
+                theirs
+                    .ranges
+                    .iter()
+                    .any(|it| it.offset_bytes <= start && end - it.offset_bytes <= it.length_bytes)
             };
             own.data.ranges.iter().all(is_covered)
                 && (theirs.current || !own.data.is_current)
@@ -190,7 +201,11 @@ mod tests {
     fn a_bad_source_excuses_only_what_the_other_copy_lacks_too() {
         let own = |blocks: &[u64], is_current, is_in_map| {
             let ranges = blocks.iter().map(|block| *block..block + 1).collect();
-            VolumeDamage { volume: VolumeId(1), is_in_map, data: AffectedData { ranges, is_current, ..Default::default() } }
+            VolumeDamage {
+                volume: VolumeId(1),
+                is_in_map,
+                data: AffectedData { ranges, is_current, ..Default::default() },
+            }
         };
         let theirs = |count| {
             let ranges = vec![ByteRange { offset_bytes: 8192, length_bytes: 8192 }; count];
@@ -199,7 +214,12 @@ mod tests {
         };
         assert!(is_unreadable_too(&own(&[2, 3], false, false), &theirs(1)));
         assert!(!is_unreadable_too(&own(&[2], false, false), &theirs(MAX_RANGES)));
-        for needed in [own(&[2, 4], false, false), own(&[1], false, false), own(&[2], true, false), own(&[2], false, true)] {
+        for needed in [
+            own(&[2, 4], false, false),
+            own(&[1], false, false),
+            own(&[2], true, false),
+            own(&[2], false, true),
+        ] {
             assert!(!is_unreadable_too(&needed, &theirs(1)), "{needed:?}");
         }
     }

@@ -6,7 +6,7 @@ pub(super) mod clones;
 mod deleted_names;
 mod deletion;
 mod detach;
-pub mod mirroring;
+pub(super) mod mirroring;
 mod placement;
 pub(super) mod properties;
 pub mod quotas;

@@ -1,0 +1,136 @@
+//! Grades the subjects of monitoring, for `gemel check`, Zabbix and Prometheus alike.
+//!
+//! Guarantee: every alert counts for exactly one check, so all checks are ok only if the status is.
+
+use super::differences::CLOCK;
+use gemel_alerts::escalation::alerts_for;
+use gemel_rpc::management::{Attention, Check, Checks, Health, Measurement, Severity, Status};
+
+/// The checks of a status. Lost redundancy is critical, as it is for a recipient of errors. `silent` is a node that is up,
+/// but whose part of the status is missing.
+#[must_use]
+pub fn grade(status: &Status, measurements: Vec<Measurement>, silent: Option<&str>) -> Checks {
+    let mut alerts = alerts_for(Severity::Error, status, |_| false);
+    alerts.sort_by_key(|alert| std::cmp::Reverse(alert.severity));
+    let mut checks = NAMES.map(|name| Check { name: name.to_owned(), ..Check::default() });
+    let mut report = |name: &str, state: u32, text: String| {
+        if let Some(check) = checks.iter_mut().find(|check| check.name == name) {
+            check.state = check.state.max(state);
+            if state == 0 { check.notices.push(text) } else { check.problems.push(text) }
+        }
+    };
+    for alert in &alerts {
+        report(check_of(alert), state_of(alert), alert.message.clone());
+    }
+    let worst = alerts.iter().map(state_of).max().unwrap_or(0);
+    match status.health() {
+        Health::Down | Health::Unspecified if worst < 2 => {
+            report("redundancy", 2, "data is unavailable".to_owned())
+        }
+        Health::Degraded if worst == 0 => report("redundancy", 1, "redundancy is reduced".to_owned()),
+        _ => {}
+    }
+    for (node, name) in silent
+        .into_iter()
+        .flat_map(|node| ["redundancy", "space", "snapshots", "scrub"].map(|name| (node, name)))
+    {
+        report(name, 1, format!("node {node} has not reported"));
+    }
+    // The other limits have alerts.
+    for scrub in measurements
+        .iter()
+        .filter(|own| own.check == "scrub" && own.warning.is_some_and(|limit| own.value > limit))
+    {
+        report(
+            "scrub",
+            1,
+            format!("node {} has not completed a scrub for {} days", scrub.about, scrub.value / 86_400),
+        );
+    }
+    Checks {
+        cluster: status.cluster.clone(),
+        time_ms: gemel_service::now_ms(),
+        checks: checks.into(),
+        measurements,
+    }
+}
+
+fn state_of(alert: &Attention) -> u32 {
+    match alert.severity() {
+        Severity::Info => 0,
+        Severity::Error => 2,
+        Severity::Warning | Severity::Unspecified => 1,
+    }
+}
+
+fn check_of(alert: &Attention) -> &'static str {
+    match alert.kind.as_str() {
+        "not-served"
+        | "not-redundant"
+        | "member-unreachable"
+        | "link-lost"
+        | "no-majority"
+        | "no-vote"
+        | "vote-lost"
+        | "maintenance"
+        | "disk-out-of-service"
+        | "disk-failing"
+        | "disk-slow"
+        | "data-service-silent"
+        | "pool-offline"
+        | "recovery-stalled" => "redundancy",
+        "pool-filling" | "volume-quota" => "space",
+        "single-path" | "host-limit" | "duplicate-namespace" => "paths",
+        "snapshot-failed" | "policy-failed" | "hosts-may-hold-still" => "snapshots",
+        "replication-behind" | "replication-failed" | "replication-diverged" | "replicas-orphaned" => {
+            "replication"
+        }
+        "data-unrecoverable" | "copies-differ" => "scrub",
+        "nodes-differ" if alert.about == CLOCK => "clocks",
+        "certificate-expires" | "token-expires" => "expiry",
+        _ => "other",
+    }
+}
+
+const NAMES: [&str; 9] =
+    ["redundancy", "space", "paths", "snapshots", "replication", "scrub", "clocks", "expiry", "other"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_alerts::attention::Kind;
+
+    fn failing(status: &Status, measurements: Vec<Measurement>) -> Vec<String> {
+        grade(status, measurements, None)
+            .checks
+            .into_iter()
+            .filter(|own| own.state > 0)
+            .map(|own| own.name)
+            .collect()
+    }
+
+    #[test]
+    fn every_alert_fails_one_check_and_every_check_can_fail() {
+        let check = |kind: Kind| {
+            let attention = vec![kind.item(Severity::Warning, CLOCK, Default::default(), Default::default())];
+            failing(&Status { health: Health::Degraded.into(), attention, ..Status::default() }, vec![])
+        };
+        let failed = Kind::ALL.map(check);
+        assert!(failed.iter().all(|names| names.len() == 1));
+        assert!(NAMES.iter().all(|name| failed.iter().any(|names| names[0] == *name)));
+    }
+
+    #[test]
+    fn an_overdue_scrub_and_bad_health_need_no_alert() {
+        let status = |health: Health| Status { health: health.into(), ..Status::default() };
+        let scrub = |value| {
+            vec![Measurement { check: "scrub".into(), value, warning: Some(9), ..Default::default() }]
+        };
+        assert!(failing(&status(Health::Ok), scrub(9)).is_empty());
+        assert_eq!(failing(&status(Health::Degraded), scrub(10)), ["redundancy", "scrub"]);
+        assert_eq!(
+            grade(&status(Health::Ok), vec![], Some("b")).checks[1].problems,
+            ["node b has not reported"]
+        );
+    }
+}

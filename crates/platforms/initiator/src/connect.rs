@@ -1,0 +1,360 @@
+//! Keeps a host connected, under its own initiator name, to whatever an administrator has mapped to it. It needs no API token.
+//!
+//! The kernel restores a session that has once existed, but the distributions try a new one only while they boot. A service
+//! therefore repeats the discovery. It never logs out, and removes only paths that do not work.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::Duration;
+
+use futures::TryFutureExt;
+use futures::future::ready;
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::attach::wait_for;
+use crate::identity::is_gemel;
+use crate::machine::file_error;
+use crate::sysfs::{Device, Session};
+use crate::{HostError, Machine, iscsi, nvme};
+use gemel_client::Protocol;
+
+/// A machine's connections by one protocol.
+pub struct Connector<'a> {
+    /// The machine.
+    pub machine: &'a Machine,
+    /// The protocol.
+    pub protocol: Protocol,
+}
+
+impl Connector<'_> {
+    /// Saves the nodes' addresses, connects, and enables the service. Returns why some portals are not connected yet.
+    ///
+    /// # Errors
+    /// If no node answers, which changes nothing, or if the host lacks something.
+    pub async fn install(&self, nodes: &[String]) -> Result<Vec<String>, HostError> {
+        let given = nodes.iter().flat_map(|text| text.split([',', ';', ' '])).filter(|text| !text.is_empty());
+        let (given, saved) =
+            (given.map(|text| self.address(text)).collect::<Result<BTreeSet<_>, _>>()?, self.portals());
+        if given.is_empty() && saved.is_empty() {
+            return Err(HostError::Local("name the addresses of both nodes".to_owned()));
+        }
+        if !self.machine.has_systemd() {
+            return Err(HostError::Local("this needs systemd, to connect at each boot".to_owned()));
+        }
+        let probes = futures::future::join_all(given.iter().map(|portal| probe(*portal))).await;
+        if !given.is_empty() && probes.iter().all(Result::is_err) {
+            let reasons =
+                Vec::from_iter(probes.into_iter().filter_map(Result::err).map(|error| error.to_string()));
+            return Err(HostError::Local(format!("nothing was changed: {}", reasons.join("; "))));
+        }
+        self.prepare().await?;
+        self.save(given.iter().filter(|portal| !saved.contains_key(portal)))?;
+        let program = std::env::current_exe()
+            .map_err(|error| HostError::Local(format!("cannot find this program: {error}")))?;
+        self.machine.install(UNIT_FILE, &UNIT.replace("/usr/bin/gemel", &program.to_string_lossy()))?;
+        self.machine.run(&["systemctl", "enable", &self.unit()]).await?;
+        // Otherwise both could log in at once.
+        self.machine.run(&["systemctl", "stop", &self.unit()]).await?;
+        let mut warnings = Vec::new();
+        for (portal, options) in self.portals() {
+            warnings.extend(
+                probe(portal)
+                    .and_then(|()| self.connect(portal, &options))
+                    .await
+                    .err()
+                    .map(|error| error.to_string()),
+            );
+        }
+        self.machine.run(&["systemctl", "start", &self.unit()]).await?;
+        Ok(warnings)
+    }
+
+    /// The service. It passes each change in a portal's state to `log`.
+    ///
+    /// # Errors
+    /// If the host lacks something.
+    pub async fn watch(&self, log: impl Fn(&str)) -> Result<(), HostError> {
+        self.prepare().await?;
+        // For each portal: the last outcome, since when it is so, and when the node last answered.
+        let mut known = BTreeMap::<SocketAddr, (String, Instant, Option<Instant>)>::new();
+        loop {
+            for (portal, options) in self.portals() {
+                let (last, since, asked) =
+                    known.entry(portal).or_insert_with(|| (String::new(), Instant::now(), None));
+                let is_up = self.sessions(portal).iter().any(|own| own.is_logged_in);
+                // A node that has just started shows its volumes one by one.
+                let interval =
+                    (since.elapsed() / 4).min(if is_up { MAX_INTERVAL } else { MAX_RETRY_INTERVAL });
+                if asked.is_some_and(|at| at.elapsed() < interval) {
+                    continue;
+                }
+                let probed = probe(portal).await;
+                *asked = probed.is_ok().then(Instant::now);
+                let outcome = ready(probed).and_then(|()| self.connect(portal, &options)).await;
+                let outcome = outcome
+                    .map_or_else(|error| error.to_string(), |count| format!("{portal} has {count} disks"));
+                if *last != outcome {
+                    log(&outcome);
+                    (*last, *since) = (outcome, Instant::now());
+                }
+            }
+            sleep(MIN_INTERVAL).await;
+        }
+    }
+
+    /// The saved portals, each with further options for `nvme connect`. A line that is invalid must not keep the others from working.
+    pub(crate) fn portals(&self) -> BTreeMap<SocketAddr, Vec<String>> {
+        let portal = |line: &str| {
+            let mut words = line.trim_start_matches('\u{feff}').split('#').next()?.split_whitespace();
+            Some((self.address(words.next()?).ok()?, words.map(str::to_owned).collect()))
+        };
+        self.machine.read(&self.file()).lines().filter_map(portal).collect()
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        if self.protocol == Protocol::Nvme { "nvme" } else { "iscsi" }
+    }
+
+    pub(crate) fn unit(&self) -> String {
+        format!("gemel-connect@{}", self.name())
+    }
+
+    pub(crate) fn file(&self) -> String {
+        format!("/etc/gemel/{}.portals", self.name())
+    }
+
+    pub(crate) fn sessions(&self, portal: SocketAddr) -> Vec<Session> {
+        let all = self.machine.sysfs().all_sessions().into_iter();
+        all.filter(|(own, is_managed)| !is_managed && own.portal == Some(portal))
+            .map(|(own, _)| own)
+            .collect()
+    }
+
+    /// A name is saved as its address, because DNS may depend on this storage.
+    fn address(&self, text: &str) -> Result<SocketAddr, HostError> {
+        let port = if self.protocol == Protocol::Nvme { 4420 } else { 3260 };
+        let literal = text.trim_matches(['[', ']']).parse().ok().map(|ip| SocketAddr::new(ip, port));
+        let found = literal
+            .or_else(|| text.to_socket_addrs().or_else(|_| (text, port).to_socket_addrs()).ok()?.next());
+        found.ok_or_else(|| HostError::Local(format!("{text:?} is neither an address nor a known host name")))
+    }
+
+    fn save<'a>(&self, added: impl Iterator<Item = &'a SocketAddr>) -> Result<(), HostError> {
+        let (path, before) = (self.machine.path(self.file()), self.machine.read(&self.file()));
+        let start = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
+        let lines = String::from_iter(added.map(|portal| format!("{portal}\n")));
+        let append = || {
+            std::fs::create_dir_all(self.machine.path("/etc/gemel"))?;
+            let mut file = std::fs::File::options().create(true).append(true).mode(0o600).open(&path)?;
+            file.write_all(format!("{start}{lines}").as_bytes()).and_then(|()| file.sync_all())
+        };
+        append().map_err(|error| file_error(&path, &error))
+    }
+
+    async fn prepare(&self) -> Result<(), HostError> {
+        if self.protocol == Protocol::Iscsi {
+            return self.machine.prepare_iscsi().await;
+        }
+        self.machine.run(&["nvme", "version"]).await?;
+        self.machine.load_nvme().await
+    }
+
+    /// Does what is missing at one portal, and returns the number of disks there. One target's failure does not hold up the others.
+    async fn connect(&self, portal: SocketAddr, options: &[String]) -> Result<usize, HostError> {
+        let mut outcome = Ok(());
+        for target in self.discover(portal).await? {
+            if self.sessions(portal).iter().all(|own| own.target != target) {
+                outcome = outcome.and(self.log_in(portal, &target, options).await);
+            }
+        }
+        for session in self.sessions(portal).iter().filter(|own| own.is_logged_in) {
+            outcome = outcome.and(self.complete(session).await);
+        }
+        outcome.map_err(|error| HostError::Local(format!("{portal}: {error}")))?;
+        match self
+            .sessions(portal)
+            .iter()
+            .flat_map(Session::devices)
+            .filter(|own| own.size_bytes() > 0)
+            .count()
+        {
+            0 => Err(HostError::Local(format!("{portal} has no volume for {}", self.initiator()))),
+            count => Ok(count),
+        }
+    }
+
+    fn initiator(&self) -> String {
+        let file = if self.protocol == Protocol::Nvme {
+            "/etc/nvme/hostnqn"
+        } else {
+            "/etc/iscsi/initiatorname.iscsi"
+        };
+        let text = self.machine.read(file);
+        let mut lines = text.lines().map(|line| line.trim().trim_start_matches("InitiatorName="));
+        lines.find(|line| !line.is_empty() && !line.contains(['#', '='])).unwrap_or("this host").to_owned()
+    }
+
+    /// The targets at this portal. Discovery lists the other node's too.
+    async fn discover(&self, portal: SocketAddr) -> Result<BTreeSet<String>, HostError> {
+        let listed = if self.protocol == Protocol::Nvme {
+            let page = self.nvme(portal, &["discover", "--output-format=json"]).await?;
+            let page: Value = serde_json::from_str(&page).unwrap_or_default();
+            let entry = |record: &Value| {
+                let [ip, port, name] =
+                    ["traddr", "trsvcid", "subnqn"].map(|key| record[key].as_str().unwrap_or("").trim());
+                Some((SocketAddr::new(ip.parse().ok()?, port.parse().ok()?), name.to_owned()))
+            };
+            Vec::from_iter(page["records"].as_array().into_iter().flatten().filter_map(entry))
+        } else {
+            let command = [
+                "iscsiadm",
+                "-m",
+                "discovery",
+                "-t",
+                "sendtargets",
+                "-I",
+                "default",
+                "-o",
+                "nonpersistent",
+                "-p",
+                &portal.to_string(),
+            ];
+            let entry = |line: &str| {
+                Some((line.split_once(',')?.0.parse().ok()?, line.split_once(' ')?.1.trim().to_owned()))
+            };
+            self.machine
+                .run_allowing(&command, &[iscsi::NO_RECORDS])
+                .await?
+                .lines()
+                .filter_map(entry)
+                .collect()
+        };
+        // The name goes into a path, or into the kernel's list of options.
+        let is_safe = |name: &str| is_gemel(name) && !name.contains(['/', ',', '\n']);
+        Ok(listed
+            .into_iter()
+            .filter(|(at, name)| *at == portal && is_safe(name))
+            .map(|(_, name)| name)
+            .collect())
+    }
+
+    async fn log_in(&self, portal: SocketAddr, target: &str, options: &[String]) -> Result<(), HostError> {
+        if self.protocol == Protocol::Nvme {
+            let settings =
+                Vec::from_iter(nvme::SETTINGS.split(',').map(|own| format!("--{}", own.replace('_', "-"))));
+            let words = ["connect", "--nqn", target]
+                .into_iter()
+                .chain(settings.iter().chain(options).map(String::as_str));
+            self.nvme(portal, &Vec::from_iter(words)).await?;
+        } else {
+            let node = ["iscsiadm", "-m", "node", "-I", "default", "-T", target, "-p", &portal.to_string()];
+            let run = async |more: &[&str]| {
+                self.machine.run_allowing(&[&node, more].concat(), &[iscsi::SESSION_EXISTS]).await
+            };
+            if run(&[]).await.is_err() {
+                run(&["-o", "new"]).await?;
+            }
+            let settings = iscsi::TIMEOUTS
+                .into_iter()
+                .chain([("node.startup", "manual")])
+                .flat_map(|(key, value)| ["-n", key, "-v", value]);
+            run(&Vec::from_iter(["-o", "update"].into_iter().chain(settings))).await?;
+            run(&["--login"]).await?;
+        }
+        wait_for(|| {
+            self.sessions(portal).iter().any(|own| own.target == target && !own.devices().is_empty())
+        })
+        .await;
+        Ok(())
+    }
+
+    async fn nvme(&self, portal: SocketAddr, words: &[&str]) -> Result<String, HostError> {
+        let address = [
+            "--transport=tcp",
+            "--traddr",
+            &portal.ip().to_string(),
+            "--trsvcid",
+            &portal.port().to_string(),
+        ];
+        self.machine.run(&[&["nvme"], words, &address].concat()).await
+    }
+
+    /// Finds a session's disks, and puts them under multipath.
+    async fn complete(&self, session: &Session) -> Result<(), HostError> {
+        if self.protocol == Protocol::Nvme {
+            // Something else may have connected first, with timeouts that give up after ten minutes.
+            return session.set("ctrl_loss_tmo", "-1").await.and(session.set("reconnect_delay", "2").await);
+        }
+        let disks = || session.devices().into_iter().filter(|own| own.wwid.is_some());
+        for path in disks() {
+            if self.is_outdated(&path).await {
+                path.delete().await?;
+            }
+        }
+        session.scan_all().await?;
+        wait_for(|| disks().all(|own| own.name.is_some())).await;
+        let mut outcome = Ok(());
+        for path in disks().filter(|own| own.size_bytes() > 0) {
+            outcome = outcome.and(self.add_path(&path).await);
+        }
+        outcome
+    }
+
+    /// Whether a path has to be found again. A scan passes over a LUN that already has a device.
+    async fn is_outdated(&self, path: &Device) -> bool {
+        let (Some(wwid), Some(name)) = (&path.wwid, &path.name) else { return false };
+        // A volume that was not served during the scan has no size, and a path that was down has missed a resize.
+        if path.is_offline()
+            || path.size_bytes() < self.machine.sysfs().map(wwid).map_or(1, |map| map.size_bytes)
+        {
+            return true;
+        }
+        let present =
+            self.machine.run(&["/lib/udev/scsi_id", "-g", "-u", "-d", &format!("/dev/{name}")]).await;
+        present.is_ok_and(|text| gemel_client::is_wwid(text.trim()) && text.trim() != wwid)
+    }
+
+    async fn add_path(&self, path: &Device) -> Result<(), HostError> {
+        let (Some(wwid), Some(name)) = (&path.wwid, &path.name) else { return Ok(()) };
+        let is_known =
+            self.machine.read("/etc/multipath/wwids").lines().any(|line| line.trim_matches('/') == wwid);
+        if !is_known {
+            self.machine.claim(wwid).await?;
+        }
+        match self.machine.sysfs().map(wwid) {
+            // The administrator is removing it.
+            None if is_known => return Ok(()),
+            Some(map) if map.paths.contains(name) => return Ok(()),
+            // Multipath needs one size on all paths.
+            Some(map) if map.size_bytes < path.size_bytes() => {
+                let all = self.machine.sysfs().all_sessions().into_iter().flat_map(|(own, _)| own.devices());
+                for other in all.filter(|other| other.wwid == path.wwid && other.is_running()) {
+                    other.rescan().await?;
+                }
+                self.machine.multipathd(&["resize", "map", &map.name]).await?;
+            }
+            _ => {}
+        }
+        let _ = self.machine.run(&["udevadm", "settle", "--timeout=20"]).await;
+        self.machine.multipathd(&["add", "path", name]).await
+    }
+}
+
+/// The initiators' own programs wait for minutes for a machine that is off.
+async fn probe(portal: SocketAddr) -> Result<(), HostError> {
+    let connected = timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect(portal)).await;
+    let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    connected
+        .map(drop)
+        .map_err(|error| HostError::Local(format!("{portal} does not answer: {}", error.kind())))
+}
+
+const UNIT: &str = include_str!("../../../../deploy/hosts/gemel-connect@.service");
+const UNIT_FILE: &str = "/etc/systemd/system/gemel-connect@.service";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_INTERVAL: Duration = Duration::from_secs(300);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
