@@ -9,7 +9,7 @@ CLONES ?= 2000
 # `--workspace` selects the features that `make test` builds with, so that nothing is compiled twice.
 SYSTEM_TEST = cargo test --locked --workspace --test system --
 
-.PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench cost bench-map failovers clones soak upgrade deb try-deb
+.PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench cost bench-map failovers clones soak upgrade deb try-deb acceptance release
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
 demo: export RUSTFLAGS += --cfg programs_only
@@ -130,3 +130,12 @@ deb:
 # Follows the installation guide with those packages on clean machines (as root; the first run downloads Debian).
 try-deb:
 	scripts/try-deb.sh
+
+# PostgreSQL on an emulated host, through failures of a site that Ansible has set up from those packages (as root).
+acceptance:
+	for protocol in $(or $(PROTOCOL),iscsi nvme); do scripts/acceptance.sh $$protocol || exit; done
+
+# All packages, gemel-csi, the chart and the role in target/dist, with checksums, a bill of materials and an apt repository.
+# KEY names a GnuPG key that signs them.
+release:
+	scripts/dist.sh

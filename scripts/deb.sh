@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the Debian packages into target/deb from the release binaries; see deploy/debian/README.md.
-# PROFILE_DIR names another folder of binaries, to package an existing build.
+# PROFILE_DIR names another folder of binaries, to package an existing build. COMPRESSION=none saves minutes in tests.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -84,7 +84,7 @@ Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f 1)
 Description: $2
  $3
 END
-    dpkg-deb --root-owner-group -Zxz --build "$root" "$out/${package}_${version}_${4:-$architecture}.deb" >/dev/null
+    dpkg-deb --root-owner-group "-Z${COMPRESSION:-xz}" --build "$root" "$out/${package}_${version}_${4:-$architecture}.deb" >/dev/null
     rm -rf "$root"
 }
 
@@ -105,6 +105,7 @@ done
 # Alerts name this path, which every release has.
 ln -s manual/runbook.md "$root/usr/share/doc/$package/runbook.md"
 install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/gemel-attach@.service deploy/gemel-repair.*
+install -D -m 644 -t "$root/usr/lib/udev/rules.d" deploy/90-gemel-attach.rules
 finish "$(relations "")" "command-line tool for the gemel storage array" \
     "Administers a gemel cluster, and runs a demo cluster on one machine."
 
@@ -114,7 +115,7 @@ program gemeld
 manual 8 "$out/gemeld.8"
 rm "$out/gemeld.8"
 service gemeld.service gemeld.toml leave
-for file in floating.conf prometheus/rules.yml prometheus/scrape.yml grafana/gemel.json; do
+for file in floating.conf prometheus/rules.yml prometheus/scrape.yml grafana/gemel.json zabbix/gemel.yaml; do
     install -D -m 644 "deploy/$file" "$root/usr/share/doc/$package/examples/$file"
 done
 finish "$(relations "$with_tools")" "storage node of a gemel array" \

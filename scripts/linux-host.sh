@@ -7,17 +7,29 @@
 #                                 starts it with a shell on standard input and output, with these programs, and with the
 #                                 files under the folder FILES; kernel messages go to the file that CONSOLE names; port
 #                                 FORWARD of 127.0.0.1 leads to its 3260
+#        linux-host.sh qemu OPTION...
+#                                 starts another machine with the same emulator
 #
 # The host can reach only this machine's 127.0.0.0/8, through its network card. It prints "ready" when it has booted.
 set -eu
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools/linux-host
 
-if [ "${1:-run}" = run ]; then
+qemu() {
     # KVM can run an arbitrary kernel only with hardware virtualization.
     # Programs run slower where they find vector instructions that have to be emulated.
     accelerator=tcg processor=Westmere
     ! grep -q -w -e vmx -e svm /proc/cpuinfo || ! [ -w /dev/kvm ] || accelerator=kvm processor=max
+    PATH=$tools/qemu/usr/bin:$PATH
+    LD_LIBRARY_PATH=$(echo "$tools"/qemu/usr/lib/*-linux-gnu)
+    export PATH LD_LIBRARY_PATH
+    exec qemu-system-x86_64 -accel "$accelerator" -cpu "$processor" -nodefaults -display none -no-reboot \
+        -L "$tools/qemu/usr/share/qemu" -L "$tools/qemu/usr/share/seabios" "$@"
+}
+
+if [ "${1:-}" = qemu ]; then
+    "$@"
+elif [ "${1:-run}" = run ]; then
     initrd=$tools/initrd memory=512
     if [ $# -gt 1 ]; then
         shift
@@ -32,11 +44,7 @@ if [ "${1:-run}" = run ]; then
         rm -r "$added"
         initrd=/dev/fd/3
     fi
-    PATH=$tools/qemu/usr/bin:$PATH
-    LD_LIBRARY_PATH=$(echo "$tools"/qemu/usr/lib/*-linux-gnu)
-    export PATH LD_LIBRARY_PATH
-    exec qemu-system-x86_64 -accel "$accelerator" -cpu "$processor" -m "$memory" -nodefaults -display none -no-reboot \
-        -L "$tools/qemu/usr/share/qemu" -L "$tools/qemu/usr/share/seabios" \
+    qemu -m "$memory" \
         -kernel "$tools/vmlinuz" -initrd "$initrd" -append "console=ttyS0 panic=-1 mitigations=off quiet" \
         -serial "file:${CONSOLE:-/dev/null}" -serial stdio \
         -netdev "user,id=net${FORWARD:+,hostfwd=tcp:${FORWARD_ADDRESS:-127.0.0.1}:$FORWARD-10.0.2.15:3260}" \

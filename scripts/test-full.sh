@@ -32,7 +32,13 @@ proofs() {
 }
 lint_python() (
     PATH=$PWD/target/tools/python-lint/bin:$PATH
-    cd scripts/shapes && ruff format --check --no-cache && ruff check --no-cache && mypy --cache-dir ../../target/tmp/mypy .
+    others="scripts/bill_of_materials.py deploy/ansible/roles/gemel/library"
+    ruff="--no-cache --config scripts/shapes/pyproject.toml"
+    ruff format --check $ruff $others && ruff check $ruff $others &&
+        mypy --strict --ignore-missing-imports --cache-dir target/tmp/mypy $others &&
+        rm -rf target/tmp/ansible && cp -R deploy/ansible target/tmp &&
+        (cd target/tmp/ansible && ansible-lint --offline --project-dir . site.yml roles) &&
+        cd scripts/shapes && ruff format --check --no-cache && ruff check --no-cache && mypy --cache-dir ../../target/tmp/mypy .
 )
 
 step build cargo test --locked --workspace --no-run || exit
@@ -60,6 +66,9 @@ step failovers $make failovers FAILOVERS=30
 step soak $make soak MINUTES="${SOAK_MINUTES:-2}"
 step upgrade $make upgrade
 step packages sh -c "$make deb try-deb && scripts/try-demo.sh target/deb/*.deb"
+# These use the packages of the step before.
+step zabbix scripts/try-zabbix.sh
+step acceptance $make acceptance
 wait
 cat "$summary.searches" "$summary.proofs"
 rm "$summary.searches" "$summary.proofs"

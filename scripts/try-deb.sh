@@ -5,106 +5,15 @@
 # namespaces, on a private network, and is removed afterwards. Needs root and takes a minute, or three on the first run.
 set -eu
 cd "$(dirname "$0")/.."
-# shellcheck source=scripts/skip.sh
-. scripts/skip.sh
-base=target/tools/clean-root.tar
-place=$PWD/target/deb-try
+# shellcheck source=scripts/machines.sh
+. scripts/machines.sh
 
 if [ "${1:-}" != inside ]; then
-    ls target/deb/*.deb >/dev/null
-    scripts/prerequisites.sh deb
-    top=$(findmnt -n -t cgroup2 -o TARGET | head -n 1)
-    cgroups=$top/gemel-try-$$
-    mkdir -p "$place"
-    # shellcheck disable=SC2016 # expanded there
-    needed='mount -t tmpfs tmpfs "$0" && cd "$0" && mkdir low up work all &&
-        mount -t overlay overlay -o lowerdir=low,upperdir=up,workdir=work all &&
-        ip link add lan type bridge && ip link add one type veth peer name other'
-    if [ -z "$top" ] || ! unshare -mpfnC sh -c "$needed" "$place" 2>/dev/null || ! mkdir "$cgroups" 2>/dev/null; then
-        skip "the test machines need root, namespaces, overlays and control groups"
-    fi
-    # The machines' processes end with the first process of their namespace. Their control groups can be removed after
-    # that.
-    clean() {
-        for _ in 1 2 3 4 5 6 7 8 9 10; do
-            find "$cgroups" -depth -type d -exec rmdir {} + 2>/dev/null && break
-            sleep 1
-        done
-        rm -rf "$place" "$base.new"
-    }
-    trap clean EXIT
-    trap 'exit 1' INT TERM HUP
-    if [ ! -e "$base" ]; then
-        echo "try-deb: building a clean Debian root file system (first run only): $base"
-        mkdir -p "$(dirname "$base")"
-        sources=$(grep -lsE '^(deb |Types:)' /etc/apt/sources.list /etc/apt/sources.list.d/*.list /etc/apt/sources.list.d/*.sources) || true
-        # shellcheck disable=SC2086 # a list of files
-        if ! timeout --foreground 900 mmdebstrap --quiet --variant=apt --include=systemd --format=tar \
-            "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)" "$base.new" $sources; then
-            skip "cannot download the Debian packages for a clean root file system, see above"
-        fi
-        mv "$base.new" "$base"
-    fi
-    timeout --foreground -k 5 240 unshare -mpfn --mount-proc --kill-child "$0" inside "$cgroups"
-    exit
+    debian_root clean systemd
+    isolate 240
 fi
-
-fail() {
-    echo "try-deb: $*" >&2
-    for log in "$place"/*.log; do
-        cat "$log" >&2
-        machine=$(basename "$log" .log)
-        on "$machine" journalctl --no-pager -u 'gemel*' | grep -Ev 'session (begins|ends)' | tail -n 40 >&2
-    done
-    exit 1
-}
-
-# boot NAME NUMBER: starts a machine with the guide's addresses
-boot() {
-    root=$place/$1
-    mkdir "$root" "$place/$1.upper" "$place/$1.work" "$cgroups/$1"
-    mount -t overlay overlay -o "lowerdir=$place/base,upperdir=$place/$1.upper,workdir=$place/$1.work" "$root"
-    mount -t tmpfs -o mode=755 tmpfs "$root/dev"
-    mkdir "$root/dev/shm" "$root/dev/pts"
-    mount -t devpts -o newinstance,ptmxmode=666 devpts "$root/dev/pts"
-    ln -s pts/ptmx "$root/dev/ptmx"
-    for device in null zero full random urandom tty; do
-        touch "$root/dev/$device"
-        mount --bind "/dev/$device" "$root/dev/$device"
-    done
-    cp target/deb/*.deb "$root/opt/"
-    # Join the control group first, so that it becomes the root of the machine's cgroup namespace.
-    sh -c 'echo $$ >"$0/cgroup.procs" && exec unshare -mpfnCui --kill-child sh -euc "$1" "$2"' "$cgroups/$1" '
-        mount -t proc proc "$0/proc"
-        # The machine may change only the network settings of the shared kernel.
-        mount --bind "$0/proc/sys/net" "$0/mnt"
-        mount --bind "$0/proc/sys" "$0/proc/sys"
-        [ ! -e "$0/proc/sysrq-trigger" ] || mount --bind /dev/null "$0/proc/sysrq-trigger"
-        mount -o remount,bind,ro "$0/proc/sys"
-        mount --move "$0/mnt" "$0/proc/sys/net"
-        mount -t sysfs -o ro sysfs "$0/sys"
-        mount -t cgroup2 cgroup2 "$0/sys/fs/cgroup"
-        mount -t tmpfs -o mode=755 tmpfs "$0/run"
-        cd "$0"
-        mkdir -p former
-        pivot_root . former
-        umount -l /former
-        exec env -i container=gemel PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd
-    ' "$root" </dev/null >"$place/$1.log" 2>&1 &
-    echo $! >"$place/$1.pid"
-    until_true "$1 has no network of its own" is_apart $!
-    connect $! "lan-$1" lan "192.0.2.$2"
-    connect $! "rooms-$1" rooms "198.51.100.$2"
-}
-is_apart() { [ "$(readlink "/proc/$1/ns/net")" != "$(readlink /proc/self/ns/net)" ]; }
-
-# connect PROCESS PORT SWITCH ADDRESS: connects the machine of a process to a port of the switch
-connect() {
-    ip link add "$2" type veth peer name "$3" netns "$1"
-    ip link set "$2" master "$3" up
-    nsenter -t "$1" -n ip address add "$4/24" dev "$3"
-    nsenter -t "$1" -n ip link set "$3" up
-}
+start_network clean
+cp target/deb/*.deb "$place/base/opt/"
 
 # install_on NAME: installs the packages once the machine has booted
 install_on() {
@@ -115,24 +24,6 @@ install_on() {
     *) packages=$(grep '^apt install .*gemel_' docs/manual/install.md) ;;
     esac
     on "$1" sh -c "cd /opt && $packages" >"$place/$1.log" 2>&1 || fail "the packages do not install"
-}
-
-# on NAME COMMAND...: runs a command as root on that machine
-on() {
-    first=$(pgrep -P "$(cat "$place/$1.pid")")
-    shift
-    nsenter -t "$first" -m -p -C -u -i env -i HOME=/root LC_ALL=C.UTF-8 PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"
-}
-
-# until_true WHAT COMMAND...: retries the command for up to a minute
-until_true() {
-    what=$1
-    shift
-    for _ in $(seq 60); do
-        ! "$@" >/dev/null 2>&1 || return 0
-        sleep 1
-    done
-    fail "$what: $("$@" 2>&1)"
 }
 
 # follow MACHINE COMMAND: runs a command from the guide; the output goes to the machine's log and to `said`
@@ -176,21 +67,10 @@ follow() {
     esac
 }
 
-cgroups=$2
 password='correct horse battery'
 # Without CAP_SYS_RESOURCE, limits cannot be raised above those of the outer machine.
 limits=--core
 [ $((0x$(sed -n 's/^CapEff:.//p' /proc/self/status) >> 24 & 1)) = 0 ] || limits='--core --nofile --memlock'
-mount -t tmpfs tmpfs "$place"
-mkdir "$place/base"
-tar -C "$place/base" -xf "$base"
-ip link set lo up
-for switch in lan rooms; do
-    ip link add "$switch" type bridge
-    ip link set "$switch" up
-done
-# The host that uses the volume.
-ip address add 192.0.2.9/24 dev lan
 # The site's mail server. All machines resolve its name and trust its certificate.
 mkdir -p "$place/base/etc/ssl/certs"
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=mail.example.org -addext subjectAltName=DNS:mail.example.org \

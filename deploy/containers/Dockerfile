@@ -3,6 +3,8 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
+# For `--version`: --build-arg GEMEL_COMMIT=$(git rev-parse --short=12 HEAD)
+ARG GEMEL_COMMIT
 RUN scripts/build-release.sh
 
 FROM debian:bookworm-slim

@@ -1,0 +1,237 @@
+#!/usr/bin/python
+"""Makes hosts, groups, volumes, access lists and policies as declared. Runs as root on a node.
+
+Each object is read, edited and put back over the REST API. Objects and fields that are not declared stay.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+import secrets
+import socket
+import ssl
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from ansible.module_utils.basic import AnsibleModule
+
+Fields = dict[str, Any]
+
+# In the order of creation.
+COLLECTIONS = {
+    "hosts": "named-hosts",
+    "host_groups": "host-groups",
+    "volumes": "volumes",
+    "policies": "policies",
+}
+SCHEDULE = {"every_seconds": 86400, "at": "00:00", "days": "", "protect_seconds": 0}
+SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400, "day": 86400, "days": 86400}
+BYTES = {unit: 1024**power for power, unit in enumerate(["", "K", "M", "G", "T"])}
+
+
+class RefusedError(Exception):
+    """The cluster has refused, or the declaration is invalid."""
+
+
+class Api:
+    """The node's own REST API, through `gemel api`."""
+
+    def __init__(self, module: AnsibleModule) -> None:
+        self.module = module
+        ca_file = module.params["ca_file"]
+        trust = ["--ca-file", ca_file] if ca_file else ["--fingerprint", own_fingerprint()]
+        self.options = ["--api", module.params["api"], "--token-file", module.params["token_file"], *trust]
+
+    def gemel(self, *arguments: str, data: str | None = None) -> list[Fields]:
+        code, output, errors = self.module.run_command(["gemel", "--json", *arguments], data=data)
+        if code != 0:
+            raise RefusedError(errors.strip())
+        return [json.loads(line) for line in output.splitlines()]
+
+    def create_token(self, file: Path) -> None:
+        user = next((user for user in self.gemel("user", "list") if user["name"] == "ansible"), None)
+        name = "role-" + hashlib.sha256(socket.gethostname().encode()).hexdigest()[:8]
+        if user is None:
+            self.gemel("user", "add", "ansible", "--role", "administrator", data=secrets.token_hex(24))
+        elif any(token["name"] == name for token in user["tokens"]):
+            self.gemel("user", "token", "remove", "ansible", name)
+        partial = file.with_suffix(".new")
+        partial.touch(mode=0o600)
+        partial.write_text(self.gemel("user", "token", "create", "ansible", name)[0]["token"])
+        partial.rename(file)
+
+    def send(self, method: str, path: str, body: Fields | None = None) -> Fields:
+        """Returns an empty object for a GET of something that does not exist."""
+        command = ["gemel", "--json", "api", *self.options, method, path, json.dumps(body or {})]
+        code, output, errors = self.module.run_command(command, expand_user_and_vars=False)
+        answer: Fields = json.loads(output or "{}")
+        if code != 0 and (method, answer.get("status")) != ("GET", 404):
+            raise RefusedError(f"{path}: {errors.strip()}")
+        for warning in answer.get("warnings", []):
+            self.module.warn(warning)
+        return answer if code == 0 else {}
+
+
+class Run:
+    """One run, with what it has changed by path."""
+
+    def __init__(self, module: AnsibleModule) -> None:
+        self.api = Api(module)
+        self.is_dry: bool = module.check_mode
+        self.before: Fields = {}
+        self.after: Fields = {}
+
+    def note(self, path: str, before: Any, after: Any) -> None:
+        if before != after and path not in self.before:
+            self.before[path], self.after[path] = before, after
+
+    def declare_all(self, parameters: Fields) -> None:
+        objects = [
+            (collection, str(name), normalized(fields or {}))
+            for option, collection in COLLECTIONS.items()
+            for name, fields in parameters[option].items()
+        ]
+        for _, name, fields in objects:
+            if not isinstance(fields, dict) or fields.setdefault("state", "present") not in (
+                "present",
+                "absent",
+            ):
+                raise RefusedError(f"{name} must be a mapping, whose state is present or absent")
+        for collection, name, fields in objects:
+            if fields["state"] == "present":
+                self.declare(collection, name, without(fields, "state", "access"))
+                if "access" in fields:
+                    self.declare_access(name, fields["access"])
+        for collection, name, fields in reversed(objects):
+            if fields["state"] == "absent":
+                self.remove(f"{collection}/{quote(name, safe='')}")
+
+    def declare(self, collection: str, name: str, fields: Fields) -> None:
+        path = f"{collection}/{quote(name, safe='')}"
+        current = self.api.send("GET", path)
+        if not current:
+            if not self.is_dry:
+                current = self.create(collection, name, fields)
+            self.note(path, "absent", fields)
+        if current:
+            # The cluster moves volumes, so this counts only for a new one.
+            self.update(path, current, without(fields, "primary"))
+
+    def create(self, collection: str, name: str, fields: Fields) -> Fields:
+        if collection == "host-groups":
+            members = fields.get("initiators", []) + [f"host:{host}" for host in fields.get("hosts", [])]
+            return self.api.send("PUT", f"{collection}/{quote(name, safe='')}", {"initiators": members})
+        return self.api.send(
+            "POST", collection, {**without(fields, "protocol", "volumes", "attached_labels"), "name": name}
+        )
+
+    def update(self, path: str, current: Fields, fields: Fields) -> None:
+        before = normalized({key: current.get(key) for key in fields})
+        if before != fields and not self.is_dry:
+            self.api.send("PUT", path, {**current, **fields})
+            # The declaration may only be another spelling of what there was.
+            current = self.api.send("GET", path)
+            fields = normalized({key: current.get(key) for key in fields})
+        self.note(path, before, fields)
+
+    def declare_access(self, volume: str, declared: Any) -> None:
+        if not isinstance(declared, dict | list):
+            raise RefusedError(f"the access of volume {volume} must be a list or a mapping")
+        path = f"volumes/{quote(volume, safe='')}"
+        listed = self.api.send("GET", f"access?volume={quote(volume)}").get("entries", [])
+        current = {entry["initiator"].lower(): entry for entry in listed if entry["volume"] == volume}
+        entries = declared if isinstance(declared, dict) else dict.fromkeys(declared)
+        others = [entry["initiator"] for who, entry in current.items() if who not in map(str.lower, entries)]
+        if others and self.api.send("GET", path).get("sessions"):
+            raise RefusedError(
+                f"volume {volume} is in use: declare {', '.join(others)}, or revoke that with state: absent"
+            )
+        for who, fields in {**entries, **{who: {"state": "absent"} for who in others}}.items():
+            entry_path = f"{path}/access/{quote(who, safe=':')}"
+            if fields and fields.get("state") == "absent":
+                self.remove(entry_path)
+            else:
+                self.allow(entry_path, current.get(who.lower()), without(fields or {}, "state"))
+
+    def allow(self, path: str, entry: Fields | None, fields: Fields) -> None:
+        before: Fields = {}
+        if entry:
+            lun = "auto" if fields.get("lun") == "auto" else str(entry["lun"])
+            before = {"read_only": entry["read_only"], "lun": lun if entry["shared_target"] else "none"}
+        wanted = {"lun": "auto" if re.search("/(host|group):", path) else "none", **before, **fields}
+        wanted["lun"] = str(wanted["lun"])
+        if before != wanted and not self.is_dry:
+            self.api.send("PUT", path, wanted)
+        self.note(path, before, wanted)
+
+    def remove(self, path: str) -> None:
+        current = self.api.send("GET", path)
+        if current and not current.get("deleted_ms"):
+            if not self.is_dry:
+                if path.startswith("policies/"):
+                    self.api.send("PUT", path, {**current, "volumes": [], "attached_labels": []})
+                self.api.send("DELETE", path)
+            self.note(path, "present", "absent")
+
+
+def normalized(value: Any, key: str = "") -> Any:
+    """A value as the API returns it, as far as that is known here. Lists are sorted."""
+    if key == "labels" and isinstance(value, dict):
+        # YAML reads yes and no as booleans.
+        return {
+            name: ["no", "yes"][text] if isinstance(text, bool) else str(text) for name, text in value.items()
+        }
+    if isinstance(value, dict):
+        complete = {**SCHEDULE, **value} if key == "schedules" else value
+        return {name: normalized(inner, name) for name, inner in complete.items()}
+    if isinstance(value, list):
+        return sorted(
+            (normalized(item, key) for item in value), key=lambda item: json.dumps(item, sort_keys=True)
+        )
+    if key == "at" and isinstance(value, int) and value >= 60:
+        # YAML reads 14:00 as a number in base 60.
+        return f"{value // 60:02}:{value % 60:02}"
+    units = SECONDS if key.endswith("_seconds") else BYTES if "bytes" in key else {}
+    if (match := re.fullmatch(r"(\d+) ?([A-Za-z]*)", str(value))) and match[2] in units:
+        return int(match[1]) * units[match[2]]
+    return str(value) if key == "days" else value
+
+
+def without(fields: Fields, *keys: str) -> Fields:
+    return {key: value for key, value in fields.items() if key not in keys}
+
+
+def own_fingerprint() -> str:
+    """That of the consoles' CA, or of a single node's certificate."""
+    authority = Path("/var/lib/gemel/console-ca.crt")
+    text = (authority if authority.exists() else authority.with_name("console.pem")).read_text()
+    first = text[text.index(ssl.PEM_HEADER) : text.index(ssl.PEM_FOOTER)] + ssl.PEM_FOOTER
+    return hashlib.sha256(ssl.PEM_cert_to_DER_cert(first)).hexdigest()
+
+
+def main() -> None:
+    texts = {
+        name: {"type": "str", "required": True, "no_log": False} for name in ("api", "ca_file", "token_file")
+    }
+    objects = {name: {"type": "dict", "default": {}} for name in COLLECTIONS}
+    module = AnsibleModule(argument_spec={**texts, **objects}, supports_check_mode=True)
+    run, token_file = Run(module), Path(module.params["token_file"])
+    try:
+        if not token_file.exists():
+            if not run.is_dry:
+                run.api.create_token(token_file)
+            run.note(str(token_file), "absent", "present")
+        if token_file.exists():
+            run.declare_all(module.params)
+    except RefusedError as error:
+        module.fail_json(msg=str(error), changed=bool(run.after), changes=list(run.after))
+    module.exit_json(
+        changed=bool(run.after), changes=list(run.after), diff={"before": run.before, "after": run.after}
+    )
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,140 @@
+#!/bin/sh
+# The acceptance test of the packages of `make deb`. Usage: acceptance.sh iscsi|nvme
+#
+# Ansible sets up two nodes, a witness and a third site. An emulated Debian host, set up as the manual says, runs PostgreSQL with
+# its data and its WAL on two volumes. After a failure, the test only restores power and looks.
+# A node's power failure loses its memory and network, but no write that its kernel had taken: tests/system/power_cuts.rs does that.
+# shellcheck disable=SC2016 # commands for other machines
+set -eu
+cd "$(dirname "$0")/.."
+# shellcheck source=scripts/machines.sh
+. scripts/machines.sh
+
+if [ "${1:-}" != inside ]; then
+    case ${1:-} in iscsi | nvme) ;; *) echo "usage: acceptance.sh iscsi|nvme" >&2 && exit 2 ;; esac
+    { [ "$(uname -m)" = x86_64 ] && [ -w /dev/net/tun ] && [ -w /dev/loop-control ]; } || skip "this needs x86-64, root, tap and loop devices"
+    scripts/prerequisites.sh release
+    [ -e target/tools/linux-host/initrd ] || scripts/prerequisites.sh full
+    debian_root site systemd,dbus,openssh-server,ansible-core,python3-apt
+    debian_root host systemd-sysv,udev,dbus,linux-image-amd64,zstd,openssh-server,postgresql,e2fsprogs,open-iscsi,multipath-tools,nvme-cli
+    isolate 5400 "$1"
+fi
+protocol=$2 began=$(date +%s) wait_seconds=400
+# shellcheck source=scripts/acceptance/site.sh
+. scripts/acceptance/site.sh
+# shellcheck source=scripts/acceptance/host.sh
+. scripts/acceptance/host.sh
+
+stage() { echo "acceptance: $protocol: $(($(date +%s) - began)) s: $*"; }
+
+# Waits until the array and the host are redundant, and then checks the database.
+recovers() {
+    until_true "the cluster does not become healthy" gemel status
+    until_true "the host does not get its paths back" host gemel initiator check
+    commits_go_on
+    has_commits "$place/commits"
+}
+
+# The database has noticed nothing since it was started.
+was_not_interrupted() {
+    [ ! -s "$place/interruptions" ] || fail "a client was interrupted"
+    host '! dmesg | grep -E "EXT4-fs (error|warning)|Buffer I/O error"' || fail "the host has seen errors"
+}
+
+stage "Ansible sets up the site"
+start_network site
+prepare_machines
+prepare_host
+boot_host
+set_up_site
+stage "the host is set up by the manual"
+set_up_host
+start_clients
+recovers
+
+stage "a room loses power"
+must gemel volume move data --to a
+power_off a
+commits_go_on
+boot a 1
+recovers
+was_not_interrupted
+
+stage "a disk fails"
+fail_disk B_2
+until_true "the spare is not used" eval 'gemel disk list | grep "ata-B_4" | grep -w ok'
+recovers
+was_not_interrupted
+
+stage "the packages are upgraded node by node"
+upgrade
+recovers
+was_not_interrupted
+
+stage "the host reboots while a node is down"
+power_off b
+commits_go_on
+reboot_host
+commits_go_on
+host gemel initiator check | grep -q 'no working path to a second node' || fail "the missing path is not reported"
+# The new path then has another size than the old one.
+must gemel volume resize wal --size 1100M
+boot b 2
+recovers
+: >"$place/interruptions"
+power_off a
+commits_go_on
+boot a 1
+recovers
+was_not_interrupted
+
+stage "everything loses power, and the host comes back first"
+power_off a b w
+power_off_host
+boot_host
+# Longer than systemd waits for a disk by default.
+until_true "the host does not boot" host true
+sleep 100
+# This node answers for a while without quorum.
+boot a 1
+sleep 30
+boot w 3
+boot b 2
+recovers
+until_true "the attached volume is not mounted" host 'findmnt --fstab -n -o TARGET | xargs -n 1 mountpoint'
+is_consistent
+
+stage "a dropped table comes back"
+cp "$place/commits" "$place/before-drop"
+sleep 2
+second_before=$(date -u -d '1 second ago' +%FT%T)
+must sql 'DROP TABLE ledger'
+stop_clients
+must host 'systemctl stop "postgresql@*" && umount /srv/data /srv/wal'
+must gemel snapshot rollback --label app=epr --at "$second_before" --confirm app=epr --force
+must host systemctl restart postgresql
+mv "$place/before-drop" "$place/commits"
+start_clients
+recovers
+is_consistent
+
+stage "the database starts from the third site"
+cp "$place/commits" "$place/replicated"
+must gemel replication run data --wait
+power_off a b w
+power_off_host
+stop_clients
+mv "$place/replicated" "$place/commits"
+boot_host
+must on dr gemel replication promote --label app=epr --confirm app=epr
+must on dr gemel host add db1 "$initiator"
+for volume in data wal; do must on dr gemel access allow $volume host:db1 --lun auto; done
+until_true "the host does not boot" host true
+must host "gemel initiator connect --protocol $protocol 192.0.2.5"
+write_fstab dr
+must host 'systemctl stop srv-data.mount srv-wal.mount; systemctl restart postgresql'
+start_clients
+commits_go_on
+has_commits "$place/commits"
+is_consistent
+stage "passed, with $(wc -l <"$place/commits") recorded commits and $(sql 'SELECT count(*) FROM pgbench_history') of pgbench"
