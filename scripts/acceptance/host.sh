@@ -87,7 +87,7 @@ attach_with_token() {
     token=$(gemel --json user token create ansible db1 --role operator | field token)
     fingerprint=$(openssl x509 -noout -fingerprint -sha256 -in "$place/a/var/lib/gemel/console-ca.crt" | cut -d = -f 2)
     must host "set -e; echo $token >/etc/gemel/api.token
-        echo '$(code_block hosts api | sed "s/5E:0A:…/$fingerprint/")' >/etc/gemel/api.toml
+        echo '$(code_block hosts api | sed "s/#.*//; s/5E:0A:…/$fingerprint/")' >/etc/gemel/api.toml
         systemctl enable --now gemel-attach@files; mkfs.ext4 /dev/gemel/files
         echo '$(code_block hosts fstab)' >>/etc/fstab; systemctl daemon-reload; timeout 100 systemctl start srv-files.mount"
 }

@@ -89,12 +89,13 @@ END
     must on admin sh -c 'dpkg -i /root/new/*.deb && mkdir -p ~/.config/gemel && scp a:/etc/gemel/admin.pem ~/.config/gemel'
 
     # What is changed by hand goes back, and what is added to the inventory arrives.
-    must gemel access allow data '*'
+    must gemel host add other "${initiator%%.*}.2026-01.org.example:other"
+    must gemel access allow data host:other --lun auto
     must gemel volume set wal --label app=other
     must gemel remote add dr "$(on dr gemel --json remote token --name main --address 192.0.2.5 | field token)"
     echo '        remote: dr' >>"$books/inventory.yml"
     play changes -i inventory.yml
-    ! gemel access list | grep -F '*' || fail "the access list is not as declared"
+    ! gemel access list | grep host:other || fail "the access list is not as declared"
     until_true "the policy does not replicate" gemel replication run wal --wait
     must gemel disk spare add /dev/disk/by-id/ata-B_4 --node b
 }
