@@ -74,11 +74,21 @@ set_up_host() {
     must host "set -e; mount -a; $(code_block hosts postgresql | sed "s/ 15 / $release /")"
     must host "cd /etc/postgresql/*/main && echo \"listen_addresses = '*'\" >conf.d/test.conf &&
         echo 'host all all 192.0.2.9/32 trust' >>pg_hba.conf && systemctl restart postgresql"
-    # NVMe needs a newer kernel for this.
-    [ "$protocol" = nvme ] || attach_with_token
+    # NVMe needs a newer kernel for these.
+    [ "$protocol" = nvme ] || { add_chap && attach_with_token; }
     until_true "the database does not start" sql 'CREATE TABLE ledger (id uuid PRIMARY KEY DEFAULT gen_random_uuid())'
     [ "$(sql 'SHOW data_checksums')" = on ] || fail "the database has no checksums"
     must client pgbench --initialize
+}
+
+# The host already has sessions, and records without a secret.
+add_chap() {
+    echo twelve-letters | gemel access chap set host:db1 --user db1 >/dev/null || fail "the secret is refused"
+    must host 'for part in node.session discovery.sendtargets; do
+            printf "$part.auth.%s\n" "authmethod = CHAP" "username = db1" "password = twelve-letters" >>/etc/iscsi/iscsid.conf
+        done
+        for node in 1 2; do iscsiadm -m node -p 192.0.2.$node --logout && gemel initiator connect || exit; done'
+    until_true "the host does not log in with its secret" host gemel initiator check
 }
 
 # A third volume, which the host attaches itself.

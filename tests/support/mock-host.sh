@@ -78,6 +78,7 @@ echo 20000 >cntlid
 if "$gemel" initiator check | grep 'second node'; then false; fi
 echo inaccessible >nvme0c2n1/ana_state
 "$gemel" initiator check | grep 'second node'
+if "$gemel" initiator check --local 3602676dd9a08551b2fccb4660eec74b5 | grep 'second node'; then false; fi
 echo '/dev/gemel/wal /srv/wal ext4 _netdev' >/etc/fstab
 "$gemel" initiator check | grep 'for /srv/wal, does not exist'
 echo passed

@@ -19,11 +19,11 @@ fn is_in_sync(pair: &Pair, asked: &str) -> bool {
     demo_volume(pair, asked)["state"] == "in-sync"
 }
 
-/// The active alerts in the status, and its exit code.
+/// The active alerts in the status, without the notice that no one is alerted, and its exit code.
 fn attention(pair: &Pair, asked: &str) -> (String, Option<i32>) {
     let output = pair.gemel(asked, &["status"]);
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let items = status["attention"].as_array().unwrap().iter();
+    let items = status["attention"].as_array().unwrap().iter().filter(|item| item["kind"] != "no-recipient");
     let text = items.map(|item| format!("{} -> {}\n", item["message"], item["action"])).collect();
     (text, output.status.code())
 }

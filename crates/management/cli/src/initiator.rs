@@ -35,7 +35,11 @@ enum InitiatorVerb {
         watch: bool,
     },
     /// Check this host's paths, timeouts, multipath and mounts, and say what is wrong. Exits with 1 if something is.
-    Check,
+    Check {
+        /// The disk or WWID of a local volume, which has only one node; may be repeated.
+        #[arg(long, value_name = "DISK")]
+        local: Vec<String>,
+    },
     #[command(flatten)]
     WithToken(TokenVerb),
 }
@@ -112,13 +116,13 @@ pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<u8, C
             {
                 terminal::notice(&format!("warning: {warning}; the service keeps trying"));
             }
-            output.one(&machine.check().await, report)?;
+            output.one(&machine.check(&[]).await, report)?;
         }
-        InitiatorVerb::Check if !rustix::process::geteuid().is_root() => {
+        InitiatorVerb::Check { .. } if !rustix::process::geteuid().is_root() => {
             return Err(CliError::usage("run this as root"));
         }
-        InitiatorVerb::Check => {
-            let found = machine.check().await;
+        InitiatorVerb::Check { local } => {
+            let found = machine.check(local).await;
             return output.one(&found, report).map(|()| u8::from(!found.problems.is_empty()));
         }
         InitiatorVerb::WithToken(verb) => run_with_token(arguments, verb, output).await?,

@@ -38,8 +38,8 @@ impl Report {
 }
 
 impl Machine {
-    /// Checks sessions, paths, multipath, the services and `/etc/fstab`.
-    pub async fn check(&self) -> Report {
+    /// Checks sessions, paths, multipath, the services and `/etc/fstab`. The disks in `local` need only one node.
+    pub async fn check(&self, local: &[String]) -> Report {
         let (mut report, sessions) = (Report::default(), self.sysfs().all_sessions());
         let mut disks = BTreeMap::<String, Vec<(&Session, Device)>>::new();
         for (session, _) in &sessions {
@@ -67,14 +67,20 @@ impl Machine {
             check_service(&Connector { machine: self, protocol }, &sessions, &mut report).await;
         }
         for (wwid, paths) in &disks {
-            self.check_disk(wwid, paths, &mut report).await;
+            self.check_disk(wwid, paths, local, &mut report).await;
         }
         let names = BTreeSet::from_iter(disks.values().flatten().filter_map(|(_, own)| own.name.clone()));
         self.read("/etc/fstab").lines().for_each(|line| self.check_mount(line, &names, &mut report));
         report
     }
 
-    async fn check_disk(&self, wwid: &str, paths: &[(&Session, Device)], report: &mut Report) {
+    async fn check_disk(
+        &self,
+        wwid: &str,
+        paths: &[(&Session, Device)],
+        local: &[String],
+        report: &mut Report,
+    ) {
         let (map, is_nvme) = (self.sysfs().map(wwid), paths[0].0.protocol == Protocol::Nvme);
         let disk = match &map {
             None if is_nvme => format!("/dev/disk/by-id/nvme-eui.{}", &wwid[1..]),
@@ -94,9 +100,18 @@ impl Machine {
                 .filter(|(own, path)| own.is_logged_in && path.is_running() && is_used(path))
                 .map(|(own, _)| *own),
         );
-        if BTreeSet::from_iter(working.iter().map(|own| node_of(own))).len() < 2 {
-            let action = "unless the volume is local, bring the other node or its network back, or add it with `gemel initiator connect`";
-            report.add("single-path", format!("{disk} has no working path to a second node"), action);
+        // Each of a disk's names ends with these digits.
+        let is_local = local.iter().any(|name| name.trim().ends_with(&wwid[1..]));
+        match BTreeSet::from_iter(working.iter().map(|own| node_of(own))).len() {
+            0 => {
+                let action = "see `gemel status`; if the volume is no longer mapped to this host, remove its disk and paths";
+                report.add("no-path", format!("{disk} has no working path"), action);
+            }
+            1 if !is_local => {
+                let action = "bring the other node back, or add it with `gemel initiator connect`; `--local DISK` accepts a local volume";
+                report.add("single-path", format!("{disk} has no working path to a second node"), action);
+            }
+            _ => {}
         }
         match &map {
             _ if is_nvme => {}
@@ -116,7 +131,7 @@ impl Machine {
                         action,
                     );
                 }
-                Err(error) => report.add("unchecked", format!("{disk}: {error}"), "run this as root"),
+                Err(error) => report.add("unchecked", format!("{disk}: {error}"), "repeat the check"),
             },
         }
         report.disks.insert(disk, working.iter().map(|own| portal_of(own)).collect());

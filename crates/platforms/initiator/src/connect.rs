@@ -254,7 +254,14 @@ impl Connector<'_> {
             let run = async |more: &[&str]| {
                 self.machine.run_allowing(&[&node, more].concat(), &[iscsi::SESSION_EXISTS]).await
             };
-            if run(&[]).await.is_err() {
+            // A record keeps the CHAP secrets that iscsid.conf had when it was made.
+            let record = run(&["--show"]).await.unwrap_or_default();
+            let is_outdated =
+                !secrets(&self.machine.read("/etc/iscsi/iscsid.conf")).is_subset(&secrets(&record));
+            if is_outdated && !record.is_empty() {
+                run(&["-o", "delete"]).await?;
+            }
+            if is_outdated || record.is_empty() {
                 run(&["-o", "new"]).await?;
             }
             let settings = iscsi::TIMEOUTS
@@ -341,6 +348,15 @@ impl Connector<'_> {
         let _ = self.machine.run(&["udevadm", "settle", "--timeout=20"]).await;
         self.machine.multipathd(&["add", "path", name]).await
     }
+}
+
+/// The CHAP users and secrets in open-iscsi's settings.
+fn secrets(settings: &str) -> BTreeSet<(&str, &str)> {
+    let all =
+        settings.lines().filter_map(|line| line.trim().strip_prefix("node.session.auth.")?.split_once('='));
+    all.filter(|(key, _)| key.starts_with("username") || key.starts_with("password"))
+        .map(|(key, value)| (key.trim(), value.trim()))
+        .collect()
 }
 
 /// The initiators' own programs wait for minutes for a machine that is off.

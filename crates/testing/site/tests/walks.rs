@@ -12,7 +12,7 @@ use gemel_site::{Act, Counts, Finding, Report, Settings, draw, run, shrink};
 use gemel_test_support::sources::{files, root};
 
 /// Each with its number of acts.
-const FIXED_SEEDS: &[(u64, usize)] = &[(427, 36), (48, 32), (715, 30), (1489, 34), (85, 25)];
+const FIXED_SEEDS: &[(u64, usize)] = &[(427, 36), (48, 32), (715, 30), (1489, 34), (85, 25), (202, 30)];
 const ACTS: usize = 70;
 
 #[test]
@@ -35,6 +35,7 @@ fn fixed_seeds_have_every_subject() {
         "k8s: gemel volume clone",
         "host add kvm1",
         "user add",
+        "volume migrate",
         "cut",
         "pass",
         "--protocol nvme, write",

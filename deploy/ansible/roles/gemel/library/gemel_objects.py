@@ -27,6 +27,17 @@ COLLECTIONS = {
     "volumes": "volumes",
     "policies": "policies",
 }
+# What can be declared. The API would ignore a field that only reports state.
+SETTINGS = {
+    "named-hosts": "initiators",
+    "host-groups": "initiators hosts",
+    "volumes": "size_bytes access labels description mirrored primary home protocol sector_bytes "
+    "physical_sector_bytes tier compress iops_limit bytes_per_second_limit quota_bytes reserved_bytes "
+    "retention_seconds",
+    "policies": "volumes attached_labels schedules time_zone consistent group_by retention_seconds remote "
+    "replication_every_seconds replication_objective_seconds",
+    "access": "lun read_only",
+}
 SCHEDULE = {"every_seconds": 86400, "at": "00:00", "days": "", "protect_seconds": 0}
 SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400, "day": 86400, "days": 86400}
 BYTES = {unit: 1024**power for power, unit in enumerate(["", "K", "M", "G", "T"])}
@@ -90,16 +101,10 @@ class Run:
 
     def declare_all(self, parameters: Fields) -> None:
         objects = [
-            (collection, str(name), normalized(fields or {}))
+            (collection, str(name), checked(collection, name, fields))
             for option, collection in COLLECTIONS.items()
             for name, fields in parameters[option].items()
         ]
-        for _, name, fields in objects:
-            if not isinstance(fields, dict) or fields.setdefault("state", "present") not in (
-                "present",
-                "absent",
-            ):
-                raise RefusedError(f"{name} must be a mapping, whose state is present or absent")
         for collection, name, fields in objects:
             if fields["state"] == "present":
                 self.declare(collection, name, without(fields, "state", "access"))
@@ -130,6 +135,10 @@ class Run:
 
     def update(self, path: str, current: Fields, fields: Fields) -> None:
         before = normalized({key: current.get(key) for key in fields})
+        if isinstance(fields.get("size_bytes"), int) and fields["size_bytes"] < before["size_bytes"]:
+            raise RefusedError(
+                f"{path} has {before['size_bytes']} bytes, and this role does not shrink volumes"
+            )
         if before != fields and not self.is_dry:
             self.api.send("PUT", path, {**current, **fields})
             # The declaration may only be another spelling of what there was.
@@ -137,13 +146,10 @@ class Run:
             fields = normalized({key: current.get(key) for key in fields})
         self.note(path, before, fields)
 
-    def declare_access(self, volume: str, declared: Any) -> None:
-        if not isinstance(declared, dict | list):
-            raise RefusedError(f"the access of volume {volume} must be a list or a mapping")
+    def declare_access(self, volume: str, entries: Fields) -> None:
         path = f"volumes/{quote(volume, safe='')}"
         listed = self.api.send("GET", f"access?volume={quote(volume)}").get("entries", [])
         current = {entry["initiator"].lower(): entry for entry in listed if entry["volume"] == volume}
-        entries = declared if isinstance(declared, dict) else dict.fromkeys(declared)
         others = [entry["initiator"] for who, entry in current.items() if who not in map(str.lower, entries)]
         if others and self.api.send("GET", path).get("sessions"):
             raise RefusedError(
@@ -151,10 +157,10 @@ class Run:
             )
         for who, fields in {**entries, **{who: {"state": "absent"} for who in others}}.items():
             entry_path = f"{path}/access/{quote(who, safe=':')}"
-            if fields and fields.get("state") == "absent":
+            if fields["state"] == "absent":
                 self.remove(entry_path)
             else:
-                self.allow(entry_path, current.get(who.lower()), without(fields or {}, "state"))
+                self.allow(entry_path, current.get(who.lower()), without(fields, "state"))
 
     def allow(self, path: str, entry: Fields | None, fields: Fields) -> None:
         before: Fields = {}
@@ -177,6 +183,29 @@ class Run:
             self.note(path, "present", "absent")
 
 
+def checked(collection: str, name: str, declared: Any) -> Fields:
+    """A valid declaration, normalized and with its state."""
+    if not isinstance(declared, dict | None):
+        raise RefusedError(f"{name} must be a mapping of settings")
+    fields: Fields = normalized({"state": "present", **(declared or {})})
+    known = ["state", *SETTINGS[collection].split()]
+    for key, value in fields.items():
+        if key not in known:
+            raise RefusedError(f"{name} has no setting {key}: use {', '.join(known)}")
+        if value is None:
+            raise RefusedError(f"{key} of {name} has no value")
+    if fields["state"] not in ("present", "absent"):
+        raise RefusedError(f"the state of {name} must be present or absent")
+    if any(str(own).startswith("host:") for own in fields.get("initiators", [])):
+        raise RefusedError(f"the hosts of {name} belong in hosts, not in initiators")
+    if (access := fields.get("access")) is not None:
+        if not isinstance(access, dict | list) or not all(isinstance(who, str) for who in access):
+            raise RefusedError(f"the access of {name} must be a list of names, or a mapping")
+        entries = access if isinstance(access, dict) else dict.fromkeys(access)
+        fields["access"] = {who: checked("access", who, entry) for who, entry in entries.items()}
+    return fields
+
+
 def normalized(value: Any, key: str = "") -> Any:
     """A value as the API returns it, as far as that is known here. Lists are sorted."""
     if key == "labels" and isinstance(value, dict):
@@ -191,6 +220,8 @@ def normalized(value: Any, key: str = "") -> Any:
         return sorted(
             (normalized(item, key) for item in value), key=lambda item: json.dumps(item, sort_keys=True)
         )
+    if key == "initiators" and str(value).lower().startswith("iqn."):
+        return value.lower()
     if key == "at" and isinstance(value, int) and value >= 60:
         # YAML reads 14:00 as a number in base 60.
         return f"{value // 60:02}:{value % 60:02}"
