@@ -66,5 +66,7 @@ seeded_bugs! {
         DetachCountsExtents,
         /// A merge takes the segments that the next checkpoint needs.
         MergeTakesLastSegments,
+        /// Only a resync or a restart lets the cleaner try a segment again whose rows of the map were unreadable.
+        SegmentsStayGivenUp,
     }
 }

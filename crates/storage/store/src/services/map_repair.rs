@@ -26,6 +26,7 @@ use gemel_store_api::StoreError;
 use gemel_store_api::pool::MapDamage;
 
 use crate::base::env::Env;
+use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::io::log::Log;
 use crate::services::checkpoint::Checkpoints;
@@ -148,7 +149,7 @@ impl MapRepair {
             self.note_no_lost_rows();
             self.failed_reads.take();
         }
-        self.lost.replace(lost);
+        self.set_lost(lost);
         if self.env.allows_dense_format() {
             self.discard_if(|rows| !self.contents.borrow().volumes.contains_key(&rows.volume));
         }
@@ -156,13 +157,21 @@ impl MapRepair {
     }
 
     pub(crate) fn discard_if(&self, is_meant: impl Fn(&LostRows) -> bool) {
-        let (meant, others): (Vec<_>, Vec<_>) = self.lost.take().into_iter().partition(is_meant);
+        let (meant, others): (Vec<_>, Vec<_>) = self.lost.borrow().iter().cloned().partition(is_meant);
         meant.iter().for_each(|rows| self.contents.borrow().tree().discard(rows));
         if others.is_empty() && !meant.is_empty() {
             self.note_repaired();
             self.env.progress.notify();
         }
-        self.lost.replace(others);
+        self.set_lost(others);
+    }
+
+    /// The cleaner gives up segments because of unreadable rows, and tries them again once there are none.
+    fn set_lost(&self, lost: Vec<LostRows>) {
+        let had_lost_rows = !self.lost.replace(lost).is_empty();
+        if had_lost_rows && !self.has_lost_rows() && !mutant::is(Mutant::SegmentsStayGivenUp) {
+            self.segments.mark_all_known();
+        }
     }
 
     /// Implements [`LocalStore::suspect_blocks`](gemel_store_api::LocalStore::suspect_blocks).
@@ -259,14 +268,7 @@ impl MapRepair {
         self.prepared.borrow_mut().remove(&volume);
         self.checkpoints.write_changes().await?;
         if let Some(first) = blocks.iter().map(|blocks| blocks.start).min() {
-            let unknown = Vec::from_iter(
-                self.segments
-                    .table()
-                    .iter()
-                    .filter(|(_, segment)| segment.is_unknown)
-                    .map(|(index, _)| index),
-            );
-            unknown.into_iter().for_each(|index| self.segments.mark_known(index));
+            self.segments.mark_all_known();
             let message =
                 message!("store-map-repaired", volume = volume.0, offset = first * BLOCK_SIZE as u64);
             self.env.report(Severity::Info, "map-repaired", message);

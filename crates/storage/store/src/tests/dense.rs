@@ -261,6 +261,9 @@ fn every_own_mutant_is_found() {
                 super::released::pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others
             }
             Mutant::ReplayNotSpilled => super::released::a_long_log_is_replayed_within_the_memory_of_the_map,
+            Mutant::SegmentsStayGivenUp => {
+                super::map_repair::a_shrink_that_waits_for_the_map_resumes_without_a_restart
+            }
             Mutant::MergeTakesLastSegments => {
                 super::stuck::a_merge_leaves_the_segments_of_the_next_checkpoint
             }

@@ -93,6 +93,47 @@ fn rows_are_not_abandoned_for_read_errors_that_may_pass() {
 }
 
 #[test]
+pub(super) fn a_shrink_that_waits_for_the_map_resumes_without_a_restart() {
+    for is_permanent in [false, true] {
+        let mut pool = Pool::new(4, 32, 400, uncached());
+        pool.write(VOLUME, 0..2000).unwrap();
+        pool.write(VOLUME, (0..2000).step_by(2)).unwrap();
+        pool.block_on(pool.store.merge_map()).unwrap();
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        let start = pool.store.array().offset(tables(&pool)[0], 0);
+        let fault =
+            Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Io(5))).within(start..start + 4096);
+        match is_permanent {
+            true => destroy_rows(&pool, tables(&pool)[0], 1),
+            false => pool.media.iter().for_each(|medium| medium.inject(fault.clone())),
+        }
+        pool.restart();
+        let leaving = MemberSet::first(4).difference(MemberSet::first(3));
+        pool.block_on(pool.store.shrink(leaving)).unwrap();
+        pool.wait(Duration::from_secs(25));
+        assert!(pool.store.segments().iter().any(|(_, segment)| segment.is_unknown));
+        assert_eq!(
+            (pool.store.array().leaving(), pool.store.volumes_with_damaged_map()),
+            (leaving, vec![VOLUME])
+        );
+
+        pool.media.iter().for_each(|medium| medium.clear_faults());
+        pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+        pool.wait(Duration::from_secs(120));
+        assert_eq!(pool.store.array().leaving(), MemberSet::EMPTY, "permanent: {is_permanent}");
+        let lost = pool.store.suspect_blocks(VOLUME);
+        assert_eq!(lost.is_empty(), !is_permanent);
+        pool.restart();
+        for address in 0..2000 {
+            match lost.iter().any(|blocks| blocks.contains(&address)) {
+                true => assert!(pool.block_on(pool.store.read(VOLUME, BlockAddress(address), 1)).is_err()),
+                false => pool.read(address..address + 1),
+            }
+        }
+    }
+}
+
+#[test]
 fn a_block_that_cannot_be_decoded_is_lost_despite_its_checksum() {
     let pool = Pool::new(4, 32, 400, uncached());
     pool.write(VOLUME, 0..2000).unwrap();

@@ -43,6 +43,13 @@ impl Segments {
         self.progress.notify();
     }
 
+    /// The same for all segments, after the map has become readable.
+    pub(crate) fn mark_all_known(&self) {
+        let unknown =
+            Vec::from_iter(self.table().iter().filter(|(_, own)| own.is_unknown).map(|(index, _)| index));
+        unknown.into_iter().for_each(|index| self.mark_known(index));
+    }
+
     /// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
     /// block causes several more writes, so it pays to avoid waste.
     pub(crate) fn is_mostly_live(&self, array: &Array, segment: SegmentIndex) -> bool {
