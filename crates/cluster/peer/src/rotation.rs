@@ -75,10 +75,7 @@ impl Member {
             return Ok(is_restored.then(|| AuthorityCommand::Finish.toward(own)));
         };
         let next = known.generation + 1;
-        let is_due = |progress: &&Progress| {
-            progress.step == rotation.step() && (own < next || own == next && progress.step >= Step::Switch)
-        };
-        let Some(progress) = rotation.members.get(&self.name).filter(is_due) else { return Ok(None) };
+        let Some(progress) = known.due(&self.name, own) else { return Ok(None) };
         let command = self.take_step(state, rotation, own == next).unwrap_or_else(|error| {
             let failed = Progress { failure: Some(error.to_string()), ..progress.clone() };
             (failed != *progress).then(|| AuthorityCommand::Report(self.name.clone(), failed))

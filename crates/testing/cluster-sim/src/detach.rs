@@ -2,13 +2,12 @@
 
 use std::rc::Rc;
 
-use super::room::{DataPlane, recorded_coverage};
+use super::room::DataPlane;
 use super::{micros, name};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_cluster::state::Command;
 use gemel_cluster::state::detach::DetachStep;
-use gemel_mirror::Coverage;
 use gemel_store_api::{INHERITED, StoreError};
 
 impl DataPlane {
@@ -42,7 +41,7 @@ impl DataPlane {
         if step == DetachStep::Unlink {
             return self.store.unlink_clone(volume).await.map(|()| true);
         }
-        if recorded_coverage(&self.store, volume) != Coverage::Whole {
+        if !self.is_whole(volume) {
             return Ok(false);
         }
         if self.store.newest(volume) <= Some(INHERITED) {

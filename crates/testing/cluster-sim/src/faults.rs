@@ -21,6 +21,9 @@ pub(super) async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) 
     if cluster.has(Feature::Growth) {
         growth::maybe_grow(cluster, node);
     }
+    if cluster.has(Feature::Rotation) {
+        super::rotation::maybe_rotate(cluster, node)?;
+    }
     let drawn = WEIGHTS.into_iter().filter(|(kind, _)| cluster.has(*kind));
     let kinds = Vec::from_iter(drawn.flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight)));
     match kinds.get(random.index(kinds.len() + 1)) {
@@ -62,6 +65,26 @@ pub(super) async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) 
         _ => {}
     }
     Ok(())
+}
+
+/// Injects a few crashes and partitions, and repairs them. These cost no volume its only copy.
+pub(super) async fn disturb(cluster: &Rc<Cluster>) -> Result<(), String> {
+    let random = &cluster.random;
+    let pause = || cluster.clock.sleep(micros(random.below(1000 << random.below(7))));
+    for _ in 0..random.below(3) {
+        cluster.has_faults.set(true);
+        pause().await;
+        match random.below(3) {
+            0 => partition(cluster, random.index(2), random.index(3)).await?,
+            _ => crash(cluster, random.index(2)).await?,
+        }
+        pause().await;
+        cluster.has_faults.set(false);
+        cluster.restore_network();
+        (0..3).try_for_each(|member| cluster.start(member))?;
+    }
+    pause().await;
+    cluster.check()
 }
 
 async fn partition(cluster: &Cluster, node: usize, member: usize) -> Result<(), String> {

@@ -53,8 +53,12 @@ pub(super) enum Feature {
     RecoveryLines,
     /// The first volume is migrated from a disk that is slow and sometimes away.
     Migration,
-    /// Its mirror is turned off and on again, with crashes, before the other faults.
+    /// Its mirror is turned off and on again, with crashes and partitions, before the other faults.
     MirrorChanges,
+    /// The site starts as a single node with local volumes, and becomes a pair in the same way.
+    Pairing,
+    /// The certificate authority is replaced.
+    Rotation,
 }
 
 /// Features with their chances in percent.
@@ -93,6 +97,8 @@ pub(super) const ALL: &Chances = &[
     (Feature::RecoveryLines, 25),
     (Feature::Migration, 30),
     (Feature::MirrorChanges, 20),
+    (Feature::Pairing, 20),
+    (Feature::Rotation, 25),
 ];
 
 /// The features of a seed, and those that they need.
@@ -129,6 +135,8 @@ pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercis
             Feature::RecoveryLines => "recovery lines checked",
             Feature::Migration => "migrations finished",
             Feature::MirrorChanges => "former replicas freed",
+            Feature::Pairing => "pairs formed",
+            Feature::Rotation => "rotations finished",
             _ => return true,
         })
     };

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use super::full_pool::FILLER;
-use super::room::{DataPlane, Incarnation, Room, recorded_coverage};
+use super::room::{DataPlane, Incarnation, Room};
 use super::{Cluster, NAMES, VOLUMES, micros, name};
 use gemel_array::Array;
 use gemel_array::owner::{Expected, Owner, Verdict};
@@ -93,9 +93,9 @@ impl DataPlane {
         loop {
             incarnation.world.sleep(micros(5000)).await;
             let describe = |(id, _, newest): (_, _, Version)| {
-                let is_partial = recorded_coverage(&self.store, id) != Coverage::Whole;
+                let is_partial = !self.is_whole(id);
                 let copy = StoredCopy { newest: newest.into(), is_partial, ..StoredCopy::default() };
-                (id, StoredVolume { label: None, is_replica: true, copy })
+                (id, StoredVolume { label: None, is_replica: !self.is_local_copy(id), copy })
             };
             let volumes =
                 self.store.volumes().into_iter().filter(|(id, ..)| *id != FILLER).map(describe).collect();

@@ -28,12 +28,15 @@ mod full_pool;
 mod growth;
 mod hosts;
 mod identity;
+mod local;
 mod map_repair;
 mod member;
 mod migration;
 mod mutants;
+mod pairing;
 mod pool;
 mod redundancy;
+mod rotation;
 
 mod network;
 mod nvme;
@@ -119,6 +122,7 @@ struct Cluster {
     setting: RunSettings,
     features: Vec<Feature>,
     source: migration::SourceContents,
+    single: pairing::SingleNode,
     /// Whether random faults are being injected.
     has_faults: Cell<bool>,
     /// By node: how long its next epoch proposal is delayed.
@@ -161,6 +165,7 @@ impl Cluster {
             setting,
             features: features.to_vec(),
             source: Default::default(),
+            single: Default::default(),
             has_faults: Cell::default(),
             random,
             hold_next_proposal: Default::default(),
@@ -175,7 +180,10 @@ impl Cluster {
             history: RefCell::default(),
             coverage_counts: RefCell::default(),
         });
-        if cluster.has(Feature::Upgrade) {
+        if cluster.has(Feature::Pairing) {
+            // Only this release can form a pair, so an upgrade is left with converting the pools.
+            pairing::prepare(&cluster);
+        } else if cluster.has(Feature::Upgrade) {
             (0..3).for_each(|member| cluster.network.install(member, upgrade::older_release()));
         }
         cluster.clock.spawn(Box::pin(network::maintain_connections(cluster.clone())));
@@ -188,24 +196,17 @@ impl Cluster {
         for member in 0..3 {
             self.start(member)?;
         }
-        let is_seated = |member: usize| {
-            self.incarnation(member).is_some_and(|incarnation| {
-                let view = incarnation.member.view();
-                view.voters.len() == 3 && view.is_voter()
-            })
-        };
-        let is_named = || {
-            let state = self.newest_state.borrow();
-            state.nodes().count() == 2 && state.witness().is_some()
-        };
-        self.until("all members have a vote", 2000, || (0..3).all(is_seated) && is_named()).await?;
+        let is_single = self.has(Feature::Pairing);
+        if !is_single {
+            self.until_all_vote().await?;
+        }
         for (home, volume) in ["x", "y"].into_iter().enumerate() {
             let create = Command::CreateVolume {
                 name: volume.parse().unwrap(),
                 size_bytes: SIZE_BYTES,
                 sector: SectorSize::Emulated512,
-                redundancy: Redundancy::Mirrored,
-                primary: name(home),
+                redundancy: if is_single { Redundancy::Local } else { Redundancy::Mirrored },
+                primary: name(if is_single { 0 } else { home }),
                 // A random value: nothing may depend on the wall clock.
                 created_unix_ms: self.random.next() >> 20,
             };
@@ -216,6 +217,20 @@ impl Cluster {
         }
         let is_served = |volume: &VolumeId| self.server(*volume).is_some();
         self.until("volumes are served", 2000, || VOLUMES.iter().all(is_served)).await
+    }
+
+    async fn until_all_vote(&self) -> Result<(), String> {
+        let is_seated = |member: usize| {
+            self.incarnation(member).is_some_and(|incarnation| {
+                let view = incarnation.member.view();
+                view.voters.len() == 3 && view.is_voter()
+            })
+        };
+        let is_named = || {
+            let state = self.newest_state.borrow();
+            state.nodes().count() == 2 && state.witness().is_some()
+        };
+        self.until("all members have a vote", 2000, || (0..3).all(is_seated) && is_named()).await
     }
 
     /// Waits until `condition` holds, for at most `millis` milliseconds.
@@ -238,7 +253,7 @@ impl Cluster {
     }
 
     fn start(self: &Rc<Self>, member: usize) -> Result<(), String> {
-        if self.incarnation(member).is_some() {
+        if self.incarnation(member).is_some() || !self.rooms[member].is_installed.get() {
             return Ok(());
         }
         self.trace(|| format!("{} starts", NAMES[member]));
@@ -361,7 +376,7 @@ impl Cluster {
     fn serves(&self, node: usize, volume: VolumeId) -> bool {
         self.incarnation(node)
             .and_then(|incarnation| incarnation.data())
-            .is_some_and(|data| data.node.may_serve(volume))
+            .is_some_and(|data| data.may_serve(volume))
     }
 
     /// Checks and records a control state that a member has applied.

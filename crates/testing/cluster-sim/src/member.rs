@@ -167,6 +167,7 @@ pub(super) struct Member {
     pub peer_stores: [Cell<StoreHealth>; 3],
     waiting: RefCell<BTreeMap<u64, oneshot::Sender<Answer>>>,
     is_linked: [Cell<bool>; 3],
+    is_single: bool,
 }
 
 impl Member {
@@ -180,20 +181,20 @@ impl Member {
         let identity = || Identity { member: MemberId(cluster.random.next().max(1)), cluster: CLUSTER };
         let newest_format = cluster.network.newest_format(index);
         use gemel_cluster::raft::member::Member as Consensus;
+        let single = cluster.single.state();
+        let founding = || cluster.single.founding_state().unwrap_or_else(|| founding_state(newest_format));
         let opened = match recover(room.file.clone()) {
+            // A single node has no log. This member stays idle.
+            _ if single.is_some() => Consensus::join(File::new(&cluster.random), identity(), timing),
             Ok(Recovered::Whole(log, image)) => Consensus::open(log, image, timing),
-            Ok(Recovered::Blank(medium)) if index == 0 && !room.was_started.get() => Consensus::found(
-                medium,
-                identity(),
-                super::NAMES[0],
-                &founding_state(newest_format).encode(),
-                timing,
-            ),
+            Ok(Recovered::Blank(medium)) if index == 0 && !room.was_started.get() => {
+                Consensus::found(medium, identity(), super::NAMES[0], &founding().encode(), timing)
+            }
             Ok(Recovered::Blank(medium)) => Consensus::join(medium, identity(), timing),
             Err(error) => return Err(format!("the log of {}: {error}", super::NAMES[index])),
         };
         let member = opened.map_err(|error| format!("the log of {}: {error}", super::NAMES[index]))?;
-        room.was_started.set(true);
+        room.was_started.set(single.is_none());
         let incarnation_id = cluster.random.next();
         let setup = Setup {
             name: name(index),
@@ -204,7 +205,8 @@ impl Member {
         };
         let now_ms = room.clock.now_ms(world);
         let quorum = Quorum::new(member, setup, now_ms);
-        let state = RefCell::new(quorum.state().clone());
+        let is_single = single.is_some();
+        let state = RefCell::new(single.map_or_else(|| quorum.state().clone(), Arc::new));
         let member = Rc::new(Self {
             index,
             incarnation_id,
@@ -218,9 +220,12 @@ impl Member {
             peer_stores: Default::default(),
             waiting: RefCell::default(),
             is_linked: Default::default(),
+            is_single,
         });
-        member.take_effects();
-        world.spawn(Box::pin(member.clone().run()));
+        if !is_single {
+            member.take_effects();
+            world.spawn(Box::pin(member.clone().run()));
+        }
         Ok(member)
     }
 
@@ -322,6 +327,14 @@ impl Member {
     /// Proposes a command. The receiver gets the outcome unless this incarnation ends first.
     pub(super) fn propose(&self, command: Command) -> oneshot::Receiver<Answer> {
         let (sender, receiver) = oneshot::channel();
+        if self.is_single {
+            let applied = self.cluster.single.apply(command).map(|(state, outcome)| {
+                self.publish(Arc::new(state));
+                outcome
+            });
+            drop(sender.send(applied));
+            return receiver;
+        }
         let now_ms = self.now_ms();
         let number = self.quorum.borrow_mut().propose(now_ms, &command);
         self.waiting.borrow_mut().insert(number, sender);
@@ -350,6 +363,12 @@ impl Member {
         }
     }
 
+    fn publish(&self, state: Arc<ControlState>) {
+        self.cluster.record_state(self.index, &state);
+        *self.state.borrow_mut() = state;
+        self.changed.notify();
+    }
+
     fn take_effects(&self) {
         loop {
             let effect = self.quorum.borrow_mut().poll_effect();
@@ -358,11 +377,7 @@ impl Member {
                 Some(Effect::Send { to, message }) => {
                     self.send(super::member_named(&to), Frame::Message(message.encode()));
                 }
-                Some(Effect::StateChanged(state)) => {
-                    self.cluster.record_state(self.index, &state);
-                    *self.state.borrow_mut() = state;
-                    self.changed.notify();
-                }
+                Some(Effect::StateChanged(state)) => self.publish(state),
                 Some(Effect::LeaseChanged(lease)) => {
                     self.lease.set(lease);
                     self.changed.notify();
@@ -420,7 +435,7 @@ fn kind(index: usize) -> SeatKind {
     if index == WITNESS { SeatKind::Witness } else { SeatKind::Node }
 }
 
-fn founding_state(format: u32) -> ControlState {
+pub(super) fn founding_state(format: u32) -> ControlState {
     let uuid = ClusterUuid(CLUSTER);
     let create = Command::CreateCluster { name: "demo".parse().unwrap(), uuid, created_unix_ms: 1 };
     ControlState::in_format(format).beginning_with([create]).unwrap()

@@ -168,6 +168,12 @@ impl ForeignDisk for Source {
 }
 
 impl DataPlane {
+    pub(super) fn attach_source(&self, state: &ControlState, id: VolumeId) {
+        if let Some(own) = state.migrations().get(&id) {
+            self.store.attach_source(id, own.is_active().then(|| Rc::new(self.source()) as _));
+        }
+    }
+
     /// Attaches the source while the volume has one, and removes an outdated link.
     pub(super) async fn follow_migration(
         &self,
@@ -176,9 +182,7 @@ impl DataPlane {
         is_exported: bool,
     ) -> Result<(), StoreError> {
         let (id, node, links) = (record.id, name(self.incarnation().index), &self.outdated_links);
-        if let Some(own) = state.migrations().get(&id) {
-            self.store.attach_source(id, own.is_active().then(|| Rc::new(self.source()) as _));
-        }
+        self.attach_source(state, id);
         let Some((_, (_, saved))) = self.store.source_link(id).zip(self.store.volume_record(id)) else {
             links.borrow_mut().forget(id);
             return Ok(());
@@ -222,7 +226,7 @@ impl DataPlane {
         phase: Phase,
         from: Position,
     ) -> Result<Option<Position>, StepError> {
-        let (store, is_whole) = (&*self.store, recorded_coverage(&self.store, volume) == Coverage::Whole);
+        let (store, is_whole) = (&*self.store, self.is_whole(volume));
         let Some(unit) = self.unit(volume).filter(|_| is_whole) else { return Ok(None) };
         if !store.newest(volume).is_some_and(may_copy) {
             unit.device().inspect(|device| drop(device.volume().append_mark()));

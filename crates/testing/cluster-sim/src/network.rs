@@ -69,9 +69,19 @@ impl Network {
         format::of_version(self.supports[member].get().of(Protocol::Control).newest())
     }
 
-    /// Whether two members have a common version of a protocol that both still accept.
+    /// Whether two members accept each other's certificates, and a common version of a protocol.
     fn fit(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> bool {
-        self.agreed(one, other, protocol).is_some()
+        self.agreed(one, other, protocol).is_some() && one.accepts(other) && other.accepts(one)
+    }
+
+    pub(super) fn close_connections_of(&self, own: &Incarnation) {
+        let has_end = |ends: &[Rc<Incarnation>; 2]| ends.iter().any(|end| end.number == own.number);
+        self.channels
+            .borrow()
+            .iter()
+            .filter(|channel| has_end(&channel.ends))
+            .for_each(|channel| channel.end(&own.cluster));
+        self.wires.borrow().iter().filter(|wire| has_end(&wire.ends)).for_each(|wire| wire.end(&own.cluster));
     }
 
     fn agreed(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> Option<u32> {

@@ -1,6 +1,4 @@
 //! Turns the first volume's mirror off and on again, so that one pool frees its replicas and uses their numbers anew.
-//!
-//! Simulated nodes serve no local volumes, so hosts wait in between. The system tests and the site test cover that part.
 
 use std::rc::Rc;
 
@@ -15,12 +13,7 @@ pub(super) async fn turn_off_and_on(cluster: &Rc<Cluster>) -> Result<(), String>
     cluster.clock.sleep(micros(cluster.random.below(100_000))).await;
     for redundancy in [Redundancy::Local, Redundancy::Mirrored] {
         set(cluster, redundancy).await?;
-        for _ in 0..cluster.random.below(3) {
-            cluster.clock.sleep(micros(cluster.random.below(30_000))).await;
-            let node = cluster.random.index(2);
-            cluster.crash(node);
-            cluster.start(node)?;
-        }
+        super::faults::disturb(cluster).await?;
     }
     Ok(())
 }
@@ -44,7 +37,7 @@ pub(super) async fn set(cluster: &Rc<Cluster>, redundancy: Redundancy) -> Result
         // The daemon requires that it serves the volumes in the old way.
         let is_ready = |own: &Rc<DataPlane>| match redundancy {
             Redundancy::Local => family.iter().all(|record| own.node.may_serve(record.id)),
-            Redundancy::Mirrored => family.iter().all(|record| !own.node.has_replica(record.id)),
+            Redundancy::Mirrored => family.iter().all(|record| own.serves_locally(record.id)),
         };
         if let Some(own) = data(primary).filter(is_ready) {
             let epochs = family.iter().map(|record| (record.id, record.epoch)).collect();

@@ -38,6 +38,8 @@ pub(super) struct Room {
     pub file: File,
     pub clock: Clock,
     pub was_started: Cell<bool>,
+    pub is_installed: Cell<bool>,
+    pub keys: super::rotation::Keys,
     /// The options with which the store is opened.
     pub options: StoreOptions,
     pub is_formatted: Cell<bool>,
@@ -93,6 +95,7 @@ pub(super) struct DataPlane {
     /// Volumes that the control state lists as in sync on this node, but that are missing from its disks.
     lost: RefCell<BTreeSet<VolumeId>>,
     pub outdated_links: RefCell<OutdatedLinks>,
+    pub local: RefCell<BTreeMap<VolumeId, super::local::LocalService>>,
 }
 
 impl Room {
@@ -111,6 +114,8 @@ impl Room {
             disks,
             options: pool::options(seed, features, random),
             was_started: Cell::new(false),
+            is_installed: Cell::new(true),
+            keys: Default::default(),
             is_formatted: Cell::new(false),
             has_disks: Cell::new(true),
             stalled_until: Cell::default(),
@@ -230,6 +235,9 @@ impl Incarnation {
             ended: Signal::default(),
         });
         *room.incarnation.borrow_mut() = Some(incarnation.clone());
+        if cluster.has(Feature::Rotation) {
+            world.spawn(Box::pin(incarnation.clone().follow_rotations()));
+        }
         if index != WITNESS {
             world.spawn(Box::pin(async move {
                 if let Err(error) = DataPlane::start(&incarnation).await {
@@ -293,6 +301,7 @@ impl DataPlane {
             is_awaiting: Cell::default(),
             lost: RefCell::default(),
             outdated_links: RefCell::default(),
+            local: RefCell::default(),
         });
         *incarnation.data.borrow_mut() = Some(data.clone());
         incarnation.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
@@ -302,6 +311,9 @@ impl DataPlane {
         }
         if cluster.has(Feature::Migration) {
             incarnation.world.spawn(Box::pin(data.clone().migrate()));
+        }
+        if cluster.has(Feature::MirrorChanges) || cluster.has(Feature::Pairing) {
+            incarnation.world.spawn(Box::pin(data.clone().open_local_volumes()));
         }
         if cluster.has(Feature::MirrorChanges) {
             incarnation.world.spawn(Box::pin(data.clone().free_former_replicas()));
@@ -377,6 +389,7 @@ impl DataPlane {
         state: &ControlState,
         record: &VolumeRecord,
     ) -> Result<(), String> {
+        self.adopt_local_copy(record).await.map_err(|error| error.to_string())?;
         let is_forced = self.store.newest(record.id).is_some() && record.began_by == Some(Transition::Force);
         let created = self.create(state, record).await;
         let is_whole = recorded_coverage(&self.store, record.id) == Coverage::Whole;

@@ -84,6 +84,9 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
     hosts.spawn_alongside(|is_ending, working| snapshots::run_workload(&cluster, is_ending, working));
     hosts.spawn_alongside(|is_ending, _| verification::run_workload(&cluster, is_ending));
     let random = &cluster.random;
+    if cluster.has(Feature::Pairing) {
+        super::pairing::form_pair(&cluster).await?;
+    }
     if cluster.has(Feature::MapDamage) {
         map_repair::damage_and_repair(&cluster).await?;
     }
@@ -124,6 +127,10 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     }
     if cluster.has(Feature::MirrorChanges) && cluster.starts_with_older_formats() {
         super::redundancy::turn_off_and_on(&cluster).await?;
+        heal(&cluster).await?;
+    }
+    if cluster.has(Feature::Rotation) {
+        super::rotation::rotate(&cluster).await?;
         heal(&cluster).await?;
     }
     if cluster.has(Feature::Migration) {
@@ -171,6 +178,9 @@ async fn heal_watching(cluster: &Rc<Cluster>, watch: impl Fn()) -> Result<(), St
         cluster.repair_log(member);
         upgrade::finish_upgrade(cluster, member);
         cluster.start(member)?;
+    }
+    if cluster.has(Feature::Rotation) {
+        super::rotation::complete(cluster).await?;
     }
     for node in 0..2 {
         let state = cluster.newest_state.borrow().clone();
@@ -306,6 +316,8 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "pools that were rolled back",
     "unwritable logs",
     "members upgraded",
+    "members that rejoined",
+    "local volumes opened",
     "clones read",
     "clones unlinked",
     "clones made independent",

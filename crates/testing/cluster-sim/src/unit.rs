@@ -60,7 +60,12 @@ impl DataPlane {
         let is_served =
             |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored && record.recovery.is_none();
         for record in state.volumes().filter(is_served) {
-            let is_known = self.luns.borrow().contains_key(&record.id);
+            if !self.end_local_service(record.id) {
+                self.is_awaiting.set(true);
+                continue;
+            }
+            let is_known =
+                self.luns.borrow().contains_key(&record.id) && !self.local.borrow().contains_key(&record.id);
             if record.must_unlink_first(is_known) && self.store.origin(record.id).is_some() {
                 self.cluster.count_event("links removed at the start");
                 if self.store.unlink_clone(record.id).await.is_err() {
@@ -78,14 +83,17 @@ impl DataPlane {
                     self.is_awaiting.set(true);
                     continue;
                 }
-                let lun = self.present(record);
-                self.luns.borrow_mut().insert(record.id, lun);
+                self.local.borrow_mut().remove(&record.id);
+                self.present(record);
             }
             self.update(own, record);
         }
         self.forget_lost(state);
         self.follow_group_rollbacks(state);
-        self.node.handle_state(state);
+        let mut all = state.changed_volumes(None);
+        all.extend(self.luns.borrow().keys());
+        all.retain(|id| !self.local.borrow().contains_key(id));
+        self.node.handle_changes(state, &all);
         self.purge(state).await;
         self.seen_index.set(state.applied_index());
     }
@@ -107,7 +115,11 @@ impl DataPlane {
         }
     }
 
-    fn present(self: &Rc<Self>, record: &VolumeRecord) -> ExportedLun {
+    /// Creates a volume's logical unit, unless it has one.
+    pub(super) fn present(self: &Rc<Self>, record: &VolumeRecord) {
+        if self.unit(record.id).is_some() {
+            return;
+        }
         let incarnation = self.incarnation();
         let identity = Identity {
             volume: record.name.to_string(),
@@ -136,15 +148,11 @@ impl DataPlane {
             }),
             chunks: ChunkSemaphore::default(),
         };
-        let geometry = DeviceGeometry::of_bytes(SIZE_BYTES, record.sector.bytes());
-        ExportedLun {
-            unit: LogicalUnit::without_device(identity, geometry, services),
-            saver_epoch,
-            record: record.clone(),
-        }
+        let unit = LogicalUnit::without_device(identity, geometry(record), services);
+        self.luns.borrow_mut().insert(record.id, ExportedLun { unit, saver_epoch, record: record.clone() });
     }
 
-    fn update(&self, own: usize, record: &VolumeRecord) {
+    pub(super) fn update(&self, own: usize, record: &VolumeRecord) {
         let mut luns = self.luns.borrow_mut();
         let Some(lun) = luns.get_mut(&record.id) else { return };
         lun.saver_epoch.set(record.epoch);
@@ -159,6 +167,10 @@ impl DataPlane {
             }
         }
     }
+}
+
+pub(super) fn geometry(record: &VolumeRecord) -> DeviceGeometry {
+    DeviceGeometry::of_bytes(SIZE_BYTES, record.sector.bytes())
 }
 
 fn primary_of(record: &VolumeRecord) -> usize {
@@ -251,7 +263,7 @@ impl AccessAuthority for Authority {
     }
 
     fn may_serve(&self) -> bool {
-        self.data.upgrade().is_some_and(|data| data.node.may_serve(self.volume))
+        self.data.upgrade().is_some_and(|data| data.may_serve(self.volume))
     }
 
     fn is_movable(&self) -> bool {

@@ -124,6 +124,18 @@ impl AuthorityCommand {
     }
 }
 
+impl AuthorityState {
+    /// A member's progress, if its next step is due. Its certificate has `generation`, which may be newer than this state.
+    #[must_use]
+    pub fn due(&self, member: &NodeName, generation: u32) -> Option<&Progress> {
+        let (rotation, next) = (self.rotation.as_ref()?, self.generation + 1);
+        rotation.members.get(member).filter(|progress| {
+            progress.step == rotation.step()
+                && (generation < next || generation == next && progress.step >= Step::Switch)
+        })
+    }
+}
+
 impl Rotation {
     /// The step that is due.
     #[must_use]

@@ -115,8 +115,14 @@ impl Cluster {
 impl DataPlane {
     pub(crate) fn follow_group_rollbacks(&self, state: &ControlState) {
         self.suspending.replace((!state.group_rollbacks().is_empty()).then(|| state.clone()));
+        self.suspend_units();
+    }
+
+    pub(crate) fn suspend_units(&self) {
         for (volume, lun) in &*self.luns.borrow() {
-            lun.unit.set_suspended(state.group_rollback_of(*volume).is_some());
+            let rollback =
+                self.suspending.borrow().as_ref().and_then(|state| state.group_rollback_of(*volume));
+            lun.unit.set_suspended(rollback.is_some());
         }
     }
 
