@@ -18,6 +18,7 @@ use gemel_rpc::management::management_client::ManagementClient;
 use serde_json::Value;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
+use crate::pair_reservations::{self, CONFLICT, REGISTER, RESERVE, reserve_out, settled};
 use crate::support::initiator::Session;
 use crate::support::service::{errors, wait_until};
 use crate::support::site::{ROOM_OF_B, Site, gemel, is_secret, refused, succeed, token_of};
@@ -105,6 +106,22 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     site.start("a");
     site.wait_for("a");
     let load = Load::start(vec![host], || ());
+    succeed(run(&site, "a", "volume create shared --size 8M"));
+    succeed(run(&site, "a", "access allow shared *"));
+    let send = |host: &str, address: &str, command| {
+        let settings = LoginSettings::normal(&format!("{HOST}-{host}"), "iqn.2026-11.io.gemel:main:shared");
+        let mut session = None;
+        wait_until("the host can log in", || {
+            session = Session::open(format!("{address}:3260").parse().unwrap(), settings.clone()).ok();
+            session.is_some()
+        });
+        settled(&mut session.unwrap(), &command)
+    };
+    // Without APTPL.
+    assert!(
+        send("owner", &a, reserve_out(REGISTER, 0, 7)).is_good()
+            && send("owner", &a, reserve_out(RESERVE, 7, 0)).is_good()
+    );
 
     assert!(
         !run(&site, "a", &format!("cluster pair --address {a} --peer a={b} --witness w={w}"))
@@ -115,6 +132,8 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     let tokens = succeed(run(&site, "a", &pair));
     load.wait_for_more();
     assert!(!run(&site, "a", &pair).status.success());
+    assert_eq!(send("fenced", &a, pair_reservations::write(0, 1)).status, CONFLICT);
+    assert!(send("owner", &a, pair_reservations::write(0, 2)).is_good());
     for (machine, line) in ["w", "b"].into_iter().zip(tokens.lines()) {
         succeed(site.join(
             machine,
@@ -126,11 +145,16 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     site.start("b");
     site.start("w");
     site.wait_until_all_vote();
+    succeed(run(&site, "a", "volume set shared --mirror on"));
+    wait_until("it is in sync", || {
+        succeed(run(&site, "a", "volume show shared --json")).contains("\"in-sync\"")
+    });
     succeed(run(&site, "a", "volume set data --mirror on"));
     wait_until("the volume is in sync", || volume(&site, "a")["state"] == "in-sync");
     site.kill("a");
     load.finish();
     log_in_by_chap(&site, "b");
+    assert_eq!(send("fenced", &b, pair_reservations::write(0, 1)).status, CONFLICT);
     assert_eq!(volume(&site, "b")["wwid"], before["wwid"]);
     assert!(succeed(run(&site, "b", "snapshot list data")).contains("first"));
     let log = std::fs::read(site.file("w", "state").join(gemel_peer::log_file::LOG_NAME)).unwrap();

@@ -288,6 +288,57 @@ fn only_an_administrator_names_a_source_and_sees_the_plan_first() {
     assert!(administrator.get("/volumes/moved").body.contains("Copying"));
 }
 
+/// Asks for a plan, and submits the form under it as a browser would. Returns the plan's page.
+fn confirm_plan(web: &mut Web, call: &str, fields: &[(&str, &str)]) -> String {
+    let (key, action) = (web.form_key("/volumes"), format!("/act/{call}"));
+    let page = web.post(&format!("/plan/{call}"), &[fields, &[("form_key", &key)]].concat()).body;
+    let form = page.split_once(&action).and_then(|(_, rest)| rest.split("</form>").next());
+    let inputs = form.unwrap_or_else(|| panic!("no plan: {page}")).split("<input").skip(1).map(|input| {
+        let attribute = |name| input.split_once(name).and_then(|(_, rest)| rest.split('"').next()).unwrap();
+        (attribute(" name=\""), attribute(" value=\""))
+    });
+    assert_eq!(web.post(&action, &Vec::from_iter(inputs)).status, 303);
+    page
+}
+
+#[test]
+fn a_single_node_shrinks_its_pool_and_becomes_a_pair_after_their_plans() {
+    let service = Service::serving();
+    let mut web = signed_in(&service, "administrator");
+    assert!(
+        confirm_plan(&mut web, "shrink_pool", &[("node", "a"), ("disks", "3")]).contains("leave the pool")
+    );
+    service::wait_until("the disk has left", || service.json(&["disk", "list"]).len() == 3);
+
+    let site = crate::support::site::Site::new();
+    let [peer, witness] = ["b", "w"].map(|member| format!("{member}={}", site.address(member)));
+    let fields = [("addresses", &*site.address("a")), ("peer", &peer), ("witness", &witness)];
+    assert!(confirm_plan(&mut web, "form_pair", &fields).contains("forms a pair with node b"));
+    service::wait_until("it invites the other node", || {
+        service.gemel(&["cluster", "token", "b"]).status.success()
+    });
+}
+
+#[test]
+fn a_pair_drops_a_mirror_and_replaces_its_authority_after_their_plans() {
+    let pair = Pair::start();
+    let link = pair.demo.fact("sign in");
+    let (site, key) = link.split_once("/welcome?user=admin&key=").unwrap();
+    let authority = pair.dir.join("a/state/console-ca.crt");
+    let mut web = Web::new(site.trim_start_matches("https://").parse().unwrap(), &authority);
+    let fields = [("user", "admin"), ("key", key), ("password", PASSWORD), ("again", PASSWORD)];
+    assert_eq!(web.post("/welcome", &fields).status, 303);
+    let volume = |web: &mut Web| web.json("GET", "/api/v1/volumes", None).1["volumes"][0].clone();
+    service::wait_until("the volume is in sync", || volume(&mut web)["state"] == "in-sync");
+    let name = volume(&mut web)["name"].as_str().unwrap().to_owned();
+    confirm_plan(&mut web, "set_mirror", &[("name", &name), ("mirrored", "false")]);
+    service::wait_until("it is local", || volume(&mut web)["mirrored"] == false);
+
+    let before = std::fs::read(&authority).unwrap();
+    confirm_plan(&mut web, "rotate_ca", &[]);
+    service::wait_until("the CA is new", || std::fs::read(&authority).unwrap() != before);
+}
+
 #[test]
 fn a_viewer_cannot_flood_the_log_or_read_credentials() {
     let service = Service::serving();

@@ -10,9 +10,9 @@ use crate::support::initiator::{Session, read_command, write_command};
 
 const VOLUME: &str = "data";
 const BUSY: u8 = 0x08;
-const CONFLICT: u8 = 0x18;
-const REGISTER: u8 = 0;
-const RESERVE: u8 = 1;
+pub const CONFLICT: u8 = 0x18;
+pub const REGISTER: u8 = 0;
+pub const RESERVE: u8 = 1;
 const CLEAR: u8 = 3;
 const PREEMPT_AND_ABORT: u8 = 5;
 const WRITE_EXCLUSIVE_REGISTRANTS_ONLY: u8 = 5;
@@ -31,7 +31,7 @@ fn open(cluster: &Cluster, target: &str, host: &str, node: &str) -> Session {
 }
 
 /// Retries a command after unit attentions, and while the unit is not ready.
-fn settled(session: &mut Session, command: &Command) -> Outcome {
+pub fn settled(session: &mut Session, command: &Command) -> Outcome {
     let began = Instant::now();
     loop {
         let outcome = session.execute(command.clone()).unwrap();
@@ -43,7 +43,7 @@ fn settled(session: &mut Session, command: &Command) -> Outcome {
     }
 }
 
-fn reserve_out(action: u8, key: u64, action_key: u64) -> Command {
+pub fn reserve_out(action: u8, key: u64, action_key: u64) -> Command {
     let mut list = [0; 24];
     list[..8].copy_from_slice(&key.to_be_bytes());
     list[8..16].copy_from_slice(&action_key.to_be_bytes());
@@ -59,7 +59,7 @@ fn reserve_in(session: &mut Session, action: u8) -> Vec<u8> {
     data[8..8 + length].to_vec()
 }
 
-fn write(block: u64, stamp: u8) -> Command {
+pub fn write(block: u64, stamp: u8) -> Command {
     write_command(0, block * 8, 8, Bytes::from(vec![stamp; 4096]))
 }
 

@@ -39,6 +39,9 @@ fn a_disk_and_the_fast_tier_leave_through_a_crash_and_the_rest_stays_redundant()
     crate::support::service::wait_until("the disk has left", || {
         !node.administer(&["disk", "list"]).contains(&first)
     });
+    assert!(
+        node.administer(&["pool", "shrink", &fast[0], &fast[1], "--dry-run"]).contains("at least as large")
+    );
     node.administer(&["pool", "shrink", &fast[0], &fast[1], "--wait"]);
     node.kill();
     fast.iter().chain([&first]).for_each(|path| std::fs::remove_file(path).unwrap());

@@ -339,3 +339,19 @@ fn an_incoming_copy_gives_way_before_the_deleted_volumes_of_the_source() {
     wait_until("the copy is deleted", || !has_copy());
     source.succeed(&["volume", "undelete", "old"]);
 }
+
+#[test]
+fn replication_waits_for_a_migration_and_says_so() {
+    let ((source, third), folder) = (paired(&[]), tempfile::tempdir().unwrap());
+    let (old, mut expected) = (folder.path().join("old"), noise(1, 8 * MIB));
+    std::fs::write(&old, &expected).unwrap();
+    source.succeed(&["volume", "migrate", old.to_str().unwrap(), "db", "--limit", "4K"]);
+    write(&source, &mut expected, 5 * MIB, &noise(2, MIB));
+    source.succeed(&["replication", "add", "db", "--to", "dr", "--every", "1h"]);
+    wait_until("it says why", || replication(&source)["problem"].as_str().unwrap().contains("migration"));
+    assert_eq!(replication(&source)["state"], "waiting");
+    source.succeed(&["volume", "migrate", "db", "--limit", "1G", "--wait"]);
+    std::fs::remove_file(old).unwrap();
+    run(&source);
+    assert!(third.contents("db") == expected);
+}

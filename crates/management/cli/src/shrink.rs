@@ -4,7 +4,7 @@ use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::plan::{PlanOptions, show_progress};
-use gemel_rpc::management::{Disk, GetPoolRequest, ShrinkPoolRequest};
+use gemel_rpc::management::{Disk, DiskState, GetPoolRequest, GetStatusRequest, ShrinkPoolRequest};
 use gemel_rpc::size::show as size;
 
 /// The command's arguments.
@@ -51,6 +51,17 @@ pub async fn run(client: &mut Client, output: Output, arguments: ShrinkArguments
         }
         let work = pool.restripe.unwrap_or_default();
         let percent = (work.done_bytes * 100).checked_div(work.total_bytes).unwrap_or(0);
-        show_progress(&mut reported, format!("{percent} % of {} moved", size(work.total_bytes))).await;
+        let alerts = client.get_status(GetStatusRequest::default()).await?.into_inner().attention;
+        let is_stalled = alerts
+            .iter()
+            .any(|own| own.kind == "work-stalled" && own.about == "restripe" && own.node == node);
+        let lacks_disk =
+            |own: &&Disk| own.slot.is_some_and(|slot| !slots.contains(&slot)) && own.state() != DiskState::Ok;
+        let note = match pool.disks.iter().find(lacks_disk) {
+            Some(disk) => format!("; paused until disk {} is rebuilt or replaced", disk.slot()),
+            None if is_stalled => "; stalled: see `gemel status`".to_owned(),
+            None => String::new(),
+        };
+        show_progress(&mut reported, format!("{percent} % of {} moved{note}", size(work.total_bytes))).await;
     }
 }

@@ -49,6 +49,8 @@ use gemel_service::terminal;
 
 /// Environment variable that passes the ID of the pool to recreate to the re-executed process.
 const RECREATE_POOL_VARIABLE: &str = "GEMEL_RENEWAL";
+/// Environment variable that tells a re-executed process that the one before it has served hosts.
+const RESUMING_VARIABLE: &str = "GEMEL_RESUMING";
 /// Exit code when the daemon fails to start.
 const FAILED: u8 = 1;
 /// Exit code after a shutdown for a power failure (EX_TEMPFAIL). The daemon should be restarted, and then waits for
@@ -241,6 +243,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     // A node of a pair opens its volumes once there is quorum, which may take a while.
     let is_single = quorum.is_none();
     let renewal = std::env::var(RECREATE_POOL_VARIABLE).ok();
+    let is_resuming = std::env::var_os(RESUMING_VARIABLE).is_some();
     let mut access = control.data_plane.access_rules();
     if is_single {
         // Until the pool has confirmed that they are replicas, hosts could be shown outdated contents.
@@ -248,6 +251,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let setup = Setup {
         renewal,
+        is_resuming,
         state: control.core.look(Clone::clone),
         volumes: if is_single { control.core.volume_specs() } else { Vec::new() },
         purge: if is_single { control.core.volumes_to_purge() } else { Vec::new() },
@@ -278,7 +282,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
             && handle.state_becomes(CATCH_UP_TIMEOUT, |state| only_on(state, &config.node).is_none()).await
         {
             stop_quorum(quorum).await?;
-            return Err(reexec(std::env::var(RECREATE_POOL_VARIABLE).ok().as_deref()).into());
+            return Err(reexec(std::env::var(RECREATE_POOL_VARIABLE).ok().as_deref(), is_resuming).into());
         }
         return Err(error.into());
     }
@@ -350,13 +354,13 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         biased;
         () = stop.recv() => Ok(ExitCode::SUCCESS),
         // Wait just long enough for pending signals to be delivered.
-        () = tokio::time::sleep(Duration::from_millis(1)) => Err(reexec(pool.as_deref()).into()),
+        () = tokio::time::sleep(Duration::from_millis(1)) => Err(reexec(pool.as_deref(), true).into()),
     }
 }
 
 /// Re-executes the process, to recreate `pool` if one is given. The service manager sees no restart. Returns only on
 /// failure.
-fn reexec(pool: Option<&str>) -> std::io::Error {
+fn reexec(pool: Option<&str>, is_resuming: bool) -> std::io::Error {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
     let mut command = std::process::Command::new(program);
@@ -364,6 +368,7 @@ fn reexec(pool: Option<&str>) -> std::io::Error {
         .args(arguments)
         .env_remove(RECREATE_POOL_VARIABLE)
         .envs(pool.map(|pool| (RECREATE_POOL_VARIABLE, pool)))
+        .envs(is_resuming.then_some((RESUMING_VARIABLE, "1")))
         .exec()
 }
 

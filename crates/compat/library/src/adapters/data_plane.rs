@@ -47,7 +47,7 @@ pub struct Setup {
 counterparts!(@struct Setup => gemel_data_plane::data::Setup, {
     config, #[cfg(feature = "memory-pool")] memory_pool, state, volumes, purge, portal_group_tag,
     access, events, control, renewal, pair, requests,
-});
+}, is_resuming: false);
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

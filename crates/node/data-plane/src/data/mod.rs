@@ -104,6 +104,8 @@ pub struct Setup {
     pub control: ControlHandle,
     /// The UUID of the pool, if it must be recreated.
     pub renewal: Option<String>,
+    /// The service has restarted itself. That is no power loss, so local volumes keep their reservations.
+    pub is_resuming: bool,
     /// Additional parameters for a node in a pair.
     pub pair: Option<PairSetup>,
     /// Requests from the control thread.
@@ -278,6 +280,7 @@ impl<P: Pool> DataThread<P> {
             control,
             pair,
             requests,
+            is_resuming,
             ..
         } = setup;
         let World { runtime, buffers } = world;
@@ -300,6 +303,9 @@ impl<P: Pool> DataThread<P> {
             control,
             soft_threshold_percent,
         );
+        if is_resuming {
+            volumes.resumed.replace(state.live_volumes().map(|record| record.id).collect());
+        }
         volumes.follow_group_rollbacks(&state);
         for volume in purge {
             volumes.purge(volume).await.map_err(|error| message!("start-cannot-delete-volume", error))?;

@@ -3,7 +3,7 @@
 mod conversion;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
@@ -82,6 +82,8 @@ pub struct Volumes<P: Pool> {
     chunks: ChunkSemaphore,
     pub(crate) throttles: Throttles,
     pub(super) is_in_pair: Cell<bool>,
+    /// The volumes that keep all their reservations when they are opened next.
+    pub(super) resumed: RefCell<BTreeSet<VolumeId>>,
     /// The volumes of group rollbacks, with their targets.
     suspended: RefCell<BTreeMap<VolumeId, Version>>,
 }
@@ -111,6 +113,7 @@ impl<P: Pool> Volumes<P> {
             throttles,
             suspended: RefCell::default(),
             is_in_pair: Cell::default(),
+            resumed: RefCell::default(),
         })
     }
 
@@ -205,9 +208,9 @@ impl<P: Pool> Volumes<P> {
             return self.serve_formerly_mirrored(&served, &spec, epoch, volume);
         }
         let serving = Serving::new(Mode::Local, Rc::new(Cell::new(epoch)));
-        let restored =
-            restored(&spec, &ReservationSaver::new(spec.id, serving.epoch.clone(), self.control.clone()))
-                .await?;
+        let is_resumed = self.resumed.borrow_mut().remove(&spec.id);
+        let saver = ReservationSaver::new(spec.id, serving.epoch.clone(), self.control.clone());
+        let restored = if is_resumed { saved_reservations(&spec)? } else { restored(&spec, &saver).await? };
         let services = self.services(&spec, &serving);
         let unit = LogicalUnit::new(
             identity(&self.with_both_ports(&spec), &*self.pool),
@@ -478,15 +481,18 @@ const REVISION: [u8; 4] = *b"0.1 ";
 /// counts as a power loss, which clears reservations unless APTPL is set (SPC-4 section 5.13.5). The remaining state is
 /// saved, so that cleared registrations are no longer counted.
 async fn restored(spec: &VolumeSpec, store: &ReservationSaver) -> Result<PersistedReservations, EngineError> {
-    let Some(saved) = &spec.reservations else { return Ok(PersistedReservations::default()) };
-    let saved: PersistedReservations =
-        serde_json::from_slice(saved).map_err(|error| unreadable(spec, &error))?;
+    let saved = saved_reservations(spec)?;
     let left = saved.clone().after_power_loss();
     if left != saved {
         let failed = |error: SaveFailed| EngineError::Failed(Message::plain(format!("{error}: {}", error.0)));
         store.save(left.clone()).await.map_err(failed)?;
     }
     Ok(left)
+}
+
+fn saved_reservations(spec: &VolumeSpec) -> Result<PersistedReservations, EngineError> {
+    let saved = spec.reservations.as_deref().map(serde_json::from_slice).transpose();
+    Ok(saved.map_err(|error| unreadable(spec, &error))?.unwrap_or_default())
 }
 
 /// Serving a volume without its reservations would admit hosts that another host has fenced.

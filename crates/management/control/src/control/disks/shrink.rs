@@ -38,6 +38,7 @@ impl Disks {
             ),
             message!("shrink-plan-work"),
         ];
-        Ok(plan(lines, !request.dry_run))
+        let fast = disks.iter().any(|disk| disk.is_fast).then(|| message!("shrink-plan-fast-tier"));
+        Ok(plan(lines.into_iter().chain(fast), !request.dry_run))
     }
 }

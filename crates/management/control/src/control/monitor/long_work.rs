@@ -50,7 +50,12 @@ impl Monitor {
         let (mut all, pool) = (Vec::new(), &report.pool);
         let name =
             |id| state.volume_by_id(id).filter(|own| !own.is_deleted()).map(|own| own.name.to_string());
-        let in_pool = || disk_trouble(report).unwrap_or_else(|| message!("stall-no-space-or-unreadable"));
+        let has_lost_rows = pool.map_damage.is_some() || !self.data_plane.outlook().damaged_maps.is_empty();
+        let in_pool = || match disk_trouble(report) {
+            Some(trouble) => trouble,
+            None if has_lost_rows => message!("stall-map-unreadable"),
+            None => message!("stall-no-space-or-unreadable"),
+        };
         for (id, own) in self.volumes.rollbacks() {
             let progress = ([own.cursor, own.reached], own.error.map_or_else(in_pool, rollback_cause));
             all.extend(name(id).map(|name| (Work::Rollback(name, own.epoch, own.mark), progress)));

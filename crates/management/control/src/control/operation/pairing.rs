@@ -20,14 +20,12 @@ impl Operation {
         let pair = NewPair::plan(config, state.cluster().ok_or(Rejection::NoCluster)?.uuid, &request)
             .map_err(Refusal::Invalid)?;
         let [peer, witness] = [0, 1].map(|index| &pair.settings.peers[index].name);
-        let mut lines = vec![
+        let lines = [
             message!("pairing-plan-members", node = config.node, peer, witness, path = path.display()),
             message!("pairing-plan-restart"),
             message!("pairing-plan-certificate"),
             message!("pairing-plan-next", peer, witness),
         ];
-        let reserved = state.live_volumes().filter(|record| record.reservations.registration_count > 0);
-        lines.extend(reserved.map(|record| message!("pairing-plan-reservations", volume = record.name)));
         if !request.dry_run {
             pair.save(config).map_err(Refusal::Broken)?;
             self.core.events.log_info("pair-formed", message!("pairing-started", node = config.node), &[]);

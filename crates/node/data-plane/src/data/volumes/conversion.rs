@@ -146,8 +146,7 @@ impl<P: Pool> Volumes<P> {
         epoch: u32,
         volume: Volume<ServedStore<P::Store>>,
     ) -> Result<(), EngineError> {
-        let saved = spec.reservations.as_deref().map(serde_json::from_slice).transpose();
-        let saved = saved.map_err(|error| unreadable(spec, &error))?.unwrap_or_default();
+        let saved = super::saved_reservations(spec)?;
         volume.pin(self.access.pinned(spec.id));
         served.unit.attach_device(volume.clone(), &saved).map_err(|error| unreadable(spec, &error))?;
         served.serving.mode.replace(Mode::Local);
