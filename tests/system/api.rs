@@ -149,7 +149,8 @@ fn what_is_created_twice_exists_once_and_reads_back_as_it_was_written() {
 /// Operations that random requests must not carry out: they open arbitrary paths, connect to arbitrary addresses, stop
 /// the node or lock the client out. They get a viewer's token, so their parsing and their refusals are still checked.
 const UNSAFE: &str = "^(shutdown_|replace_|change_spare|expand_pool|fail_disk|set_alert|put_alert|test_alerts|set_maintenance\
-                      |remove_user|remove_member|set_user_role|revoke_|add_remote|create_remote_token)";
+                      |remove_user|remove_member|set_user_role|revoke_|add_remote|create_remote_token\
+                      |migrate_volume|form_pair)";
 
 #[test]
 #[ignore = "takes minutes, and needs `scripts/prerequisites.sh api`"]

@@ -23,7 +23,7 @@ macro_rules! catalogs {
 }
 
 /// Any of these messages can be the cause of an error, although many occur only in events.
-const CATALOGS: [&str; 19] = catalogs![
+const CATALOGS: [&str; 20] = catalogs![
     "alerts",
     "api",
     "array",
@@ -40,6 +40,7 @@ const CATALOGS: [&str; 19] = catalogs![
     "replication",
     "rpc",
     "services",
+    "source",
     "store",
     "store-api",
     "volume"
@@ -64,6 +65,16 @@ mod tests {
     fn the_codes_of_calls_and_of_alert_deliveries_are_listed() {
         for code in ["volume-exists", "volume-not-replicated", "delivery-timed-out"] {
             assert!(super::all().contains_key(code), "{code}");
+        }
+    }
+
+    #[test]
+    fn every_catalogue_that_a_call_can_use_is_listed() {
+        let unused = ["common", "console", "daemon", "iscsi", "safe", "setup"];
+        for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../locales/en")).unwrap() {
+            let path = file.unwrap().path();
+            let is_listed = super::CATALOGS.contains(&&*std::fs::read_to_string(&path).unwrap());
+            assert!(is_listed || unused.iter().any(|name| path.file_stem().unwrap() == *name), "{path:?}");
         }
     }
 }
