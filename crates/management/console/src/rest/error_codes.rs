@@ -23,13 +23,14 @@ macro_rules! catalogs {
 }
 
 /// Any of these messages can be the cause of an error, although many occur only in events.
-const CATALOGS: [&str; 20] = catalogs![
+const CATALOGS: [&str; 21] = catalogs![
     "alerts",
     "api",
     "array",
     "base",
     "cluster",
     "control",
+    "daemon",
     "data-plane",
     "disk",
     "mirror",
@@ -70,7 +71,7 @@ mod tests {
 
     #[test]
     fn every_catalogue_that_a_call_can_use_is_listed() {
-        let unused = ["common", "console", "daemon", "iscsi", "safe", "setup"];
+        let unused = ["common", "console", "iscsi", "safe", "setup"];
         for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../locales/en")).unwrap() {
             let path = file.unwrap().path();
             let is_listed = super::CATALOGS.contains(&&*std::fs::read_to_string(&path).unwrap());
