@@ -14,6 +14,7 @@ mod browser;
 mod browser_hosts;
 mod ca_rotation;
 mod clones;
+mod cluster_pairing;
 mod cluster_setup;
 mod compression;
 mod conformance;
