@@ -138,7 +138,11 @@ fn a_volume_whose_only_current_replica_is_lost_stays_offline_until_forced() {
     // Node a resyncs from b automatically.
     pair.restart("a");
     wait_until("both are in sync again", || is_in_sync(&pair, "b"));
-    assert_eq!(attention(&pair, "b").1, Some(0));
+    wait_until("the status is ok", || {
+        let (alerts, code) = attention(&pair, "b");
+        print!("{alerts}");
+        code == Some(0)
+    });
     let refusal = refused(&pair, "b", &["force", "primary", "demo", "--on", "b", "--confirm", "demo"]);
     assert!(refusal.contains("this node has all acknowledged writes"), "{refusal}");
     pair.demo.interrupt();

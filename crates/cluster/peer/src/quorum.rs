@@ -6,6 +6,7 @@
 //!
 //! Left to others: what to propose, and serving only while [`LeaseView::is_held`] is true.
 
+mod election;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -117,7 +118,7 @@ pub struct QuorumHandle {
 /// The status of the quorum, as seen by this member.
 #[derive(Clone, Debug)]
 pub struct QuorumStatus {
-    /// The state of consensus.
+    /// The state of consensus. During a short election, it still names the former leader.
     pub view: View,
     /// The other members.
     pub peers: Vec<PeerStatus>,

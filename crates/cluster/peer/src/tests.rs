@@ -190,6 +190,33 @@ fn a_cluster_comes_together_agrees_and_goes_on_without_one() {
 }
 
 #[test]
+fn a_node_keeps_quorum_while_the_witness_hands_leadership_to_it() {
+    let keeps_quorum = |_| {
+        let mut trio = Trio::new();
+        (0..3).for_each(|seat| trio.start(seat));
+        trio.wait_for_all();
+        trio.wait("both nodes are known", |trio| trio.member(0).state().nodes().count() == 2);
+        // Node b misses an entry, so only the witness can win the next election.
+        trio.stop(1);
+        trio.wait("there is an entry", |trio| {
+            let _ = trio.runtime.block_on(trio.member(0).apply(create("missed")));
+            trio.member(0).state().volumes().count() == 1
+        });
+        trio.stop(0);
+        trio.start(1);
+        let mut statuses = trio.member(1).watch_status();
+        let mut leader_after = |before: Option<&str>| {
+            let changed = statuses.wait_for(|status| status.view.leader() != before);
+            let status = trio.runtime.block_on(async { tokio::time::timeout(LIMIT, changed).await });
+            status.unwrap().unwrap().view.leader().unwrap_or("none").to_owned()
+        };
+        leader_after(None) == "w" && leader_after(Some("w")) == "b"
+    };
+    // If the machine stalls for a second, quorum is really lost.
+    assert!((0..4).any(keeps_quorum));
+}
+
+#[test]
 fn a_stranger_is_refused_with_a_reason() {
     let mut trio = Trio::new();
     trio.start(0);

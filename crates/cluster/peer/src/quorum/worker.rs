@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::service::Routes;
 
+use super::election::LastLeader;
 use super::{
     ELECTION_TICKS, HEARTBEAT_TICKS, Input, LeaseView, PeerStatus, QUEUE, QuorumError, QuorumHandle,
     QuorumSetup, QuorumStatus, clock_ms, random, unix_ms,
@@ -43,6 +44,7 @@ pub(super) struct Worker {
     waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, ProposalError>>>,
     state: watch::Sender<Arc<ControlState>>,
     status: watch::Sender<Arc<QuorumStatus>>,
+    last_leader: LastLeader,
     /// The free space that the other node reports.
     peer_room: watch::Sender<Option<Headroom>>,
     peer_usage: watch::Sender<UnmirroredUsage>,
@@ -128,6 +130,7 @@ impl Worker {
             waiting,
             state,
             status,
+            last_leader: LastLeader::default(),
             peer_room,
             peer_usage,
             lease,
@@ -338,8 +341,9 @@ impl Worker {
         }
     }
 
-    fn publish_status(&self) {
-        let view = self.quorum.view();
+    fn publish_status(&mut self) {
+        let mut view = self.quorum.view();
+        view.leadership = self.last_leader.report(view.leadership, Instant::now());
         self.status.send_if_modified(|status| {
             let peers = self.peers.values();
             if status.view == view && status.peers.iter().eq(peers.clone()) {
