@@ -127,6 +127,7 @@ pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
             "forgeries",
             "compression",
             "expansion",
+            SHRINK,
             "fast tier",
             "defragmentation",
             "snapshots",
@@ -138,7 +139,7 @@ pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
     ),
     (
         &["lost batch"],
-        &["expansion", "fast tier"],
+        &["expansion", SHRINK, "fast tier"],
         "the search for a batch on the media assumes the pool's first shape",
     ),
     (&["lost batch"], &["all disks gone"], "the newest batches on the media must have been acknowledged"),

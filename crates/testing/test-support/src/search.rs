@@ -71,6 +71,11 @@ impl Search {
                     && seed < seeds.end + self.long_seeds
                     && totals.failed.is_empty()
                     && !self.missing(&totals).is_empty();
+            if goes_on && seed > seeds.start && totals.seeds % PROGRESS_SEEDS == 0 {
+                let missing = self.missing(&totals);
+                let (count, first) = (missing.len(), &missing[..missing.len().min(5)]);
+                println!("at seed {seed}, coverage has {count} gaps: {first:?}");
+            }
             totals.seeds += u64::from(goes_on);
             goes_on.then_some(seed)
         };
@@ -173,5 +178,7 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
+/// The number of seeds between two lines of progress.
+const PROGRESS_SEEDS: u64 = 100;
 /// Other tests run beside a search.
 const MAX_THREADS: usize = 2;
