@@ -41,6 +41,7 @@ expansion-is-permanent = volumes stay online and keep their redundancy; the expa
 
 pool-note-limits-mirroring = the pool on node { $node } limits mirrored volumes to { $capacity }: expand it with `gemel pool expand DISK… --node { $node }`
 pool-note-restripe = restriping: { $percent } % of { $total }
+pool-note-restripe-paused = restriping: { $percent } % of { $total }, paused until disk { $slot } is rebuilt or replaced
 pool-note-restripe-estimate = restriping: { $percent } % of { $total }, { $rate }/s, about { $left } left
 pool-note-double-parity = double parity: { $count ->
         [0] no more disks may fail

@@ -41,6 +41,7 @@ expansion-is-permanent = les volumes restent en ligne et gardent leur redondance
 
 pool-note-limits-mirroring = le pool du nœud { $node } limite les volumes en miroir à { $capacity } : l’agrandir avec `gemel pool expand DISK… --node { $node }`
 pool-note-restripe = redistribution des données : { $percent } % de { $total }
+pool-note-restripe-paused = redistribution des données : { $percent } % de { $total }, en pause jusqu’à la reconstruction ou au remplacement du disque { $slot }
 pool-note-restripe-estimate = redistribution des données : { $percent } % de { $total }, { $rate }/s, encore { $left } environ
 pool-note-double-parity = double parité : { $count ->
         [0] plus aucun disque ne peut tomber en panne

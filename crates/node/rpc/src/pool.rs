@@ -3,7 +3,9 @@
 
 use gemel_message::{Message, message};
 
-use super::management::{ExpandPoolRequest, FastTier, Pool, PoolExpansion, PoolState, Rebuild, Status};
+use super::management::{
+    Disk, DiskState, ExpandPoolRequest, FastTier, Pool, PoolExpansion, PoolState, Rebuild, Status,
+};
 use super::size::show as size;
 use super::time::show_duration;
 
@@ -102,7 +104,7 @@ impl Pool {
     #[must_use]
     pub fn notes(&self) -> Vec<Message> {
         let mut lines = Vec::from_iter(self.parity_note());
-        lines.extend(self.restripe.as_ref().map(restripe_note));
+        lines.extend(self.restripe.as_ref().map(|restripe| restripe_note(restripe, &self.disks)));
         lines.extend(self.compression.as_ref().map(compression_note));
         if let Some(tier) = &self.fast_tier {
             lines.push(fast_tier_note(tier));
@@ -164,12 +166,14 @@ fn compression_note(compression: &crate::management::PoolCompression) -> Message
     }
 }
 
-fn restripe_note(restripe: &Rebuild) -> Message {
+fn restripe_note(restripe: &Rebuild, disks: &[Disk]) -> Message {
     let percent = percent(restripe.done_bytes, restripe.total_bytes).unwrap_or(0);
     let (total, rate) = (size(restripe.total_bytes), size(restripe.bytes_per_second));
-    match restripe.remaining_seconds.map(show_duration) {
-        Some(left) => message!("pool-note-restripe-estimate", percent, total, rate, left),
-        None => message!("pool-note-restripe", percent, total),
+    let lacking = disks.iter().filter(|disk| disk.state() != DiskState::Ok).find_map(|disk| disk.slot);
+    match (restripe.remaining_seconds.map(show_duration), lacking) {
+        (Some(left), _) => message!("pool-note-restripe-estimate", percent, total, rate, left),
+        (None, Some(slot)) => message!("pool-note-restripe-paused", percent, total, slot),
+        (None, None) => message!("pool-note-restripe", percent, total),
     }
 }
 
@@ -195,6 +199,18 @@ mod tests {
 
     fn text(lines: &[Message]) -> Vec<&str> {
         lines.iter().map(Message::as_str).collect()
+    }
+
+    #[test]
+    fn a_restripe_without_an_estimate_names_the_disk_that_it_waits_for() {
+        let is_paused = |state: DiskState, remaining_seconds| {
+            let disk = Disk { slot: Some(2), state: state.into(), ..Disk::default() };
+            restripe_note(&Rebuild { remaining_seconds, ..Rebuild::default() }, &[disk])
+                .contains("paused until disk 2 is")
+        };
+        assert!(is_paused(DiskState::Failed, None) && is_paused(DiskState::Rebuilding, None));
+        // A shrink goes on without a disk that is leaving.
+        assert!(!is_paused(DiskState::Failed, Some(60)) && !is_paused(DiskState::Ok, None));
     }
 
     #[test]

@@ -59,7 +59,8 @@ impl Keying {
 
     pub(crate) fn conversion_progress(&self) -> Option<RestripeProgress> {
         let run = self.run.get()?;
-        Some(RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now()))
+        let progress = RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now());
+        Some(if self.env.array.is_whole() { progress } else { progress.paused() })
     }
 
     async fn set_key(&self, secret: BlockSecret) -> Result<(), ArrayError> {

@@ -38,7 +38,7 @@ pub struct RestripeProgress {
     pub done_bytes: u64,
     /// The rate so far.
     pub bytes_per_second: u64,
-    /// Estimated time remaining at that rate; `None` until there is an estimate.
+    /// Estimated time remaining at that rate; `None` until there is an estimate, and while the work is paused.
     pub remaining: Option<Duration>,
 }
 
@@ -61,7 +61,8 @@ impl Restripe {
 
     pub(crate) fn restripe_progress(&self) -> Option<RestripeProgress> {
         let run = self.run.get()?;
-        Some(RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now()))
+        let progress = RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now());
+        Some(if self.may_run() { progress } else { progress.paused() })
     }
 
     /// Starts the task if there is work for it, or makes it start over.
@@ -241,6 +242,11 @@ impl Restripe {
 }
 
 impl RestripeProgress {
+    /// The same while the work waits for a disk.
+    pub(crate) fn paused(self) -> Self {
+        Self { bytes_per_second: 0, remaining: None, ..self }
+    }
+
     /// The progress of work that began at `since` with `total` blocks, and has `left` of them to do.
     pub(crate) fn of((since, total): (Instant, u64), left: u64, now: Instant) -> Self {
         let left = left.min(total);

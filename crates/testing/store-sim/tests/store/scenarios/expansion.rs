@@ -110,3 +110,22 @@ pub(super) fn a_discarded_header_does_not_hide_the_batch_beside_it() {
         assert!(contents().eq(written), "a block was not repaired");
     }
 }
+
+#[test]
+fn a_restripe_that_waits_for_a_disk_has_no_estimate() {
+    let mut rig = Rig::new(1, 4);
+    let store = rig.open();
+    (0..30).for_each(|part| rig.write(&store, part * 32, 32, 1));
+    start_expansion(&mut rig, &store, Tier::Capacity, 1);
+    let has_estimate = |_| {
+        rig.wait(Duration::from_millis(1));
+        store.restripe_progress().is_some_and(|progress| progress.remaining.is_some())
+    };
+    assert!((0..10_000).any(has_estimate));
+    let slot = store.array().all_slots().iter().next().unwrap();
+    rig.block_on(store.array().fail(slot, "failed by the test")).unwrap();
+    rig.wait(Duration::from_secs(5));
+    let progress = store.restripe_progress().unwrap();
+    assert!(progress.done_bytes > 0);
+    assert_eq!((progress.remaining, progress.bytes_per_second), (None, 0));
+}
