@@ -63,6 +63,14 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
     load.wait_for_more();
     let old = json(&site, "cluster token b");
     assert!(succeed(run(&site, "cluster rotate-ca --force")).contains("b is left out"));
+    site.start("b");
+    for node in ["a", "b"] {
+        wait_until("the advice names the member that was left out", || {
+            String::from_utf8_lossy(&site.gemel(node, &["status"]).stdout)
+                .contains("if node b has missed a change")
+        });
+    }
+    site.kill("b");
     // Whoever has an old token can learn the new CA's public key.
     let mut adapted: JoinToken = old["token"].as_str().unwrap().parse().unwrap();
     adapted.authority =

@@ -6,20 +6,80 @@ use serde_json::Value;
 use crate::cluster_setup::{HOST, SECRET, log_in_by_chap, set_chap};
 use crate::pair_reservations::{self, CONFLICT, REGISTER, RESERVE, reserve_out, settled};
 use crate::support::initiator::Session;
-use crate::support::service::wait_until;
+use crate::support::service::{Service, wait_until};
 use crate::support::site::{Site, gemel, succeed};
+
+fn run(site: &Site, node: &str, line: &str) -> std::process::Output {
+    site.gemel(node, &Vec::from_iter(line.split(' ')))
+}
+
+fn token(line: &str) -> String {
+    serde_json::from_str::<Value>(line).unwrap()["token"].as_str().unwrap().to_owned()
+}
+
+fn start_new(site: &mut Site, node: &str) {
+    let path = site.file(node, "gemeld.toml");
+    let replication = format!("\n[replication]\nlisten = [\"{}:3265\"]\n", site.address(node));
+    std::fs::write(&path, std::fs::read_to_string(&path).unwrap() + &replication).unwrap();
+    site.format(node);
+    site.start(node);
+}
+
+fn single_node() -> Site {
+    let mut site = Site::new();
+    let init = Vec::from_iter("cluster init main --name a --single".split(' ').map(str::to_owned));
+    succeed(gemel(&[init, site.local_options("a")].concat()));
+    start_new(&mut site, "a");
+    site.wait_for("a");
+    site
+}
+
+fn join_others(site: &mut Site, tokens: &str) {
+    for (machine, line) in ["w", "b"].into_iter().zip(tokens.lines()) {
+        succeed(site.join(machine, &token(line), machine == "w"));
+    }
+    start_new(site, "b");
+    site.start("w");
+    site.wait_until_all_vote();
+}
+
+#[test]
+fn a_destination_that_becomes_a_pair_names_the_remote_that_lacks_its_second_address() {
+    let (source, mut site) = (Service::serving(), single_node());
+    let [a, b, w] = ["a", "b", "w"].map(|machine| site.address(machine));
+    let invitation = succeed(run(&site, "a", "remote token --name campus --json"));
+    source.succeed(&["remote", "add", "dr", &token(&invitation)]);
+    source.succeed(&["volume", "create", "data", "--size", "8M"]);
+    source.succeed(&["replication", "add", "data", "--to", "dr"]);
+    source.succeed(&["replication", "run", "data", "--wait"]);
+
+    let pair = format!("cluster pair --address {a} --peer b={b} --witness w={w}");
+    assert!(
+        succeed(run(&site, "a", &format!("{pair} --dry-run"))).contains("Remote campus knows only this node")
+    );
+    let tokens = succeed(run(&site, "a", &format!("{pair} --json")));
+    join_others(&mut site, &tokens);
+    succeed(run(&site, "a", "volume set data --mirror on"));
+    let is_reported = |node| {
+        String::from_utf8_lossy(&run(&site, node, "status").stdout)
+            .contains("campus is connected to node a only")
+    };
+    wait_until("both nodes report it", || is_reported("a") & is_reported("b"));
+    source.succeed(&["remote", "set", "dr", "--address", &format!("{a},{b}")]);
+    wait_until("the advice has worked", || !is_reported("a") && !is_reported("b"));
+    wait_until("it is in sync", || {
+        succeed(run(&site, "a", "volume show data --json")).contains("\"in-sync\"")
+    });
+    site.kill("a");
+    wait_until("b serves", || succeed(run(&site, "b", "volume show data --json")).contains("\"solo\""));
+    source.succeed(&["replication", "run", "data", "--wait"]);
+}
 
 #[test]
 fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     use crate::support::host::{Host, Load};
 
-    let mut site = Site::new();
-    let words = |line: &str| Vec::from_iter(line.split(' ').map(str::to_owned));
-    succeed(gemel(&[words("cluster init main --name a --single"), site.local_options("a")].concat()));
-    site.format("a");
-    site.start("a");
-    site.wait_for("a");
-    let run = |site: &Site, node, line: &str| site.gemel(node, &Vec::from_iter(line.split(' ')));
+    let mut site = single_node();
     let volume = |site: &Site, node| {
         serde_json::from_str::<Value>(&succeed(run(site, node, "volume show data --json"))).unwrap()
     };
@@ -69,17 +129,7 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     assert!(!run(&site, "a", &pair).status.success());
     assert_eq!(send("fenced", &a, pair_reservations::write(0, 1)).status, CONFLICT);
     assert!(send("owner", &a, pair_reservations::write(0, 2)).is_good());
-    for (machine, line) in ["w", "b"].into_iter().zip(tokens.lines()) {
-        succeed(site.join(
-            machine,
-            serde_json::from_str::<Value>(line).unwrap()["token"].as_str().unwrap(),
-            machine == "w",
-        ));
-    }
-    site.format("b");
-    site.start("b");
-    site.start("w");
-    site.wait_until_all_vote();
+    join_others(&mut site, &tokens);
     succeed(run(&site, "a", "volume set shared --mirror on"));
     wait_until("it is in sync", || {
         succeed(run(&site, "a", "volume show shared --json")).contains("\"in-sync\"")

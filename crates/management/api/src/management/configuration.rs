@@ -1,4 +1,4 @@
-//! Exchanges the settings and the clocks of the two nodes, so that the status can report differences.
+//! Exchanges the settings, the clocks and the connected remotes of the two nodes, so that the status can report differences.
 
 use super::*;
 use gemel_control::control::now_ms;
@@ -9,6 +9,9 @@ impl Call for messages::GetConfigurationRequest {
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
         let mut answer =
             Response::new(messages::Configuration { settings: service.control.config.shared_settings() });
+        if let Some(remotes) = service.connected_remotes().await.and_then(|names| names.parse().ok()) {
+            answer.metadata_mut().insert(REMOTES_KEY, remotes);
+        }
         answer.metadata_mut().insert(CLOCK_KEY, now_ms().into());
         Ok(answer)
     }
@@ -34,9 +37,25 @@ impl ManagementService {
         let skew = Duration::from_millis(clock.map_or(0, |clock| clock.abs_diff(now_ms())));
         let own = self.control.config.shared_settings();
         self.control.monitor.compare_nodes(other.as_str(), [&own, &theirs.get_ref().settings], skew);
+        // An older release does not send them.
+        if let Some(theirs) = theirs.metadata().get(REMOTES_KEY).and_then(|names| names.to_str().ok())
+            && let Some(own) = self.connected_remotes().await
+        {
+            let connected = [own.as_str(), theirs].map(|names| names.split_whitespace().collect());
+            self.control.monitor.compare_remote_links(other.as_str(), connected);
+        }
+    }
+
+    /// Their names, separated by spaces. `None` if the replication thread is too busy to answer.
+    async fn connected_remotes(&self) -> Option<String> {
+        let names = tokio::time::timeout(REMOTES_TIMEOUT, self.replication.connected()).await.ok()?.ok()?;
+        let names = std::collections::BTreeSet::from_iter(names.iter().map(|name| name.as_str()));
+        Some(Vec::from_iter(names).join(" "))
     }
 }
 
 /// The metadata with the node's time, in milliseconds since 1970. Older releases send none.
 const CLOCK_KEY: &str = "gemel-clock-ms";
+const REMOTES_KEY: &str = "gemel-remotes";
+const REMOTES_TIMEOUT: Duration = Duration::from_millis(200);
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -290,7 +290,10 @@ impl Members {
                     true => message!("member-loss-risks-quorum"),
                     false => message!("member-needed-for-quorum"),
                 };
-                let reason = &peer.reason;
+                let reason = match peer.reason.is_empty() {
+                    true => message!("member-not-connected"),
+                    false => peer.reason.clone(),
+                };
                 let (message, action) = match peer.is_refused {
                     true => (
                         message!("status-member-rejected", member = located, reason, consequence),
@@ -298,12 +301,7 @@ impl Members {
                     ),
                     false => (
                         message!("status-member-unreachable", member = located, reason, consequence),
-                        match self.core.look(|state| state.authority().generation > 0)
-                            && reason.as_str().contains("certificate")
-                        {
-                            true => message!("action-rejoin-member", member),
-                            false => message!("action-start-member", member),
-                        },
+                        self.action_for_unreachable(peer, peers),
                     ),
                 };
                 items.push(Kind::MemberUnreachable.item(Severity::Warning, name.as_str(), message, action));
@@ -317,6 +315,19 @@ impl Members {
             items.extend(link_alert(own, peer));
         }
         items
+    }
+
+    fn action_for_unreachable(&self, peer: &PeerStatus, peers: &[PeerStatus]) -> Message {
+        let is_untrusted = |peer: &PeerStatus| !peer.is_reachable && peer.reason.contains("certificate");
+        let member = member_name(peer.kind, &peer.name);
+        if peers.len() > 1 && peers.iter().all(is_untrusted) {
+            // A member that was left out does not know that there was a rotation.
+            message!("action-rejoin-member", member = member_name(SeatKind::Node, &self.core.node))
+        } else if is_untrusted(peer) && self.core.look(|state| state.authority().generation > 0) {
+            message!("action-rejoin-member", member)
+        } else {
+            message!("action-start-member", member)
+        }
     }
 
     /// Reports the members that have become reachable, unreachable or refused since the last call. A member that has

@@ -129,7 +129,7 @@ fn severity(key: &str, lasted: Duration) -> Option<Severity> {
 const KEY_FILE: &str = "pool.key_file";
 pub(super) const CLOCK: &str = "clock";
 pub(super) const MAX_SKEW: Duration = Duration::from_secs(30);
-const WARNING_DELAY: Duration = Duration::from_secs(900);
+pub(super) const WARNING_DELAY: Duration = Duration::from_secs(900);
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,7 @@ mod long_work;
 mod measurements;
 pub(super) mod next_loss;
 pub(super) mod redundancy;
+mod remote_links;
 mod watchdog;
 mod why;
 
@@ -72,6 +73,7 @@ pub struct Monitor {
 #[derive(Default)]
 pub(super) struct Observed {
     differences: Mutex<differences::Differences>,
+    missing_links: Mutex<remote_links::MissingLinks>,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
     clock_offset: Mutex<Option<Duration>>,
@@ -110,6 +112,7 @@ impl Monitor {
         items.extend(self.hosts.limit_alerts(state));
         items.extend(self.fault_alerts(state, report));
         items.extend(self.difference_alerts());
+        items.extend(self.observed.missing_links.lock().alerts());
         items.extend(self.hosts.key_alerts(state));
         items.extend(duplicates::alerts(state));
         items.extend(self.power_alert());

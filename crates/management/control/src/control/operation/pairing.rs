@@ -6,6 +6,7 @@ use gemel_cluster::state::Rejection;
 use gemel_message::message;
 use gemel_node::config::Config;
 use gemel_node::pairing::{NewPair, section_path};
+use gemel_replication::pairing::all_paired;
 use gemel_rpc::management::{FormPairRequest, Plan};
 use gemel_rpc::text::plan;
 
@@ -26,12 +27,14 @@ impl Operation {
             message!("pairing-plan-certificate"),
             message!("pairing-plan-next", peer, witness),
         ];
+        let callers = all_paired(&state).filter(|(_, remote)| remote.addresses.is_empty());
+        let remotes = callers.map(|(remote, _)| message!("pairing-plan-remote", remote, peer));
         if !request.dry_run {
             pair.save(config).map_err(Refusal::Broken)?;
             self.core.events.log_info("pair-formed", message!("pairing-started", node = config.node), &[]);
             self.restart_wanted.notify_one();
         }
-        Ok(plan(lines, !request.dry_run))
+        Ok(plan(lines.into_iter().chain(remotes), !request.dry_run))
     }
 
     /// Completes when the service has to start again with other settings.

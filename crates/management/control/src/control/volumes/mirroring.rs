@@ -101,7 +101,10 @@ impl Volumes {
             })?;
             let has_other_copy = !is_on && record.in_sync.len() == 2;
             if !is_on && !has_other_copy && !self.snapshots.forced_volumes(record.name.as_str()).is_empty() {
-                return Err(Refusal::Impossible(message!("mirror-off-after-force", volume = record.name)));
+                return Err(Refusal::Impossible(message!(
+                    "mirror-off-may-lose-snapshots",
+                    volume = record.name
+                )));
             }
             let is_bad_source = |own: &VolumeDamage| {
                 peer.migrated
