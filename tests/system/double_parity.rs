@@ -29,12 +29,10 @@ fn a_full_pool_of_an_older_release_is_converted_and_then_loses_two_disks() {
 /// `program` formats and fills the pool.
 fn convert_a_full_pool(program: Option<PathBuf>) {
     let (folder, disk_bytes) = (tempfile::tempdir().unwrap(), 50 << 20);
-    let pool = "wait_for_disks_s = 0".to_owned();
     let settings = NodeSettings {
         program,
         disk_bytes,
         allocation: Allocation::Sparse,
-        pool,
         ..NodeSettings::on_plain_files()
     };
     let mut node = Node::start(folder.path(), settings);
@@ -47,6 +45,10 @@ fn convert_a_full_pool(program: Option<PathBuf>) {
     [&mut busy, &mut idle].into_iter().for_each(Host::fill);
     node.stop();
     node.upgrade();
+    // The oldest release does not know this key.
+    let path = folder.path().join("a/gemeld.toml");
+    let configuration = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, configuration.replace("[pool]\n", "[pool]\nwait_for_disks_s = 0\n")).unwrap();
     node.restart();
     assert!(number(&pool(&node), "used_bytes") >= capacity);
     let load = Load::start(vec![busy], || {});
