@@ -45,7 +45,7 @@ impl Store {
     /// What [`Store::expand`] would do with disks of these properties. Writes nothing.
     ///
     /// # Errors
-    /// As [`Array::plan_expansion`].
+    /// As [`gemel_array::Array::plan_expansion`].
     pub fn plan_expansion(
         &self,
         tier: Tier,
@@ -99,7 +99,7 @@ impl Store {
     /// Adds disks to the pool, or takes the space of disks that have grown. Once begun, it continues if the future is dropped.
     ///
     /// # Errors
-    /// As [`Array::expand`].
+    /// As [`gemel_array::Array::expand`].
     pub async fn expand(&self, new: NewDisks) -> Result<(), ExpandError> {
         self.expand_with_parity(new, false).await
     }

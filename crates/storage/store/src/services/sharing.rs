@@ -1,6 +1,6 @@
 //! Block sharing: a copy within the pool references the source's blocks instead of moving data.
 //!
-//! A copy logs the locations of its blocks, not their contents. Its log entries ([`Content::Shared`]) have records that
+//! A copy logs the locations of its blocks, not their contents. Its log entries (`Content::Shared`) have records that
 //! list locations and checksums, with the checksums bound to the blocks' new identities. The map takes these as extents
 //! and returns them as ordinary entries, so reads, snapshots, resyncs and volume deletion are unaware of sharing. A
 //! shared block counts as used for each volume that references it, so there is always space to unshare it. Two things

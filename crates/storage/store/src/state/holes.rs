@@ -1,7 +1,7 @@
 //! Lists the changes since a version from the map, and controls how long holes (tombstones) are kept for that.
 //!
 //! A purged hole cannot be sent to a replica that was offline. A node with a peer therefore reports the version through
-//! which that peer is in sync ([`Store::keep_holes_after`]), and no newer hole is purged.
+//! which that peer is in sync ([`crate::Store::keep_holes_after`]), and no newer hole is purged.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
