@@ -766,6 +766,7 @@ console-migration-limit = Copy limit per second
 console-migration-copying = Copying
 console-migration-comparing = Comparing
 console-migration-finishing = Finishing
+console-migration-source-needed = Done; keep the source connected
 console-migration-done = Done; the source can be unplugged
 console-source-user = CHAP user at the source
 console-source-secret = CHAP secret at the source

@@ -766,6 +766,7 @@ console-migration-limit = Limite de copie par seconde
 console-migration-copying = Copie
 console-migration-comparing = Comparaison
 console-migration-finishing = Finalisation
+console-migration-source-needed = Terminée ; laissez la source connectée
 console-migration-done = Terminé ; la source peut être débranchée
 console-source-user = Utilisateur CHAP de la source
 console-source-secret = Secret CHAP de la source

@@ -170,3 +170,31 @@ fn a_written_source_is_found_and_own_disks_are_refused() {
         assert!(std::fs::read(copy).unwrap() == data, "{volume}");
     }
 }
+
+#[test]
+fn a_source_is_not_released_while_the_clone_of_a_deleted_volume_needs_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), NodeSettings::on_plain_files());
+    let outside = tempfile::tempdir().unwrap();
+    let path = outside.path().join("old.raw");
+    image(&path, 5);
+    let source = path.to_str().unwrap();
+    node.administer(&["volume", "migrate", source, "first", "--limit", "4K"]);
+    node.administer(&["volume", "clone", "first", "copy"]);
+    node.administer(&["volume", "delete", "first", "--deferred", "--confirm", "first"]);
+    assert!(node.administer(&["volume", "migrate", "first"]).contains("copying"));
+    assert!(
+        stderr(node.gemel(&["volume", "migrate", source, "first"])).contains("gemel volume undelete first")
+    );
+
+    assert!(stderr(node.gemel(&["volume", "migrate", source, "second", "--wait"])).contains("still needs"));
+    assert!(
+        node.administer(&["volume", "migrate", "second"]).contains("keep the source connected: volume first")
+    );
+    crate::support::service::wait_until("the event names the other volume", || {
+        node.administer(&["event", "list"]).contains("connected for volume first")
+    });
+    node.administer(&["volume", "undelete", "first"]);
+    node.administer(&["volume", "migrate", "first", "--limit", "0", "--wait"]);
+    assert!(node.administer(&["volume", "migrate", "second"]).contains("can be unplugged"));
+}

@@ -36,7 +36,7 @@ pub struct MigrateArguments {
     /// Go on although the source shows another user, has unreadable areas or was written.
     #[arg(long)]
     force: bool,
-    /// Show the progress until the source can be unplugged. Fails if it was written or has bad sectors.
+    /// Show the progress until the source can be unplugged. Fails if it was written, has bad sectors or is needed by another volume.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -100,15 +100,22 @@ async fn show(client: &mut Client, output: Output, volume: String, wait: bool) -
             "volume {} is not a full copy of its source; `gemel status` says what to do",
             own.volume
         ))),
+        None if wait && all.iter().any(|own| !own.waiting.is_empty()) => {
+            Err(CliError::Refused("another volume still needs the source".to_owned()))
+        }
         None => Ok(()),
     }
 }
 
 fn state(own: &Migration) -> String {
     let Migration { volume, source, phase, percent, waiting, .. } = own;
+    let source_state = match waiting.as_str() {
+        "" => format!("{source} can be unplugged"),
+        reason => format!("keep the source connected: {reason}"),
+    };
     let state = match phase.as_str() {
-        "done" if own.changes_accepted => format!("copied, and not compared; {source} can be unplugged"),
-        "done" => format!("copied and compared; {source} can be unplugged"),
+        "done" if own.changes_accepted => format!("copied, and not compared; {source_state}"),
+        "done" => format!("copied and compared; {source_state}"),
         _ if own.stopped => format!("stopped: {waiting}"),
         _ if !waiting.is_empty() => format!("{phase}, {percent} % done, waiting: {waiting}"),
         "finishing" => format!("finishing; keep {source} connected"),

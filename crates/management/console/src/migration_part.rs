@@ -23,6 +23,7 @@ pub fn migration_part(page: &Page, own: &Migration) -> Markup {
     let phase = page.label(match own.phase.as_str() {
         "copying" => "console-migration-copying",
         "comparing" => "console-migration-comparing",
+        "done" if !own.waiting.is_empty() => "console-migration-source-needed",
         "done" => "console-migration-done",
         _ => "console-migration-finishing",
     });

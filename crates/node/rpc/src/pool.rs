@@ -241,7 +241,7 @@ mod tests {
                 "200G stays unused, because each disk is used only up to the size of the smallest",
                 "the map moves from memory to the disks, which pauses writes for a few seconds",
                 "older releases cannot open the pool afterwards",
-                "volumes stay online and keep their redundancy; the expansion cannot be undone",
+                "volumes stay online and keep their redundancy; the expansion cannot be cancelled",
                 "the pool on node b limits mirrored volumes to 3T: expand it with `gemel pool expand DISK… --node b`",
             ]
         );

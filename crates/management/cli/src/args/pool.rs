@@ -14,7 +14,7 @@ pub enum PoolVerb {
     /// Add disks to the pool, or use the new space on disks that have grown.
     ///
     /// Volumes stay online and keep their redundancy. The command prints its plan first, and asks for confirmation on a
-    /// terminal. An expansion cannot be undone. In a pair, expand the pool of each node.
+    /// terminal. An expansion cannot be cancelled. In a pair, expand the pool of each node.
     Expand(ExpandArguments),
     /// Take disks or the fast tier out of the pool while it is in use, if the data fits the others.
     Shrink(crate::shrink::ShrinkArguments),

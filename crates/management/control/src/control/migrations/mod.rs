@@ -75,6 +75,9 @@ impl Migrations {
         self.core.check_format(INTEGRITY_FORMAT)?;
         let (volume, state) = (request.name.parse::<VolumeName>()?, self.core.state());
         let record = state.volume(&volume);
+        if record.is_none() && report::deleted_and_migrating(&state, &volume).is_some() {
+            return Err(Refusal::Impossible(message!("migration-of-deleted-volume", volume)));
+        }
         let known =
             record.and_then(|record| state.migrations().get(&record.id)).filter(|own| own.is_active());
         let link = match record.filter(|_| known.is_none()) {

@@ -4,6 +4,7 @@ use super::Migrations;
 use crate::control::Refusal;
 use crate::control::attention::Kind;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::{Migration, Phase};
 use gemel_cluster::state::prelude::*;
@@ -17,10 +18,14 @@ use gemel_source::{Condition, Source};
 impl Migrations {
     /// The migrations of all volumes, or of one, with the problems that this node has.
     pub fn list(&self, only: &str) -> Result<Vec<messages::Migration>, Refusal> {
-        let only = if only.is_empty() { None } else { Some(self.core.record_of(&only.parse()?)?.id) };
         let state = self.core.state();
+        let id_of = |name| {
+            let live = self.core.record_of(&name).map(|record| record.id);
+            live.or_else(|error| deleted_and_migrating(&state, &name).ok_or(error))
+        };
+        let only = if only.is_empty() { None } else { Some(id_of(only.parse()?)?) };
         let listed = in_use(&state).filter(|(record, _)| only.is_none_or(|id| id == record.id));
-        Ok(listed.map(|(record, own)| self.message(record, own)).collect())
+        Ok(listed.map(|(record, own)| self.message(&state, record, own)).collect())
     }
 
     pub(crate) fn alerts(&self, state: &ControlState) -> Vec<Attention> {
@@ -71,9 +76,10 @@ impl Migrations {
         };
         let Some((record, own)) = in_use(&state).find(has_ended) else { return };
         let (volume, source) = (&record.name, &own.settings.address);
-        let message = match own.unreadable_blocks {
-            0 => message!("migration-finished", volume, source),
-            blocks => message!(
+        let message = match (own.unreadable_blocks, remaining_reader(&state, own)) {
+            (0, None) => message!("migration-finished", volume, source),
+            (0, Some(other)) => message!("migration-finished-source-needed", volume, source, other),
+            (blocks, _) => message!(
                 "migration-finished-with-errors",
                 volume,
                 source,
@@ -83,14 +89,19 @@ impl Migrations {
         self.core.events.log_info("migration-finished", message, &[("volume", volume.to_string())]);
     }
 
-    fn message(&self, record: &VolumeRecord, own: &Migration) -> messages::Migration {
+    fn message(&self, state: &ControlState, record: &VolumeRecord, own: &Migration) -> messages::Migration {
         let positions = || record.in_sync.iter().map(|node| own.position(record, node));
         let percent =
             (positions().map(|own| own.block).min().unwrap_or(0) * 100 / own.blocks().max(1)).min(99) as u32;
         let lacks_replica =
             own.is_active() && record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2;
         let resync = || lacks_replica.then(|| (message!("detach-waits-for-resync"), false));
-        let (waiting, stopped) = self.problem(record.id, own).or_else(resync).unwrap_or_default();
+        let other_reader = || {
+            let volume = remaining_reader(state, own)?;
+            Some((message!("status-migrating", volume, source = own.settings.address), false))
+        };
+        let (waiting, stopped) =
+            self.problem(record.id, own).or_else(resync).or_else(other_reader).unwrap_or_default();
         let (waiting, waiting_text) = encode(&waiting);
         let (phase, percent) = match own.phase {
             Phase::Copying => ("copying", percent),
@@ -136,6 +147,23 @@ impl Migrations {
             _ => running.failure.clone().map(|failure| (failure, false)),
         }
     }
+}
+
+/// The deleted volume with this name, if its migration goes on for its clones or protected snapshots.
+pub(super) fn deleted_and_migrating(state: &ControlState, name: &VolumeName) -> Option<VolumeId> {
+    let found =
+        in_use(state).find(|(record, own)| record.is_deleted() && record.name == *name && own.is_active());
+    found.map(|(record, _)| record.id)
+}
+
+/// A volume that still depends on the source of a migration that has ended.
+fn remaining_reader<'a>(state: &'a ControlState, ended: &Migration) -> Option<&'a VolumeName> {
+    if ended.is_active() {
+        return None;
+    }
+    let reads_it =
+        |own: &Migration| own.is_active() && own.settings.identity.is_same_disk(&ended.settings.identity);
+    in_use(state).find(|(_, own)| reads_it(own)).map(|(record, _)| &record.name)
 }
 
 fn in_use(state: &ControlState) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
