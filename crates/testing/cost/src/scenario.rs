@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use gemel_counterparts::ports::free_port;
-use gemel_harness::cluster::{Cluster, ClusterSettings, NODES};
+use gemel_harness::cluster::{Cluster, ClusterSettings, NODES, holds_within};
 use gemel_harness::node::{Node, NodeSettings};
 use gemel_load::{Endpoint, Load, WHOLE_VOLUME, Workload};
 
@@ -281,6 +281,12 @@ impl Nodes {
                 NODES.iter().for_each(|node| pair.kill(node));
                 lockstep::clear_seats();
                 NODES.iter().for_each(|node| pair.spawn(node));
+                // Under valgrind, the start alone can take as long as the wait for a move allows.
+                let has_restarted = |node: &&str| pair.log(node).matches("node-started").count() > 1;
+                assert!(
+                    holds_within(START_TIMEOUT, || NODES.iter().all(has_restarted)),
+                    "a node has not started"
+                );
                 VOLUMES.iter().for_each(|volume| pair.move_volume(volume, "a"));
             }
         }
@@ -331,5 +337,6 @@ const VOLUME_MIB: u64 = 200;
 /// The map fits in its cache. The first reads fill the read cache.
 const POOL: &str = "map_memory = \"8M\"\ncache_memory = \"6M\"\nspin_us = 0\ndefragment = false";
 
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 const WARM_UP_PERIOD: u32 = 1;
 const FIRST_PERIOD: u32 = 2;
