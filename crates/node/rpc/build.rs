@@ -1,7 +1,9 @@
 //! Compiles `proto/management.proto` with a pure-Rust compiler, so that the build needs no protoc. Also generates the
 //! schema of the management service, for the REST API and its OpenAPI description.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::ops::Range;
 
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto};
@@ -97,7 +99,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     builder.compile_fds(descriptors)?;
     let directory = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     let service = directory.join(format!("{}.rs", &PACKAGE[1..]));
-    std::fs::write(&service, with_default_bodies(std::fs::read_to_string(&service)?, &management)?)?;
+    let code = with_default_bodies(std::fs::read_to_string(&service)?, &management)?;
+    std::fs::write(&service, with_shared_transport(code, &management)?)?;
+    let messages = unary(&management).flat_map(|call| [call.input_type(), call.output_type()]);
+    let messages = Vec::from_iter(BTreeSet::from_iter(messages.map(unqualified)));
+    std::fs::write(directory.join("wire.rs"), format!("wire! {{ {} }}", messages.join(" ")))?;
     std::fs::write(directory.join("schema.rs"), schema(&management)?)?;
     std::fs::write(directory.join("calls.rs"), unary_calls(&management)?)?;
     Ok(())
@@ -107,20 +113,55 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// option for that would remove the trait's stream types. The node implements each call through `with_unary_calls`.
 fn with_default_bodies(mut code: String, file: &FileDescriptorProto) -> Result<String, String> {
     for call in unary(file).map(|call| call.name()) {
-        let find = |from: usize, text: &str| {
-            code[from..]
-                .find(text)
-                .map(|at| from + at)
-                .ok_or_else(|| format!("the trait has no method for {call}"))
-        };
-        let method = find(find(0, "pub trait Management")?, &format!("async fn {}(", snake_case(call)))?;
-        let end = find(method, ";")?;
+        let method = find(&code, &["pub trait Management", &format!("async fn {}(", snake_case(call))], ";")?;
         code.replace_range(
-            end..=end,
+            method..=method,
             &format!(" {{ drop(request); Err(tonic::Status::unimplemented({call:?})) }}"),
         );
     }
     Ok(code)
+}
+
+/// Makes the client and the server carry every unary call through `src/unary.rs`.
+fn with_shared_transport(mut code: String, file: &FileDescriptorProto) -> Result<String, String> {
+    for call in unary(file).map(|call| call.name()) {
+        let (method, path) = (snake_case(call), format!("\"/{}.Management/{call}\"", &PACKAGE[1..]));
+        let client = format!(
+            "{{ let request = crate::unary::encode_request(request.into_request());
+            crate::unary::decode_response(crate::unary::call(&mut self.inner, {path}, request).await?) }}"
+        );
+        code.replace_range(block_after(&code, &format!("pub async fn {method}("))?, &client);
+        let server = format!(
+            "{{ let settings = ([self.accept_compression_encodings, self.send_compression_encodings],
+                [self.max_decoding_message_size, self.max_encoding_message_size]);
+            crate::unary::serve(&self.inner, settings, req, |service, request| Box::pin(async move {{
+                let request = crate::unary::decode_request(request)?;
+                Ok(crate::unary::encode_response(<T as Management>::{method}(&service, request).await?))
+            }})) }}"
+        );
+        code.replace_range(block_after(&code, &format!("{path} =>"))?, &server);
+    }
+    Ok(code)
+}
+
+/// The position of `text` in the generated code, after each of `earlier` in turn.
+fn find(code: &str, earlier: &[&str], text: &str) -> Result<usize, String> {
+    earlier.iter().chain([&text]).try_fold(0, |from, text| {
+        code[from..]
+            .find(text)
+            .map(|at| from + at)
+            .ok_or_else(|| format!("the generated code lacks `{text}`"))
+    })
+}
+
+/// The first block after `text`, with its braces.
+fn block_after(code: &str, text: &str) -> Result<Range<usize>, String> {
+    let (start, mut depth) = (find(code, &[text], "{")?, 0);
+    let length = code[start..].bytes().position(|byte| {
+        depth += i32::from(byte == b'{') - i32::from(byte == b'}');
+        depth == 0
+    });
+    Ok(start..start + length.ok_or_else(|| format!("the block after `{text}` does not end"))? + 1)
 }
 
 /// The macro from which the node derives its service.

@@ -13,6 +13,7 @@ pub mod schema;
 pub mod size;
 pub mod text;
 pub mod time;
+mod unary;
 mod volume_search;
 pub mod warnings;
 
