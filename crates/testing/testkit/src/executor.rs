@@ -67,8 +67,14 @@ impl Executor {
     /// # Errors
     /// [`Stuck`] when `main` can never complete.
     pub fn block_on<F: Future>(&self, main: F) -> Result<F::Output, Stuck> {
+        let mut output = None;
+        self.run_main(pin!(async { output = Some(main.await) }))?;
+        Ok(output.expect("the main task has completed"))
+    }
+
+    /// Not generic, because tests call it with hundreds of types.
+    fn run_main(&self, mut main: Pin<&mut (dyn Future<Output = ()> + '_)>) -> Result<(), Stuck> {
         let _running = self.shared.enter();
-        let mut main = pin!(main);
         let waker = self.shared.waker(MAIN_TASK);
         waker.wake_by_ref();
         let mut stuck = StuckDetector::default();
@@ -76,8 +82,8 @@ impl Executor {
             match self.shared.pick() {
                 Some(woken) if woken.task == MAIN_TASK => {
                     woken.queued.store(false, Ordering::Relaxed);
-                    if let Poll::Ready(output) = main.as_mut().poll(&mut Context::from_waker(&waker)) {
-                        return Ok(output);
+                    if main.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+                        return Ok(());
                     }
                 }
                 Some(woken) => self.shared.run(woken),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{Version, VolumeId};
 use gemel_map::lsm::TableId;
 use gemel_store_api::StoreError;
@@ -95,14 +96,16 @@ pub fn merges_blocked_for(store: &Store) -> Duration {
 ///
 /// # Errors
 /// [`StoreError::Offline`].
-pub async fn abandon_lost_rows(store: &Store, volume: VolumeId) -> Result<(), StoreError> {
-    let (parts, array) = (store.parts(), store.array());
-    let has_all_disks = || array.live().difference(array.rebuilding()) == array.all_slots();
-    if has_all_disks() && parts.map_repair.replaceable().iter().any(|rows| rows.volume == volume) {
-        let failed_reads = array.failed_reads();
-        parts.map_repair.locate().await?;
-        let are_corrupt = has_all_disks() && array.failed_reads() == failed_reads;
-        parts.map_repair.discard_if(|rows| rows.volume == volume && are_corrupt);
-    }
-    Ok(())
+pub fn abandon_lost_rows(store: &Store, volume: VolumeId) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+    Box::pin(async move {
+        let (parts, array) = (store.parts(), store.array());
+        let has_all_disks = || array.live().difference(array.rebuilding()) == array.all_slots();
+        if has_all_disks() && parts.map_repair.replaceable().iter().any(|rows| rows.volume == volume) {
+            let failed_reads = array.failed_reads();
+            parts.map_repair.locate().await?;
+            let are_corrupt = has_all_disks() && array.failed_reads() == failed_reads;
+            parts.map_repair.discard_if(|rows| rows.volume == volume && are_corrupt);
+        }
+        Ok(())
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::runs::Source;
 use gemel_store_api::{BlockStore, ChangeLog, StoreError};
@@ -15,43 +16,46 @@ impl Store {
     ///
     /// # Errors
     /// If the pool is offline.
-    pub async fn check_damage(&self, is_thorough: bool) -> Result<(), StoreError> {
-        let (parts, known) = (self.parts(), &self.parts().damage);
-        let segment = known.to_scrub.borrow_mut().pop_first();
-        if let Some(segment) = segment {
-            self.scrub_segment(segment).await?;
-        }
-        if is_thorough {
-            known.bad_places.take();
-            parts.map_repair.locate().await?;
-        }
-        let mut suspects = BTreeMap::<_, BlockRanges>::new();
-        for (volume, blocks) in known.suspects() {
-            // The block may be inherited.
-            let root = parts.contents.borrow().ancestors(volume).last().map_or(volume, |view| view.volume);
-            suspects.entry(root).or_default().extend(blocks.iter());
-        }
-        let (suspects, noted) = (self.with_clones(&suspects), known.noted.take());
-        for (volume, blocks) in &noted {
-            known.checking.borrow_mut().entry(*volume).or_default().extend(blocks.iter());
-        }
-        if !noted.is_empty() {
-            // A block that is written as unreadable is noted before its append settles.
-            self.flush().await?;
-        }
-        let mut checked = BTreeMap::new();
-        for (volume, blocks) in suspects {
-            match self.check_volume(volume, &blocks, is_thorough).await {
-                Err(StoreError::NoSuchVolume(_)) => {}
-                found => checked.extend(found?.map(|found| (volume, found))),
+    pub fn check_damage(&self, is_thorough: bool) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let (parts, known) = (self.parts(), &self.parts().damage);
+            let segment = known.to_scrub.borrow_mut().pop_first();
+            if let Some(segment) = segment {
+                self.scrub_segment(segment).await?;
             }
-        }
-        if checked.is_empty() {
-            known.bad_places.take();
-        }
-        known.checked.replace(checked);
-        known.checking.take();
-        Ok(())
+            if is_thorough {
+                known.bad_places.take();
+                parts.map_repair.locate().await?;
+            }
+            let mut suspects = BTreeMap::<_, BlockRanges>::new();
+            for (volume, blocks) in known.suspects() {
+                // The block may be inherited.
+                let root =
+                    parts.contents.borrow().ancestors(volume).last().map_or(volume, |view| view.volume);
+                suspects.entry(root).or_default().extend(blocks.iter());
+            }
+            let (suspects, noted) = (self.with_clones(&suspects), known.noted.take());
+            for (volume, blocks) in &noted {
+                known.checking.borrow_mut().entry(*volume).or_default().extend(blocks.iter());
+            }
+            if !noted.is_empty() {
+                // A block that is written as unreadable is noted before its append settles.
+                self.flush().await?;
+            }
+            let mut checked = BTreeMap::new();
+            for (volume, blocks) in suspects {
+                match self.check_volume(volume, &blocks, is_thorough).await {
+                    Err(StoreError::NoSuchVolume(_)) => {}
+                    found => checked.extend(found?.map(|found| (volume, found))),
+                }
+            }
+            if checked.is_empty() {
+                known.bad_places.take();
+            }
+            known.checked.replace(checked);
+            known.checking.take();
+            Ok(())
+        })
     }
 
     async fn check_volume(

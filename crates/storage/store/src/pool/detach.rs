@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use gemel_array::mutant::{self, Mutant};
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::MAX_ADDRESS;
 use gemel_store_api::outlook::CopyTarget;
@@ -25,39 +26,41 @@ impl Store {
     ///
     /// # Errors
     /// As for a read of the origin, or a write to the clone.
-    pub async fn copy_inherited(
+    pub fn copy_inherited(
         &self,
         clone: VolumeId,
         from: BlockAddress,
-    ) -> Result<Option<BlockAddress>, StoreError> {
-        let Some((origin, at)) = self.origin(clone) else { return Ok(None) };
-        let window = from.0..from.0 + STEP_BLOCKS;
-        let runs = self.runs(origin, Some(at), from, STEP_BLOCKS, STEP_BLOCKS as usize).await?;
-        if !runs.iter().any(|run| run.mapped) {
-            let gap = self.runs(origin, Some(at), from, MAX_ADDRESS - from.0, 1).await?;
-            return Ok(gap.first().map(|gap| from.offset(gap.count)).filter(|next| next.0 < MAX_ADDRESS));
-        }
-        let mut is_inherited: Vec<bool> =
-            runs.iter().flat_map(|run| std::iter::repeat_n(run.mapped, run.count as usize)).collect();
-        for own in self.own_blocks(clone, window.clone()).await? {
-            is_inherited[(own.start - from.0) as usize..(own.end - from.0) as usize].fill(false);
-        }
-        let (mut writes, mut first) = (Vec::new(), from);
-        for run in is_inherited.chunk_by(|one, next| one == next) {
-            let count = run.len() as u64;
-            if run[0] {
-                let pieces = self.read_at(origin, at, first, count).await?;
-                writes.extend(Extent::covering(first, &pieces).map(BlockWrite::Data));
+    ) -> LocalBoxFuture<'_, Result<Option<BlockAddress>, StoreError>> {
+        Box::pin(async move {
+            let Some((origin, at)) = self.origin(clone) else { return Ok(None) };
+            let window = from.0..from.0 + STEP_BLOCKS;
+            let runs = self.runs(origin, Some(at), from, STEP_BLOCKS, STEP_BLOCKS as usize).await?;
+            if !runs.iter().any(|run| run.mapped) {
+                let gap = self.runs(origin, Some(at), from, MAX_ADDRESS - from.0, 1).await?;
+                return Ok(gap.first().map(|gap| from.offset(gap.count)).filter(|next| next.0 < MAX_ADDRESS));
             }
-            first = first.offset(count);
-        }
-        if !writes.is_empty() {
-            let count = is_inherited.iter().filter(|is_copied| **is_copied).count();
-            let count = if is_own(OwnMutant::DetachCountsExtents) { writes.len() } else { count } as u64;
-            self.start(clone, INHERITED, writes)?.await?;
-            self.pace_copy(clone, count, CopyTarget::Volume).await;
-        }
-        Ok(Some(BlockAddress(window.end)))
+            let mut is_inherited: Vec<bool> =
+                runs.iter().flat_map(|run| std::iter::repeat_n(run.mapped, run.count as usize)).collect();
+            for own in self.own_blocks(clone, window.clone()).await? {
+                is_inherited[(own.start - from.0) as usize..(own.end - from.0) as usize].fill(false);
+            }
+            let (mut writes, mut first) = (Vec::new(), from);
+            for run in is_inherited.chunk_by(|one, next| one == next) {
+                let count = run.len() as u64;
+                if run[0] {
+                    let pieces = self.read_at(origin, at, first, count).await?;
+                    writes.extend(Extent::covering(first, &pieces).map(BlockWrite::Data));
+                }
+                first = first.offset(count);
+            }
+            if !writes.is_empty() {
+                let count = is_inherited.iter().filter(|is_copied| **is_copied).count();
+                let count = if is_own(OwnMutant::DetachCountsExtents) { writes.len() } else { count } as u64;
+                self.start(clone, INHERITED, writes)?.await?;
+                self.pace_copy(clone, count, CopyTarget::Volume).await;
+            }
+            Ok(Some(BlockAddress(window.end)))
+        })
     }
 
     /// Copies whatever a clone still inherits, and durably removes its link to the origin. Does nothing for a volume
@@ -65,16 +68,18 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::copy_inherited`], or if a checkpoint fails. The origin stays protected until a call succeeds.
-    pub async fn unlink_clone(&self, clone: VolumeId) -> Result<(), StoreError> {
-        let parts = self.parts();
-        if self.origin(clone).is_some() {
-            let mut next = Some(BlockAddress(0));
-            while let Some(from) = next {
-                next = self.copy_inherited(clone, from).await?;
-                parts.env.runtime.give_way().await;
+    pub fn unlink_clone(&self, clone: VolumeId) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let parts = self.parts();
+            if self.origin(clone).is_some() {
+                let mut next = Some(BlockAddress(0));
+                while let Some(from) = next {
+                    next = self.copy_inherited(clone, from).await?;
+                    parts.env.runtime.give_way().await;
+                }
             }
-        }
-        self.unlink(clone, self.origin(clone).is_some()).await
+            self.unlink(clone, self.origin(clone).is_some()).await
+        })
     }
 
     /// What the pool records of the disk that a volume is migrated from.
@@ -96,8 +101,8 @@ impl Store {
     ///
     /// # Errors
     /// If a checkpoint fails.
-    pub async fn unlink_source(&self, volume: VolumeId) -> Result<(), StoreError> {
-        self.unlink(volume, self.source_link(volume).is_some()).await
+    pub fn unlink_source(&self, volume: VolumeId) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move { self.unlink(volume, self.source_link(volume).is_some()).await })
     }
 
     async fn unlink(&self, clone: VolumeId, is_linked: bool) -> Result<(), StoreError> {

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use gemel_array::{ExpandError, NewDisks, Tier};
 use gemel_base::event::Severity;
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::DiskProperties;
 use gemel_message::message;
@@ -105,12 +106,18 @@ impl Store {
     }
 
     /// The same, and with `adds_parity` the tier is converted to double parity in the background.
-    pub async fn expand_with_parity(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {
-        let (store, (done, result)) = (self.clone(), futures::channel::oneshot::channel());
-        // Stopping halfway could leave the disks with another geometry than the open pool has.
-        let expansion = async move { drop(done.send(store.run_expansion(new, adds_parity).await)) };
-        self.parts().env.runtime.spawn(Box::pin(expansion));
-        result.await.unwrap_or(Err(ExpandError::Interrupted))
+    pub fn expand_with_parity(
+        &self,
+        new: NewDisks,
+        adds_parity: bool,
+    ) -> LocalBoxFuture<'_, Result<(), ExpandError>> {
+        Box::pin(async move {
+            let (store, (done, result)) = (self.clone(), futures::channel::oneshot::channel());
+            // Stopping halfway could leave the disks with another geometry than the open pool has.
+            let expansion = async move { drop(done.send(store.run_expansion(new, adds_parity).await)) };
+            self.parts().env.runtime.spawn(Box::pin(expansion));
+            result.await.unwrap_or(Err(ExpandError::Interrupted))
+        })
     }
 
     async fn run_expansion(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use gemel_array::{ArrayError, ReplaceError, SegmentIndex, Slot};
 use gemel_base::block_key::BlockSecret;
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::Disk;
 use gemel_format::root::Root;
@@ -47,8 +48,8 @@ impl Store {
     ///
     /// # Errors
     /// If the pool is offline.
-    pub async fn compress(&self) -> Result<(), StoreError> {
-        self.parts.compressor.compress().await
+    pub fn compress(&self) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move { self.parts.compressor.compress().await })
     }
 
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
@@ -102,8 +103,10 @@ impl Store {
 
     /// Gives the pool keyed checksums, unless it has them or another call is doing so. Older blocks are then converted in the
     /// background. Earlier releases cannot open the pool afterwards.
-    pub async fn use_keyed_checksums(&self, secret: BlockSecret) {
-        self.parts.keying.use_keyed_checksums(secret).await;
+    pub fn use_keyed_checksums(&self, secret: BlockSecret) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.parts.keying.use_keyed_checksums(secret).await;
+        })
     }
 
     /// The progress of converting older blocks to keyed checksums, if it is under way.
@@ -136,10 +139,12 @@ impl Store {
     ///
     /// # Errors
     /// If the disk cannot be read, or fails while it joins.
-    pub async fn readmit_disk(&self, disk: Rc<dyn Disk>) -> Result<bool, ReplaceError> {
-        // A root is committed only when the log before its replay position is on every member.
-        let replay = |root: &[u8]| Root::decode(root).and_then(|root| root.replay);
-        self.array().readmit(disk, |root| replay(root).map_or(0, |position| position.last_number)).await
+    pub fn readmit_disk(&self, disk: Rc<dyn Disk>) -> LocalBoxFuture<'_, Result<bool, ReplaceError>> {
+        Box::pin(async move {
+            // A root is committed only when the log before its replay position is on every member.
+            let replay = |root: &[u8]| Root::decode(root).and_then(|root| root.replay);
+            self.array().readmit(disk, |root| replay(root).map_or(0, |position| position.last_number)).await
+        })
     }
 
     /// The progress of the current rebuild, or of the first of two.
@@ -175,29 +180,37 @@ impl Store {
     ///
     /// # Errors
     /// If the pool is offline.
-    pub async fn scrub_segment(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
-        self.parts().scrubber.scrub_segment(segment).await
+    pub fn scrub_segment(
+        &self,
+        segment: SegmentIndex,
+    ) -> LocalBoxFuture<'_, Result<ScrubReport, StoreError>> {
+        Box::pin(async move { self.parts().scrubber.scrub_segment(segment).await })
     }
 
     /// The same as a step of a scrub of the whole pool. It returns when the budget of background work allows the next.
     ///
     /// # Errors
     /// If the pool is offline.
-    pub async fn scrub_in_turn(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
-        const SHARE: Share = Share::UpTo(0.25);
-        let turn = self.parts.env.budget.turn(SHARE);
-        let report = self.scrub_segment(segment).await?;
-        // There may be more damage, and the next disk failure would make it permanent.
-        turn.rest(|| if report.found > 0 { Share::Fixed(0.5) } else { SHARE }).await;
-        Ok(report)
+    pub fn scrub_in_turn(
+        &self,
+        segment: SegmentIndex,
+    ) -> LocalBoxFuture<'_, Result<ScrubReport, StoreError>> {
+        Box::pin(async move {
+            const SHARE: Share = Share::UpTo(0.25);
+            let turn = self.parts.env.budget.turn(SHARE);
+            let report = self.scrub_segment(segment).await?;
+            // There may be more damage, and the next disk failure would make it permanent.
+            turn.rest(|| if report.found > 0 { Share::Fixed(0.5) } else { SHARE }).await;
+            Ok(report)
+        })
     }
 
     /// Writes a checkpoint, so that recovery does not depend on the earlier log.
     ///
     /// # Errors
     /// If the pool is offline or has too little space.
-    pub async fn renew_checkpoint(&self) -> Result<(), StoreError> {
-        self.parts().checkpoints.write().await
+    pub fn renew_checkpoint(&self) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move { self.parts().checkpoints.write().await })
     }
 
     /// Sets where a volume's data is kept. Its existing data follows in the background. This is not stored on disk, so

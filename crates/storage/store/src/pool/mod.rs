@@ -1,4 +1,7 @@
 //! The open store: a pool of blocks on an array, and its interface to volumes and the daemon.
+//!
+//! Entry points outside the I/O path return boxed futures. An `async fn` would be compiled again, with all that it awaits, in
+//! every crate that calls it.
 
 pub(crate) mod activity;
 mod append;
@@ -26,6 +29,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, OpenError};
 use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::{Fetched, ReadMode};
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
 use gemel_format::block::{Item, record_block};
@@ -154,22 +158,24 @@ impl Store {
 
     /// Shuts down cleanly: waits for writes in flight, writes a checkpoint so that the next open has nothing to replay,
     /// and stops the tasks. Nothing may be appended in the meantime.
-    pub async fn close(&self) {
-        // An error means that the array went offline: nothing more can be done, and nothing is lost.
-        let _ = self.flush().await;
-        let idle = || self.parts.log.is_idle() || self.parts.env.is_stopped();
-        self.parts.env.progress.until(idle).await;
-        self.parts.env.stop();
-        self.parts.env.array.changed().notify();
-        if !self.parts.env.array.is_offline() {
-            // Pages can leave out only the holes that an earlier checkpoint has passed.
-            for _ in 0..=u8::from(self.parts.checkpoints.needs_pages()) {
-                let _ = self.parts.checkpoints.write().await;
+    pub fn close(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            // An error means that the array went offline: nothing more can be done, and nothing is lost.
+            let _ = self.flush().await;
+            let idle = || self.parts.log.is_idle() || self.parts.env.is_stopped();
+            self.parts.env.progress.until(idle).await;
+            self.parts.env.stop();
+            self.parts.env.array.changed().notify();
+            if !self.parts.env.array.is_offline() {
+                // Pages can leave out only the holes that an earlier checkpoint has passed.
+                for _ in 0..=u8::from(self.parts.checkpoints.needs_pages()) {
+                    let _ = self.parts.checkpoints.write().await;
+                }
             }
-        }
-        // A late discard would destroy data written after the pool is reopened.
-        let is_quiet = || !self.parts.segments.is_discarding();
-        self.parts.env.progress.until(is_quiet).await;
+            // A late discard would destroy data written after the pool is reopened.
+            let is_quiet = || !self.parts.segments.is_discarding();
+            self.parts.env.progress.until(is_quiet).await;
+        })
     }
 
     /// The volumes in the pool, each with its record and its newest version.
@@ -204,15 +210,17 @@ impl Store {
     }
 
     /// Creates a volume, or replaces its record (at most 4096 bytes, opaque to the store).
-    pub async fn put_volume(
-        &self,
+    pub fn put_volume<'a>(
+        &'a self,
         volume: VolumeId,
         version: Version,
-        record: &[u8],
-    ) -> Result<(), StoreError> {
-        assert!(record.len() <= BLOCK_SIZE, "a volume's record fits a block");
-        let content = |length, checksum| Content::Volume { length, checksum };
-        self.put_record(volume, version, record, content).await
+        record: &'a [u8],
+    ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            assert!(record.len() <= BLOCK_SIZE, "a volume's record fits a block");
+            let content = |length, checksum| Content::Volume { length, checksum };
+            self.put_record(volume, version, record, content).await
+        })
     }
 
     /// Appends a log entry whose payload is `record`.
@@ -233,38 +241,42 @@ impl Store {
     ///
     /// # Errors
     /// If it has clones.
-    pub async fn drop_volume(&self, volume: VolumeId) -> Result<(), StoreError> {
-        {
-            let mut contents = self.parts.contents.borrow_mut();
-            let clone = contents.clone_of(volume, None).filter(|_| !mutant::is(Mutant::OriginDropped));
-            let state = contents.volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
-            if let Some(clone) = clone {
-                return Err(StoreError::HasClones { volume, clone });
+    pub fn drop_volume(&self, volume: VolumeId) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            {
+                let mut contents = self.parts.contents.borrow_mut();
+                let clone = contents.clone_of(volume, None).filter(|_| !mutant::is(Mutant::OriginDropped));
+                let state = contents.volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
+                if let Some(clone) = clone {
+                    return Err(StoreError::HasClones { volume, clone });
+                }
+                state.is_dropping = true;
             }
-            state.is_dropping = true;
-        }
-        let entry = Entry {
-            volume,
-            address: BlockAddress(0),
-            version: Version::default(),
-            content: Content::VolumeDropped,
-        };
-        self.parts().log.submit(vec![Item { entry, payload: None, new_blocks: 0 }]).await?;
-        self.parts.space.forget(volume);
-        Ok(())
+            let entry = Entry {
+                volume,
+                address: BlockAddress(0),
+                version: Version::default(),
+                content: Content::VolumeDropped,
+            };
+            self.parts().log.submit(vec![Item { entry, payload: None, new_blocks: 0 }]).await?;
+            self.parts.space.forget(volume);
+            Ok(())
+        })
     }
 
     /// Durably removes what the map and the log have left of a deleted volume.
     ///
     /// # Errors
     /// If the pool is offline or has too little space.
-    pub async fn release_id(&self, volume: VolumeId) -> Result<(), StoreError> {
-        self.parts.checkpoints.write().await?;
-        while self.has_remains_of(volume) {
-            self.parts.compaction.merge_volume(volume).await?;
-        }
-        self.parts.holes.floors.borrow_mut().remove(&volume);
-        self.parts.checkpoints.write().await
+    pub fn release_id(&self, volume: VolumeId) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            self.parts.checkpoints.write().await?;
+            while self.has_remains_of(volume) {
+                self.parts.compaction.merge_volume(volume).await?;
+            }
+            self.parts.holes.floors.borrow_mut().remove(&volume);
+            self.parts.checkpoints.write().await
+        })
     }
 
     /// Whether a deleted volume's id cannot be used yet.
@@ -289,8 +301,8 @@ impl Store {
     ///
     /// # Errors
     /// If the pool is offline or has too little space.
-    pub async fn merge_map(&self) -> Result<(), StoreError> {
-        self.parts.compaction.merge_all().await
+    pub fn merge_map(&self) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move { self.parts.compaction.merge_all().await })
     }
 
     /// The memory and disk usage of the map.

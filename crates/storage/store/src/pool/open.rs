@@ -8,6 +8,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::KEYED_FORMAT;
 use gemel_array::{Array, SegmentIndex};
 use gemel_base::event::EventSink;
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::mac::{Authenticator, KeyRecord};
@@ -45,93 +46,96 @@ use crate::state::tiers::Tiers;
 impl Store {
     /// Recovers the pool on an open array and starts its tasks. On a read-only array it starts none and writes nothing,
     /// and the store may only be read.
-    pub async fn open(
+    pub fn open(
         array: Array,
         runtime: RuntimeHandle,
         options: StoreOptions,
         events: EventSink,
-    ) -> Result<(Self, RecoveryReport), PoolError> {
-        let mut recovered = recovery::recover(&array, &*runtime, &options).await?;
-        let (report, mut root) = (recovered.report, recovered.root);
-        let segments = &mut recovered.segments;
-        let create =
-            || Authenticator::create(&array, &*runtime, recovered.position, segments.next_generation());
-        let mut authenticator = Authenticator::of(&array).unwrap_or_else(create);
-        if let Some(mut record) = KeyRecord::of(&array) {
-            // Recovery has discarded batches from before the key, so their places get keyed checksums too.
-            if recovered.position.last_number < record.last_number {
-                record = keying::record_at(record.secret, &recovered.position, segments);
-                recovered.contents.set_keyed_since(record.since, segments);
+    ) -> LocalBoxFuture<'static, Result<(Self, RecoveryReport), PoolError>> {
+        Box::pin(async move {
+            let mut recovered = recovery::recover(&array, &*runtime, &options).await?;
+            let (report, mut root) = (recovered.report, recovered.root);
+            let segments = &mut recovered.segments;
+            let create =
+                || Authenticator::create(&array, &*runtime, recovered.position, segments.next_generation());
+            let mut authenticator = Authenticator::of(&array).unwrap_or_else(create);
+            if let Some(mut record) = KeyRecord::of(&array) {
+                // Recovery has discarded batches from before the key, so their places get keyed checksums too.
+                if recovered.position.last_number < record.last_number {
+                    record = keying::record_at(record.secret, &recovered.position, segments);
+                    recovered.contents.set_keyed_since(record.since, segments);
+                }
+                authenticator = authenticator.with_block_key(array.log_key(), record);
             }
-            authenticator = authenticator.with_block_key(array.log_key(), record);
-        }
-        let authenticator = Arc::new(authenticator);
-        segments.skip_to_generation(authenticator.first_generation());
-        let identity = (array.pool(), array.log_key());
-        let chain =
-            Chain::new(identity, authenticator.clone(), &recovered.position, (segments, array.parity()));
-        let must_import = recovered.pages.is_some() || recovered.contents.tree().spilled_blocks() > 0;
-        let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES || must_import;
-        let replayed_blocks = root
-            .replay
-            .map_or(0, |start| blocks_between(&recovered.segments, &array, &start, &recovered.position));
-        // A checkpoint is due at once if the next recovery would replay headers without MACs.
-        let has_legacy_log = root.replay.is_some_and(|start| authenticator.begins_after(&start));
-        let due_bytes = if has_legacy_log { options.checkpoint_log_bytes } else { 0 };
-        if root.replay.is_none() {
-            root.replay = Some(recovered.position);
-        } else if !must_checkpoint && !mutant::is(Mutant::ForgetJoint) {
-            root.joints.push(recovered.position);
-        }
-        let replay_from = root.replay.map_or(0, |start| start.last_number);
-        let env = Env::new(array, runtime, options, events);
-        let parts = Rc::new(Parts::connect(env, recovered.contents, recovered.segments, chain, replay_from));
-        // The replayed log counts, because the next recovery would replay it again.
-        parts.log.add_log_bytes(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
-        parts.contents.borrow().map.tables().attach(&parts.compaction);
-        parts.rebuilder.resume();
-        let may_have_pages = root.checkpoint.is_none() && parts.env.array.format_version() < KEYED_FORMAT;
-        parts.checkpoints.set_pages_bytes((may_have_pages || recovered.pages.is_some()).then_some(0));
-        if must_import {
-            let importing = recovery::import_pages(&parts.env.array, &parts.checkpoints, recovered.pages);
-            recovered.salvage.is_map_inconsistent = Box::pin(importing).await?;
-        }
-        let store = Self {
-            parts: parts.clone(),
-            salvage: recovered.salvage,
-            may_share: Rc::new(true.into()),
-            expanding: Rc::default(),
-        };
-        if parts.env.array.is_read_only() {
-            return Ok((store, report));
-        }
-        parts.bitmaps.enable();
-        if must_checkpoint {
-            // The new checkpoint starts at the new incarnation, so it replaces all recovery boundaries.
-            parts.checkpoints.write().await.map_err(|_| RecoveryError::Offline)?;
-        } else {
+            let authenticator = Arc::new(authenticator);
+            segments.skip_to_generation(authenticator.first_generation());
+            let identity = (array.pool(), array.log_key());
+            let chain =
+                Chain::new(identity, authenticator.clone(), &recovered.position, (segments, array.parity()));
+            let must_import = recovered.pages.is_some() || recovered.contents.tree().spilled_blocks() > 0;
+            let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES || must_import;
+            let replayed_blocks = root
+                .replay
+                .map_or(0, |start| blocks_between(&recovered.segments, &array, &start, &recovered.position));
+            // A checkpoint is due at once if the next recovery would replay headers without MACs.
+            let has_legacy_log = root.replay.is_some_and(|start| authenticator.begins_after(&start));
+            let due_bytes = if has_legacy_log { options.checkpoint_log_bytes } else { 0 };
+            if root.replay.is_none() {
+                root.replay = Some(recovered.position);
+            } else if !must_checkpoint && !mutant::is(Mutant::ForgetJoint) {
+                root.joints.push(recovered.position);
+            }
+            let replay_from = root.replay.map_or(0, |start| start.last_number);
+            let env = Env::new(array, runtime, options, events);
+            let parts =
+                Rc::new(Parts::connect(env, recovered.contents, recovered.segments, chain, replay_from));
+            // The replayed log counts, because the next recovery would replay it again.
+            parts.log.add_log_bytes(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
+            parts.contents.borrow().map.tables().attach(&parts.compaction);
+            parts.rebuilder.resume();
+            let may_have_pages = root.checkpoint.is_none() && parts.env.array.format_version() < KEYED_FORMAT;
+            parts.checkpoints.set_pages_bytes((may_have_pages || recovered.pages.is_some()).then_some(0));
+            if must_import {
+                let importing = recovery::import_pages(&parts.env.array, &parts.checkpoints, recovered.pages);
+                recovered.salvage.is_map_inconsistent = Box::pin(importing).await?;
+            }
+            let store = Self {
+                parts: parts.clone(),
+                salvage: recovered.salvage,
+                may_share: Rc::new(true.into()),
+                expanding: Rc::default(),
+            };
+            if parts.env.array.is_read_only() {
+                return Ok((store, report));
+            }
+            parts.bitmaps.enable();
+            if must_checkpoint {
+                // The new checkpoint starts at the new incarnation, so it replaces all recovery boundaries.
+                parts.checkpoints.write().await.map_err(|_| RecoveryError::Offline)?;
+            } else {
+                parts
+                    .env
+                    .array
+                    .commit(authenticator.encode_root(&root))
+                    .await
+                    .map_err(|_| RecoveryError::Offline)?;
+            }
+            let (for_task, lost_entries) = (parts.clone(), recovered.lost_entries);
             parts
                 .env
-                .array
-                .commit(authenticator.encode_root(&root))
-                .await
-                .map_err(|_| RecoveryError::Offline)?;
-        }
-        let (for_task, lost_entries) = (parts.clone(), recovered.lost_entries);
-        parts
-            .env
-            .runtime
-            .spawn(Box::pin(async move { for_task.scrubber.note_lost_blocks(&lost_entries).await }));
-        parts.log.start();
-        parts.checkpointer.start();
-        parts.cleaner.start();
-        parts.compaction.start();
-        parts.rebuilder.start();
-        parts.defragmenter.start();
-        parts.restripe.start();
-        parts.keying.start();
-        parts.tiering.start();
-        Ok((store, report))
+                .runtime
+                .spawn(Box::pin(async move { for_task.scrubber.note_lost_blocks(&lost_entries).await }));
+            parts.log.start();
+            parts.checkpointer.start();
+            parts.cleaner.start();
+            parts.compaction.start();
+            parts.rebuilder.start();
+            parts.defragmenter.start();
+            parts.restripe.start();
+            parts.keying.start();
+            parts.tiering.start();
+            Ok((store, report))
+        })
     }
 }
 

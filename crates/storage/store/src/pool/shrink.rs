@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::select;
 
 use gemel_array::{MemberSet, Tier};
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, message};
 use gemel_space::{FOREGROUND, PoolShape};
@@ -38,19 +39,21 @@ impl Store {
     ///
     /// # Errors
     /// As [`Self::plan_shrink`], or if too few segments become free.
-    pub async fn shrink(&self, slots: MemberSet) -> Result<(), Message> {
-        let (parts, _one_at_a_time) = (self.parts(), self.lock_expansion().await);
-        self.plan_shrink(slots)?;
-        parts.space.prepare_shrink(Some(parts.space.shape().slots.difference(slots)));
-        parts.env.progress.notify();
-        let has_room = || parts.space.has_free_segment(FOREGROUND);
-        select(pin!(parts.env.progress.until(has_room)), parts.env.runtime.sleep(CLEANING_TIMEOUT)).await;
-        let begun = match self.plan_shrink(slots) {
-            Ok(_) if has_room() => self.array().begin_removal(slots).await,
-            planned => planned.and(Err(message!("store-shrink-no-free-segments"))),
-        };
-        parts.space.prepare_shrink(None);
-        begun.map(|()| parts.adopt_geometry())
+    pub fn shrink(&self, slots: MemberSet) -> LocalBoxFuture<'_, Result<(), Message>> {
+        Box::pin(async move {
+            let (parts, _one_at_a_time) = (self.parts(), self.lock_expansion().await);
+            self.plan_shrink(slots)?;
+            parts.space.prepare_shrink(Some(parts.space.shape().slots.difference(slots)));
+            parts.env.progress.notify();
+            let has_room = || parts.space.has_free_segment(FOREGROUND);
+            select(pin!(parts.env.progress.until(has_room)), parts.env.runtime.sleep(CLEANING_TIMEOUT)).await;
+            let begun = match self.plan_shrink(slots) {
+                Ok(_) if has_room() => self.array().begin_removal(slots).await,
+                planned => planned.and(Err(message!("store-shrink-no-free-segments"))),
+            };
+            parts.space.prepare_shrink(None);
+            begun.map(|()| parts.adopt_geometry())
+        })
     }
 }
 

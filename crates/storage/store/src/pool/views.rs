@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::Content;
 use gemel_map::Lineage;
@@ -165,29 +166,31 @@ impl Store {
     ///
     /// # Errors
     /// If there is no such snapshot, or the clone would have too many ancestors.
-    pub async fn clone_volume(
-        &self,
+    pub fn clone_volume<'a>(
+        &'a self,
         clone: VolumeId,
         version: Version,
-        record: &[u8],
+        record: &'a [u8],
         origin: VolumeId,
         snapshot: Version,
-    ) -> Result<(), StoreError> {
-        if origin != SOURCE {
-            let mut contents = self.parts().contents.borrow_mut();
-            let depth = contents.ancestors(origin).len() + 1;
-            let state = contents.volumes.get_mut(&origin).filter(|state| !state.is_dropping);
-            let state = state.ok_or(StoreError::NoSuchVolume(origin))?;
-            if !state.snapshots.stays(snapshot) {
-                return Err(StoreError::NoSuchSnapshot { volume: origin, snapshot });
+    ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            if origin != SOURCE {
+                let mut contents = self.parts().contents.borrow_mut();
+                let depth = contents.ancestors(origin).len() + 1;
+                let state = contents.volumes.get_mut(&origin).filter(|state| !state.is_dropping);
+                let state = state.ok_or(StoreError::NoSuchVolume(origin))?;
+                if !state.snapshots.stays(snapshot) {
+                    return Err(StoreError::NoSuchSnapshot { volume: origin, snapshot });
+                }
+                if depth > MAX_ANCESTORS {
+                    return Err(StoreError::LineageTooLong(origin));
+                }
+                state.pending_clones.push((clone, snapshot));
             }
-            if depth > MAX_ANCESTORS {
-                return Err(StoreError::LineageTooLong(origin));
-            }
-            state.pending_clones.push((clone, snapshot));
-        }
-        let content = |length, checksum| Content::Clone { length, checksum, origin, snapshot };
-        self.put_record(clone, version, record, content).await
+            let content = |length, checksum| Content::Clone { length, checksum, origin, snapshot };
+            self.put_record(clone, version, record, content).await
+        })
     }
 
     /// The snapshot that a volume is a clone of: its volume and its version.
