@@ -63,7 +63,7 @@ sim:
 # Every seeded bug, and the seed that finds it. SEEDS is the maximum number tried for each; MUTANT=Name selects one.
 mutants: SEEDS = 5000
 mutants:
-	SEEDS=$(SEEDS) cargo test --locked --workspace --lib --no-fail-fast -- --include-ignored --nocapture --test-threads 1 \
+	SEEDS=$(SEEDS) cargo test --locked --workspace --lib --test store --no-fail-fast -- --include-ignored --nocapture --test-threads 1 \
 		every_mutant_is_found every_seeded_bug_is_found every_broken_rule_is_caught
 
 # Runs each fuzz target for SECONDS, with the nightly toolchain and cargo-fuzz. New inputs go to fuzz/found, separate

@@ -19,8 +19,6 @@ mod healing;
 mod keying;
 mod lost_batch;
 mod media;
-#[cfg(test)]
-mod mutants;
 mod opening;
 mod oracle;
 mod plan;

@@ -3,8 +3,8 @@
 //! `MUTANT=Name` selects one mutant, `SEEDS=n` sets the maximum number of seeds for each, and `FIRST=n` the first seed.
 //! The unit tests of `gemel-store` find [`FOUND_BY_UNIT_TESTS`], and those of `gemel-map` [`FOUND_BY_MAP_TESTS`].
 
-use super::{Feature, Theme, run_features};
 use gemel_array::mutant::{FOUND_BY_MAP_TESTS, FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with};
+use gemel_store_sim::{Feature, Theme, run_features};
 use gemel_test_support::mutant_search::{self as search, Found};
 
 #[test]
