@@ -75,8 +75,8 @@ pub(super) fn start(
         Rc::new(Server { greeting: greeting.clone(), buffers, services, session: RefCell::default() });
     let listeners: Result<Vec<_>, _> = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect();
     let listeners = listeners.map_err(|error| MirrorSetupError(Message::plain(root_cause(&error))))?;
-    let spawn = |listener| tokio::task::spawn_local(listen(server.clone(), listener)).abort_handle();
-    let closing = tokio::task::spawn_local(close_after_rotations(server.clone())).abort_handle();
+    let spawn = |listener| gemel_threads::spawn_local(listen(server.clone(), listener)).abort_handle();
+    let closing = gemel_threads::spawn_local(close_after_rotations(server.clone())).abort_handle();
     Ok(listeners.into_iter().map(spawn).chain([closing]).collect())
 }
 
@@ -95,7 +95,7 @@ async fn listen(server: Rc<Server>, listener: tokio::net::TcpListener) {
                 let Some(permit) = limiter.enter(address.ip().to_canonical()) else { continue };
                 let slot = slots.take(address.ip(), GREETING_TIMEOUT);
                 let answering = answer(Rc::downgrade(&server), server.greeting.clone(), stream, address);
-                tokio::task::spawn_local(async move {
+                gemel_threads::spawn_local(async move {
                     slot.run(answering).await;
                     drop(permit);
                 });
@@ -161,13 +161,13 @@ impl Server {
                 let (silence, buffers) = (timeout * (1 << MAX_TIMEOUT_DOUBLINGS), self.buffers.clone());
                 let session = Rc::new(Session { role, inbox, outbox, merger, buffers, silence });
                 self.session.replace(Rc::downgrade(&session));
-                tokio::task::spawn_local(async move {
+                gemel_threads::spawn_local(async move {
                     let ending = session.run(&*handler, version, reader, &mut running, over).await;
                     note_end(&ending);
                     running.end(ending).await;
                 })
             }
-            Handler::Forwards(handler) => tokio::task::spawn_local(async move {
+            Handler::Forwards(handler) => gemel_threads::spawn_local(async move {
                 let forwards = Forwards::start(connection, outbox.clone(), timeout, ToServing::decode);
                 let ending = tokio::select! {
                     biased;

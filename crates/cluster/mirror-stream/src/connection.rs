@@ -120,12 +120,12 @@ impl Connection {
     pub(super) fn start(self, outbox: &Outbox) -> (Reader, Running) {
         let Self { http: Http { driver, pings, meter }, mut stream, reader, .. } = self;
         let queued = outbox.clone();
-        let writer = tokio::task::spawn_local(async move {
+        let writer = gemel_threads::spawn_local(async move {
             // If the stream fails, the reader reports why.
             frame::write(&mut stream, &queued).await;
             queued.close();
         });
-        let driver = tokio::task::spawn_local(async move {
+        let driver = gemel_threads::spawn_local(async move {
             // A fused future that has completed never does so again.
             if !driver.is_terminated() {
                 driver.await;
@@ -291,7 +291,7 @@ pub(super) fn spawn_lane<F: Future<Output = ()> + 'static>(
 ) -> oneshot::Receiver<()> {
     let (running, ended) = oneshot::channel();
     let spawn = move || {
-        tokio::task::spawn_local(start().map(move |()| drop(running)));
+        gemel_threads::spawn_local(start().map(move |()| drop(running)));
     };
     let threads = IoThreads::current();
     let index = (lane % LANE_SLOTS).checked_rem(threads.all().len() as u64);

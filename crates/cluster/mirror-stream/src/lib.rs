@@ -278,7 +278,7 @@ impl MirrorConnections {
         for ServiceHandler { handler, status } in services.iter().cloned() {
             let (greeting, tell_refused) = (greeting.clone(), tell_refused.clone());
             let dialer = call::Dialer { greeting, handler, status, tell_refused };
-            tasks.push(tokio::task::spawn_local(dialer.run()).abort_handle());
+            tasks.push(gemel_threads::spawn_local(dialer.run()).abort_handle());
         }
         Ok(Self { services, tasks })
     }

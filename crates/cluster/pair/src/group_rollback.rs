@@ -3,7 +3,6 @@
 use gemel_base::units::Version;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::Phase;
-use gemel_cluster::state::prelude::*;
 use gemel_store_api::SnapshotStore;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 use gemel_volume::{SnapshotError, Volume, VolumeControl};

@@ -13,13 +13,11 @@ use super::sealing::seal;
 use super::settings::PeerAddress;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{ClusterName, NodeName, VolumeName};
-use gemel_cluster::state::deferred::DeferCommand;
 use gemel_cluster::state::format::{
     LIFECYCLE_FORMAT, REPLICATION_FORMAT, RESERVE_FORMAT, SITE_FORMAT, TIERING_FORMAT,
 };
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::replication::{ReplicationCommand, ReplicationRole, SourceState};
 use gemel_cluster::state::schedule::ScheduleChange;
@@ -29,7 +27,7 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 
 /// A backup. It is stored as a JSON file, which must be protected like a private key.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Backup {
     format: u32,
     /// Name of the cluster.
@@ -117,7 +115,8 @@ impl Backup {
         if format > FORMAT {
             return Err(BackupError::Newer);
         }
-        Ok(serde_json::from_str(text)?)
+        // As bytes, like the log, so that the commands' parser is compiled once.
+        Ok(serde_json::from_slice(text.as_bytes())?)
     }
 
     /// The initial control state of the restored cluster.
@@ -279,12 +278,7 @@ fn volume_settings(state: &ControlState, record: &VolumeRecord) -> Vec<Command> 
         }),
         record.is_snapshot_export.then(|| Command::ExportSnapshot { volume: volume() }),
         record.deleted_unix_ms.map(|deleted_unix_ms| match state.is_purge_deferred(record.id) {
-            true => Command::Defer(DeferCommand::DeleteVolume {
-                name: volume(),
-                force: true,
-                purge: true,
-                deleted_unix_ms,
-            }),
+            true => Command::DeferDeletion { name: volume(), force: true, purge: true, deleted_unix_ms },
             false => Command::TrashVolume { name: volume(), force: true, deleted_unix_ms },
         }),
     ];

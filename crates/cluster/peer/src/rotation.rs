@@ -21,7 +21,6 @@ use crate::{key_files, sealing};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::sealing::SealingKey;
 use gemel_cluster::state::authority::{AuthorityCommand, Grant, Issued, Offer, Progress, Rotation, Step};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::secret::{Secret, authority_key_context};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 

@@ -25,7 +25,6 @@ use gemel_base::sync::Mutex;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::{KeyFingerprint, KeyRefused};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::{ClusterUuid, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_service::small_file;

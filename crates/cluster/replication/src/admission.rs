@@ -14,7 +14,6 @@ use super::{BLOCK_BYTES, Event, Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{ReplicaState, Replication, ReplicationCommand, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};

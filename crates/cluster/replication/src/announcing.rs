@@ -25,7 +25,6 @@ use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::ReplicationCommand;
 
 /// This node's memory of its announcements to one remote, and from it.

@@ -14,7 +14,6 @@ use super::records::by_identity;
 use super::{Failure, PolicyGroup, frame};
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::catalog::{Departure, Entry};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, ControlState};

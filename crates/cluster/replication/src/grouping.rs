@@ -14,7 +14,6 @@ use super::{Event, Failure, FailureKind, Replicator, Settings, Site};
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{PolicyName, RemoteName};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{Replication, ReplicationCommand, ReplicationRole, SourceState};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ControlState, Rejection};

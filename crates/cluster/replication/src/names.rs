@@ -11,7 +11,6 @@ use super::{Event, Failure, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{MAX_VOLUME_NAME_BYTES, RemoteName, VolumeName};
 use gemel_cluster::state::catalog::CatalogCommand;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};

@@ -11,7 +11,6 @@ use super::incoming::origin_of;
 use super::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{Replication, ReplicationCommand};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};

@@ -13,7 +13,6 @@ use super::recovery::rehearsal::{check_not_member, clear_replicas, renamed_repli
 use super::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{RemoteName, VolumeName};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{
     ReplicaState, Replication, ReplicationCommand, ReplicationRole, SourceState,
 };

@@ -16,7 +16,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{Cut, Replication, ReplicationRole, SourceState};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
 use tokio::task::LocalSet;
 
 pub use load::InFlight;
@@ -46,6 +47,12 @@ thread_local! {
 pub fn event_loop() -> io::Result<tokio::runtime::Runtime> {
     let after_wait = || AFTER_WAIT.get().into_iter().for_each(|check| check());
     tokio::runtime::Builder::new_current_thread().enable_all().on_thread_unpark(after_wait).build()
+}
+
+/// Starts a task on the calling thread's [`LocalSet`]. It is boxed first, because tokio's code for a task is compiled again for
+/// each type of future.
+pub fn spawn_local<T: 'static>(task: impl Future<Output = T> + 'static) -> tokio::task::JoinHandle<T> {
+    tokio::task::spawn_local(Box::pin(task) as LocalBoxFuture<'static, T>)
 }
 
 /// Makes the calling thread's [`event_loop`] call `check` each time that it has slept, for whatever reason it woke.

@@ -29,9 +29,8 @@ pub mod quorum {
     pub const MOST_PROPOSALS: usize = MAX_PROPOSALS;
 
     pub mod message {
-        pub use gemel_cluster::quorum::message::{
-            Message, MessageError, ProposalId, decode_entry, encode_entry,
-        };
+        pub use crate::state::command::{decode_entry, encode_entry};
+        pub use gemel_cluster::quorum::message::{Message, MessageError, ProposalId};
     }
 }
 
@@ -62,7 +61,8 @@ pub mod raft {
 }
 
 pub mod role {
-    pub use gemel_cluster::role::{Durable, Preconditions, Proposed, Role, RoleChange};
+    pub use crate::state::record::Role;
+    pub use gemel_cluster::role::{Durable, Preconditions, Proposed, RoleChange};
 
     #[deprecated(note = "renamed to `Preconditions`")]
     pub type Circumstances = Preconditions;
@@ -87,8 +87,10 @@ pub mod sealing {
 }
 
 pub mod state {
+    pub use crate::state::command::Command;
+    pub use crate::state::control_state::ControlState;
     pub use gemel_cluster::state::{
-        BadUuid, Cluster, ClusterUuid, Command, ControlState, DecodeError, Outcome, Rejection, Settings,
+        BadUuid, Cluster, ClusterUuid, DecodeError, Outcome, Rejection, Settings,
     };
 
     pub mod access {
@@ -201,9 +203,10 @@ pub mod state {
     }
 
     pub mod volume {
+        pub use crate::state::record::VolumeRecord;
         pub use gemel_cluster::state::volume::{
             BadSectorSize, MAX_REASON, MAX_VOLUME_BYTES, MAX_VOLUMES, MIN_VOLUME_BYTES, Redundancy,
-            SavedReservations, SectorSize, Tombstone, Transition, VolumeRecord, Watermark,
+            SavedReservations, SectorSize, Tombstone, Transition, Watermark,
         };
 
         #[deprecated(note = "renamed to `MAX_VOLUME_BYTES`")]

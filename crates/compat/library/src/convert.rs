@@ -89,7 +89,33 @@ macro_rules! wraps {
     };
 }
 
-pub(crate) use {adapt, counterparts, wraps};
+/// Gives a released type the stored form of the product's, which its method `product` returns.
+macro_rules! stored_as {
+    ($Released:ty, $Product:ty) => {
+        impl serde::Serialize for $Released {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serde::Serialize::serialize(&self.product(), serializer)
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $Released {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                <$Product as serde::Deserialize>::deserialize(deserializer).map($crate::convert::convert)
+            }
+        }
+    };
+}
+
+/// Declares methods that call those of the same name on what the method `$inner` returns.
+macro_rules! forward {
+    ($inner:ident: $(fn $name:ident(&self $(, $arg:ident: $Arg:ty)*) -> $Out:ty;)*) => {
+        $(pub fn $name(&self $(, $arg: $Arg)*) -> $Out {
+            self.$inner().$name($($arg),*)
+        })*
+    };
+}
+
+pub(crate) use {adapt, counterparts, forward, stored_as, wraps};
 
 impl<A: Adapt<B>, B> Adapt<Option<B>> for Option<A> {
     fn adapt(self) -> Option<B> {

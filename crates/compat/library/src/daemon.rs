@@ -119,7 +119,8 @@ pub mod console {
 
 pub mod control {
     pub use crate::adapters::control::{Control, Refusal};
-    pub use gemel_control::control::{NextLoss, OwnPortals, now_ms, volume_spec};
+    pub use crate::state::control_state::volume_spec;
+    pub use gemel_control::control::{NextLoss, OwnPortals, now_ms};
 
     pub mod attention {
         pub use crate::adapters::monitors::Kind;
@@ -256,7 +257,8 @@ pub mod event_log {
 }
 
 pub mod floating {
-    pub use gemel_data_plane::floating::{FloatingAddresses, VALID_S, is_chosen};
+    pub use crate::state::control_state::is_chosen;
+    pub use gemel_data_plane::floating::{FloatingAddresses, VALID_S};
     pub use gemel_node::config::floating::{Address, FloatingConfig};
 }
 

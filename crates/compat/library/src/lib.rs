@@ -26,6 +26,7 @@ pub mod rpc;
 mod runtime;
 pub mod scsi;
 pub mod sim;
+mod state;
 pub mod store;
 mod stores;
 pub mod volume;

@@ -8,7 +8,8 @@ pub mod authority {
 }
 
 pub mod backup {
-    pub use gemel_peer::backup::{Backup, BackupError};
+    pub use crate::state::peer::Backup;
+    pub use gemel_peer::backup::BackupError;
 }
 
 pub mod console_authority {
@@ -193,9 +194,8 @@ pub mod mirror_stream {
 
 pub mod quorum {
     pub use crate::adapters::quorum::{PeerStatus, QuorumHandle, QuorumStatus, start};
-    pub use gemel_peer::quorum::{
-        LeaseView, NODE_DIRECTORY, QuorumError, QuorumSetup, clock_ms, found, saved_state, unix_ms,
-    };
+    pub use crate::state::peer::{found, saved_state};
+    pub use gemel_peer::quorum::{LeaseView, NODE_DIRECTORY, QuorumError, QuorumSetup, clock_ms, unix_ms};
 }
 
 pub mod remote {
@@ -215,8 +215,9 @@ pub mod settings {
 }
 
 pub mod tls {
+    pub use crate::state::peer::Keys;
     pub use gemel_peer::tls::{
         AdministratorKeys, CA_KEY_NAME, CA_NAME, CERTIFICATE_NAME, Caller, CallerError, IdentityError,
-        KEY_NAME, Keys, KeysError, administrator_name, any_node_name, fingerprint, is_distrust, server_name,
+        KEY_NAME, KeysError, administrator_name, any_node_name, fingerprint, is_distrust, server_name,
     };
 }

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, TryFutureExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -41,7 +42,6 @@ use self::scope::{Allowed, Tenant};
 use super::management::{ManagementService, explain_connection_error};
 use gemel_base::sync::Mutex;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
 use gemel_control::actor::{Actor, CallSource};
@@ -238,6 +238,22 @@ impl Calls {
         self.pending.reserve(label, count, check).map(Some).map_err(|full| status(full.into()))
     }
 
+    /// Runs a call if the caller has its role, and audits it. Boxed, so that the compiler proves once that it is `Send`.
+    fn run_audited<C: Call + 'static>(
+        &self,
+        name: &'static str,
+        mut request: Request<C>,
+    ) -> BoxFuture<'_, Answer<C::Response>> {
+        Box::pin(async move {
+            let actor = actor_of(&mut request)?;
+            let (required, act) = (request.get_ref().role(&actor), request.get_ref().audit());
+            self.admit(&actor, required, act.as_deref(), name)?;
+            let answered = self.run(&actor, request).await;
+            self.audit_result(&actor, act, answered.as_ref().err());
+            answered
+        })
+    }
+
     /// Runs a call within the scope of the caller's token.
     async fn run<C: Call>(&self, actor: &Actor, mut request: Request<C>) -> Answer<C::Response> {
         let Some(tenant) = self.tenant(actor)? else { return self.run_checked(actor, None, request).await };
@@ -412,13 +428,8 @@ macro_rules! calls {
             type WriteVolumeStream = <ManagementService as Management>::WriteVolumeStream;
             type JoinSnapshotGroupStream = <ManagementService as Management>::JoinSnapshotGroupStream;
 
-            $(async fn $method(&self, mut request: Request<$Request>) -> Answer<gemel_rpc::management::$Answer> {
-                let actor = actor_of(&mut request)?;
-                let (required, act) = (Call::role(request.get_ref(), &actor), request.get_ref().audit());
-                self.admit(&actor, required, act.as_deref(), stringify!($method))?;
-                let answered = self.run(&actor, request).await;
-                self.audit_result(&actor, act, answered.as_ref().err());
-                answered
+            $(async fn $method(&self, request: Request<$Request>) -> Answer<gemel_rpc::management::$Answer> {
+                self.run_audited(stringify!($method), request).await
             })*
 
             async fn stream_events(

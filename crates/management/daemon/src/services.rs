@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
@@ -44,6 +44,7 @@ use gemel_peer::tls::{Caller, Keys};
 use gemel_rpc::error::status;
 use gemel_rpc::management::management_server::ManagementServer;
 use gemel_service::listen::{listen, listen_locally};
+use gemel_threads::spawn_local;
 
 /// Failure to start the services. Its text says what to do.
 type Failure = Box<dyn std::error::Error>;

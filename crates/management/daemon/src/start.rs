@@ -221,7 +221,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let keep = usize::try_from(config.events.keep.get())?;
     let (events, log, writer) = event_log::open(state.clone(), keep)?;
-    let saving = tokio::task::spawn_local(writer.run());
+    let saving = gemel_threads::spawn_local(writer.run());
 
     let (engine, requests) = EngineHandle::channel();
     let (control_handle, decisions) = ControlHandle::channel();
@@ -235,7 +235,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         quorum.as_ref().map(|(q, _)| q.clone()),
     );
     let control = Arc::new(control?);
-    tokio::task::spawn_local(decide(control.clone(), decisions));
+    gemel_threads::spawn_local(decide(control.clone(), decisions));
     tokio::select! {
         accepted = control.accepted(&config.cluster) => accepted?,
         () = stop.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
@@ -267,7 +267,8 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     let had_only_copy = only_on(&setup.state, &config.node).is_some();
     let (started, starting) = oneshot::channel();
-    let data_thread = data::spawn(setup, started)?;
+    // The receiver is gone if the start was aborted.
+    let data_thread = data::spawn(setup, Box::new(|running| drop(started.send(running.map(drop)))))?;
     // The data plane may wait for disks. Exiting before it has started is at worst a crash, which loses nothing.
 
     let started = tokio::select! {
@@ -289,8 +290,8 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
 
     let features = crate::features::watch(arguments.config.clone(), config.clone(), events.faults().clone());
     let tasks = [
-        tokio::task::spawn_local(features),
-        tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config))),
+        gemel_threads::spawn_local(features),
+        gemel_threads::spawn_local(control.clone().follow(OwnPortals::new(&config))),
         spawn_on(&control.retention, async |own| own.keep_schedules().await),
         spawn_on(&control.retention, async |own| own.keep_windows().await),
         spawn_on(&control.imports, async |own| own.finish_abandoned_imports().await),
@@ -302,8 +303,8 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         spawn_on(&control.snapshots, async |own| own.expire_clone_snapshots().await),
     ];
     let services = Services::start(&config, &control, log, &events, &late)?;
-    let verifying = tokio::task::spawn_local(control.clone().verify_volumes(services.others.clone()));
-    let grouping = tokio::task::spawn_local(control.clone().follow_groups(services.others.clone()));
+    let verifying = gemel_threads::spawn_local(control.clone().verify_volumes(services.others.clone()));
+    let grouping = gemel_threads::spawn_local(control.clone().follow_groups(services.others.clone()));
     announce(&config, &events);
     notify::notify(notify::READY);
 
@@ -376,7 +377,7 @@ fn reexec(pool: Option<&str>, is_resuming: bool) -> std::io::Error {
 async fn decide(control: Arc<Control>, mut requests: mpsc::Receiver<ControlRequest>) {
     while let Some(request) = requests.recv().await {
         let control = control.clone();
-        tokio::task::spawn_local(async move { control.decide(request).await });
+        gemel_threads::spawn_local(async move { control.decide(request).await });
     }
 }
 
@@ -427,7 +428,7 @@ fn pair_setup(
     let peer = settings.peers.iter().find(|peer| !peer.witness)?.name.clone();
     let (quorum, _) = quorum?;
     let (own, quorum, records) = (config.node.clone(), quorum.clone(), records.clone());
-    let spec = gemel_control::control::volume_spec;
+    let spec = Box::new(gemel_control::control::volume_spec);
     let (explicit_alua, timeouts) = (config.iscsi.explicit_alua, config.timeouts.to_timeouts());
     Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience: timeouts })
 }

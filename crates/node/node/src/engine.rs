@@ -123,22 +123,14 @@ pub enum Request {
     PrepareGrowth(VolumeId, u64, Reply<()>),
     /// Grow or shrink a volume.
     ResizeVolume(VolumeId, u64, Reply<()>),
-    /// Set a volume's limits.
-    SetLimits(VolumeId, RateLimits, SpaceRule, Reply<()>),
-    /// Set a volume's tier policy.
-    SetTierPolicy(VolumeId, TierPolicy, Reply<()>),
     /// Close the volume's sessions, stop serving it and free its space.
     DeleteVolume(VolumeId, Reply<()>),
-    /// Replace the access rules, and close the sessions that they no longer allow.
-    SetAccess(AccessRules, Reply<()>),
     /// Move a mirrored volume from this node to the other node, for this reason. Returns whether that is currently
     /// possible. The control state shows when the move is complete.
     HandOver(VolumeId, Message, Reply<bool>),
     /// Make this node the primary of a volume although it lacks acknowledged writes. The control state shows when this
     /// is complete.
     ForcePrimary(VolumeId, Reply<()>),
-    /// Change a volume's name in messages and reports.
-    RenameVolume(VolumeId, String, Reply<()>),
     /// Copy the next part of what a clone inherits from its origin, starting at the given block.
     CopyInherited(VolumeId, u64, Reply<InheritedCopy>),
     /// Remove a clone's link to its origin.
@@ -194,8 +186,6 @@ pub enum Request {
     /// Read a block range of a volume that this node serves, from a snapshot or the live volume, even if hosts read
     /// another one.
     ReadUnpinned(VolumeId, Option<Version>, Range<u64>, Reply<Vec<Bytes>>),
-    /// Compute the digest of a block range of a volume that this node serves, from a snapshot or the live volume.
-    Digest(VolumeId, Option<Version>, Range<u64>, Reply<u64>),
     /// Write whole blocks, starting at the given block, to a volume that this node serves.
     Fill(VolumeId, u64, FillData, Reply<()>),
     /// Cleanly stop the mirrored volumes that this node serves, and start none for the given time. The control state

@@ -2,7 +2,6 @@
 
 use crate::engine::VolumeSpec;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_scsi::rate_limit::RateLimits;

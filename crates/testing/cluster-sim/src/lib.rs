@@ -235,6 +235,11 @@ impl Cluster {
 
     /// Waits until `condition` holds, for at most `millis` milliseconds.
     async fn until(&self, what: &str, millis: u64, condition: impl Fn() -> bool) -> Result<(), String> {
+        self.poll_until(what, millis, &condition).await
+    }
+
+    /// Not generic, because the scenarios have hundreds of conditions.
+    async fn poll_until(&self, what: &str, millis: u64, condition: &dyn Fn() -> bool) -> Result<(), String> {
         for _ in 0..millis * 4 {
             if condition() {
                 return Ok(());

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
-use gemel_cluster::state::migration::MigrationQueries;
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome};
 use gemel_mirror::Coverage;

@@ -13,9 +13,7 @@ use super::room::{DataPlane, Incarnation, recorded_coverage};
 use super::{Cluster, SIZE_BYTES, command, micros, name};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_cluster::state::migration::{
-    MigrationCommand, MigrationQueries, MigrationSettings, Phase, Position, SourceIdentity,
-};
+use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings, Phase, Position, SourceIdentity};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::Message;

@@ -6,7 +6,7 @@ use super::room::DataPlane;
 use super::{Cluster, VOLUMES, member_named, micros, name};
 use gemel_base::runtime::Runtime;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::redundancy::{RedundancyCommand, RedundancyQueries};
+use gemel_cluster::state::redundancy::RedundancyCommand;
 use gemel_cluster::state::volume::Redundancy;
 
 pub(super) async fn turn_off_and_on(cluster: &Rc<Cluster>) -> Result<(), String> {

@@ -14,7 +14,7 @@ use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
 use gemel_base::signal::Signal;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
-use gemel_cluster::state::migration::{MigrationQueries, OutdatedLinks};
+use gemel_cluster::state::migration::OutdatedLinks;
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_disk::Operation;

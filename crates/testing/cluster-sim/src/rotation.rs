@@ -9,9 +9,7 @@ use std::rc::Rc;
 
 use gemel_base::runtime::Runtime;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::authority::{
-    AuthorityCommand, AuthorityQueries, AuthorityState, Issued, Progress, Step,
-};
+use gemel_cluster::state::authority::{AuthorityCommand, AuthorityState, Issued, Progress, Step};
 
 use super::room::Incarnation;
 use super::{Cluster, NAMES, WITNESS, member_named, micros, name};

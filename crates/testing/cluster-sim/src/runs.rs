@@ -51,8 +51,18 @@ pub(super) fn run_with<F: Future<Output = Result<(), String>>>(
     workload: impl FnOnce(Rc<Cluster>) -> F,
 ) -> Result<(CoverageCounts, u64), String> {
     let cluster = Cluster::new(seed, is_orderly, features);
-    let (executor, clock) = (cluster.executor.clone(), cluster.clock.clone());
     let workload = Box::pin(workload(cluster.clone()));
+    run_on(seed, features, &cluster, workload)
+}
+
+/// Not generic, because every scenario has its own type of workload.
+fn run_on(
+    seed: u64,
+    features: &[Feature],
+    cluster: &Rc<Cluster>,
+    workload: futures::future::LocalBoxFuture<'_, Result<(), String>>,
+) -> Result<(CoverageCounts, u64), String> {
+    let (executor, clock) = (cluster.executor.clone(), cluster.clock.clone());
     let outcome =
         catch_unwind(AssertUnwindSafe(|| executor.block_on(select(workload, clock.sleep(RUN_TIMEOUT)))));
     let outcome = outcome.map_err(|panic| format!("assertion: {}", message(&*panic))).and_then(|ended| {

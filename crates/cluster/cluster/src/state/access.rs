@@ -11,7 +11,6 @@ use super::secret::Secret;
 use super::volume::VolumeRecord;
 use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{HostGroupName, HostName, InitiatorName, NameError, VolumeName};
-use crate::state::prelude::*;
 
 /// An entry of a volume's access list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -172,7 +171,6 @@ impl ControlState {
     }
 
     /// Whether the volume holds nothing but what an unfinished formatting has written.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_formatting(&self, volume: &VolumeName) -> bool {
         self.volume(volume).is_some_and(|record| self.formatting.contains(&record.id))

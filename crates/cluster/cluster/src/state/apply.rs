@@ -42,6 +42,17 @@ impl ControlState {
             Command::PurgeDeletedVolume { volume, deleted_unix_ms } => {
                 Ok(self.purge_deleted_volume(volume, deleted_unix_ms))
             }
+            Command::DeferDeletion { name, force, purge, deleted_unix_ms } => {
+                self.defer_deletion(&name, force, purge, deleted_unix_ms)
+            }
+            Command::RetainVolume { volume, deleted_unix_ms, retained } => {
+                Ok(self.retain_volume(volume, deleted_unix_ms, retained))
+            }
+            Command::DeleteSnapshot { volume, snapshot } => self.delete_snapshot(volume, snapshot),
+            Command::SnapshotDropped { volume, snapshot } => Ok(self.snapshot_dropped(volume, snapshot)),
+            Command::SaveRollback { volume, expected_epoch, mark, cursor } => {
+                self.save_rollback(volume, expected_epoch, (mark, cursor))
+            }
             Command::RenameVolume { name, new_name } => self.rename_volume(&name, new_name),
             Command::DescribeVolume { volume, description, labels } => {
                 let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
@@ -138,7 +149,13 @@ impl ControlState {
                 self.change_hosts(command).inspect(|_| self.prune_scopes())
             }
             Command::Hosts(command) => self.change_hosts(command),
-            Command::Defer(command) => self.defer(command),
+            Command::Group(command) => self.change_groups(command).map(Outcome::of),
+            Command::Catalog(command) => self.change_catalog(command),
+            Command::Migration(command) => self.change_migration(command).map(Outcome::of),
+            Command::Redundancy(command) => self.change_redundancy(command).map(Outcome::of),
+            Command::Authority(generation, command) => {
+                self.change_authority(generation, *command).map(Outcome::of)
+            }
             Command::Policies(command) => self.change_policies(command),
             Command::Scopes(command) => self.change_scopes(command),
             Command::SetSecondFactor { user, secret } => self.set_second_factor(user, secret),

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::deferred::DeferCommand;
 use super::node::KeyFingerprint;
 use super::secret::Secret;
 use super::{Category, Command, ControlState, Rejection};
@@ -120,7 +119,7 @@ impl AuthorityCommand {
     /// The command for `generation`.
     #[must_use]
     pub fn toward(self, generation: u32) -> Command {
-        Command::Defer(DeferCommand::Authority(generation, Box::new(self)))
+        Command::Authority(generation, Box::new(self))
     }
 }
 
@@ -144,34 +143,28 @@ impl Rotation {
     }
 }
 
-/// What the control state knows of the CA.
-pub trait AuthorityQueries {
-    /// Its generation and rotation.
-    fn authority(&self) -> &AuthorityState;
+impl ControlState {
+    /// The CA's generation and rotation.
+    #[must_use]
+    pub fn authority(&self) -> &AuthorityState {
+        &self.work.authority
+    }
 
     /// Refuses work that needs one CA while there are two.
-    fn check_not_rotating(&self) -> Result<(), Rejection> {
+    pub fn check_not_rotating(&self) -> Result<(), Rejection> {
         match self.authority().rotation {
             Some(_) => Err(Category::Conflict.because(message!("rotation-running"))),
             None => Ok(()),
         }
     }
-}
 
-impl AuthorityQueries for ControlState {
-    fn authority(&self) -> &AuthorityState {
-        &self.deferred.authority
-    }
-}
-
-impl ControlState {
     /// Returns whether anything may have changed.
     pub(super) fn change_authority(
         &mut self,
         generation: u32,
         command: AuthorityCommand,
     ) -> Result<bool, Rejection> {
-        let own = &mut self.deferred.authority;
+        let own = &mut self.work.authority;
         let is_next = own.generation.checked_add(1) == Some(generation);
         match (command, &mut own.rotation) {
             (AuthorityCommand::Finish, None) if generation > own.generation => own.generation = generation,

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
-use super::deferred::DeferCommand;
 use super::format::INTEGRITY_FORMAT;
 use super::naming::{MAX_DESCRIPTION_CHARS, MAX_LABELS, is_label, is_line};
 use super::replication::Replication;
@@ -93,7 +92,7 @@ pub enum CatalogCommand {
 
 impl From<CatalogCommand> for Command {
     fn from(command: CatalogCommand) -> Self {
-        Self::Defer(DeferCommand::Catalog(command))
+        Self::Catalog(command)
     }
 }
 
@@ -170,37 +169,28 @@ impl Entry {
     }
 }
 
-/// What the control state knows of remotes' catalogues.
-pub trait CatalogQueries {
+impl ControlState {
     /// A remote's catalogue.
     #[must_use]
-    fn catalog(&self, remote: &RemoteName) -> &Catalog;
-    /// What the remote has said about the other end of a replication.
-    #[must_use]
-    fn catalog_entry(&self, own: &Replication) -> Option<&Entry>;
-    /// The commands that restore the catalogues.
-    fn catalog_commands(&self) -> impl Iterator<Item = Command>;
-}
-
-impl CatalogQueries for ControlState {
-    fn catalog(&self, remote: &RemoteName) -> &Catalog {
+    pub fn catalog(&self, remote: &RemoteName) -> &Catalog {
         static EMPTY: Catalog =
             Catalog { digest: 0, entries: BTreeMap::new(), departures: Vec::new(), history: BTreeMap::new() };
         self.catalogs.get(remote).map_or(&EMPTY, Arc::as_ref)
     }
 
-    fn catalog_entry(&self, own: &Replication) -> Option<&Entry> {
+    /// What the remote has said about the other end of a replication.
+    #[must_use]
+    pub fn catalog_entry(&self, own: &Replication) -> Option<&Entry> {
         self.catalog(&own.remote).entries.get(&own.id?)
     }
 
-    fn catalog_commands(&self) -> impl Iterator<Item = Command> {
+    /// The commands that restore the catalogues.
+    pub fn catalog_commands(&self) -> impl Iterator<Item = Command> {
         self.catalogs
             .iter()
             .map(|(remote, own)| CatalogCommand::Restore(remote.clone(), Catalog::clone(own)).into())
     }
-}
 
-impl ControlState {
     pub(super) fn change_catalog(&mut self, command: CatalogCommand) -> Result<Outcome, Rejection> {
         let (remote, catalog) = match command {
             CatalogCommand::Name(id, new_name) => {

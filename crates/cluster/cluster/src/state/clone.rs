@@ -14,7 +14,6 @@ use super::volume::{NewVolume, VolumeRecord, Watermark};
 use super::volume_table::VolumeTable;
 use super::{ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
-use crate::state::prelude::*;
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::MAX_ANCESTORS;
 use gemel_volume::snapshot::SnapshotRecord;
@@ -86,7 +85,6 @@ impl ControlState {
     }
 
     /// The number of ancestors of a volume.
-    #[doc(hidden)]
     #[must_use]
     pub fn ancestor_count(&self, record: &VolumeRecord) -> usize {
         depth(&self.volumes, record)

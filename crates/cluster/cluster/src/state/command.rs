@@ -1,4 +1,4 @@
-//! Commands to the control state, and their outcomes.
+//! Commands to the control state.
 //!
 //! Commands are log entries, so their encoding is a stored format: variants and fields are only ever added.
 
@@ -8,16 +8,21 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use super::alert::AlertTarget;
-use super::deferred::DeferCommand;
+use super::authority::AuthorityCommand;
+use super::catalog::CatalogCommand;
+use super::deferred::Retained;
 use super::detach::DetachStep;
+use super::group::GroupCommand;
 use super::history::KeptThrough;
 use super::host::HostCommand;
 use super::import::Import;
 use super::limits::VolumeLimits;
+use super::migration::MigrationCommand;
 use super::node::{Description, KeyFingerprint};
 use super::policy::PolicyCommand;
 use super::portals::NodePortal;
 use super::recovery::{StoredCopy, VolumeLabel};
+use super::redundancy::RedundancyCommand;
 use super::replication::ReplicationCommand;
 use super::retention::RetentionSeconds;
 use super::schedule::SnapshotSchedule;
@@ -34,7 +39,7 @@ use gemel_base::units::VolumeId;
 
 /// One change to the control state. The proposer supplies all timestamps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[serde(remote = "Self", rename_all = "snake_case", deny_unknown_fields)] // `encoding.rs` implements the traits
 pub enum Command {
     /// Creates the cluster. This is always the first command.
     CreateCluster {
@@ -146,6 +151,53 @@ pub enum Command {
         volume: VolumeId,
         /// When it was deleted, so that a late command does not affect a later deletion.
         deleted_unix_ms: u64,
+    },
+    /// Deletes a volume although it may have clones. Since format 21.
+    #[serde(rename(serialize = "delete_volume"))]
+    DeferDeletion {
+        /// The volume.
+        name: VolumeName,
+        /// Delete even if hosts have persistent registrations on it.
+        force: bool,
+        /// Purge it as soon as no clone needs it. Its access list is cleared.
+        purge: bool,
+        /// The time, in milliseconds since the Unix epoch.
+        deleted_unix_ms: u64,
+    },
+    /// Sets how long a deleted volume stays. The first belongs in one batch with the deletion. Since format 22.
+    #[serde(rename = "retain")]
+    RetainVolume {
+        /// The volume.
+        volume: VolumeId,
+        /// When it was deleted. A command for another deletion changes nothing.
+        deleted_unix_ms: u64,
+        /// The times.
+        retained: Retained,
+    },
+    /// Hides a snapshot, which the volume's primary drops later. Idempotent. Since format 21.
+    DeleteSnapshot {
+        /// The volume.
+        volume: VolumeId,
+        /// The ID in the snapshot's record.
+        snapshot: u64,
+    },
+    /// The primary has dropped a deleted snapshot. Idempotent. Since format 21.
+    SnapshotDropped {
+        /// The volume.
+        volume: VolumeId,
+        /// The ID in the snapshot's record.
+        snapshot: u64,
+    },
+    /// Records how far a rollback has come. Since format 22.
+    SaveRollback {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch in which the sender serves it.
+        expected_epoch: u32,
+        /// The rollback's marker.
+        mark: Watermark,
+        /// The rewrites of all blocks before this one have been acknowledged.
+        cursor: u64,
     },
     /// Renames a volume. Its target name stays. Since format 18.
     RenameVolume {
@@ -436,7 +488,6 @@ pub enum Command {
     },
     /// Sets whether mirrored volumes that are out of sync must still fit the other node's pool. Idempotent. Since format
     /// 20.
-    #[doc(hidden)]
     SetResyncReserve {
         /// False to let them outgrow it.
         is_on: bool,
@@ -519,19 +570,22 @@ pub enum Command {
     /// Changes remotes or replications. Since format 19.
     Replicate(ReplicationCommand),
     /// Changes hosts or LUNs. Since format 21.
-    #[doc(hidden)]
     Hosts(HostCommand),
-    /// Deletes what clones may need. Since format 21.
-    #[doc(hidden)]
-    Defer(DeferCommand),
+    /// A step of the rollback or the cloning of a group. Since format 22.
+    Group(GroupCommand),
+    /// Changes what remotes have announced. Since format 22.
+    Catalog(CatalogCommand),
+    /// A step of a migration. Since format 22.
+    Migration(MigrationCommand),
+    /// Turns mirroring on or off. Since format 22.
+    Redundancy(RedundancyCommand),
+    /// A step toward a generation of the certificate authority. Since format 22.
+    Authority(u32, Box<AuthorityCommand>),
     /// Changes protection policies. Since format 21.
-    #[doc(hidden)]
     Policies(PolicyCommand),
     /// Changes the scopes of tokens. Since format 21.
-    #[doc(hidden)]
     Scopes(ScopeCommand),
     /// Sets or clears a user's second factor. Idempotent. Since format 21.
-    #[doc(hidden)]
     SetSecondFactor {
         /// The user.
         user: UserName,
@@ -540,7 +594,6 @@ pub enum Command {
     },
     /// Records that a user has used the one-time code of a period. The outcome is `Unchanged` if that or a later one was
     /// used before. Since format 21.
-    #[doc(hidden)]
     UseCode {
         /// The user.
         user: UserName,
@@ -548,13 +601,11 @@ pub enum Command {
         step: u64,
     },
     /// Sets whether volumes are rebalanced when a node is back. Idempotent. Since format 21.
-    #[doc(hidden)]
     SetRebalance {
         /// True to rebalance.
         is_on: bool,
     },
     /// Turns compression on or off. Idempotent. Since format 21.
-    #[doc(hidden)]
     SetCompression {
         /// The volume; `None` sets the default for new ones.
         volume: Option<VolumeName>,
@@ -563,46 +614,5 @@ pub enum Command {
     },
     /// Applies all of these commands or none. They must be ones that the quorum does not examine: no epoch, format or batch.
     /// Since format 21.
-    #[doc(hidden)]
     Batch(Vec<Command>),
-}
-
-/// The result of an accepted command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The state changed.
-    Changed,
-    /// The state was already as requested.
-    Unchanged,
-    /// A volume was created.
-    VolumeCreated {
-        /// Its number.
-        id: VolumeId,
-    },
-    /// A volume was deleted: every node now purges it.
-    VolumeDeleted {
-        /// Its number.
-        id: VolumeId,
-    },
-    /// An epoch began.
-    EpochBegun {
-        /// Its number.
-        epoch: u32,
-    },
-    /// Reservations were saved.
-    ReservationsSaved {
-        /// Their new revision.
-        revision: u64,
-    },
-    /// The volume is open to all initiators. The caller should warn about that.
-    OpenToEveryone {
-        /// Whether this command opened it.
-        is_new: bool,
-    },
-}
-
-impl Outcome {
-    pub(super) fn of(is_changed: bool) -> Self {
-        if is_changed { Self::Changed } else { Self::Unchanged }
-    }
 }

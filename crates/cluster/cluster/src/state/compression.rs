@@ -17,7 +17,6 @@ pub(super) struct Compression {
     pub(super) volumes: BTreeMap<VolumeId, bool>,
 }
 
-#[doc(hidden)]
 impl ControlState {
     /// Whether new volumes are compressed.
     #[must_use]

@@ -14,7 +14,6 @@ use super::naming::numbered_names;
 use super::volume::VolumeRecord;
 use super::{ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
-use crate::state::prelude::*;
 use gemel_base::units::VolumeId;
 
 /// How long a deleted volume is kept.
@@ -37,20 +36,13 @@ pub struct Tombstone {
     pub origin: Option<Origin>,
 }
 
-/// What a volume's labels say of its retirement.
-pub trait RetirementQueries {
+impl VolumeRecord {
     /// Whether its claim is deleted and no host has access, so that it exists only for its snapshots.
     #[must_use]
-    fn is_retired(&self) -> bool;
-}
-
-impl RetirementQueries for VolumeRecord {
-    fn is_retired(&self) -> bool {
+    pub fn is_retired(&self) -> bool {
         self.access.is_empty() && self.labels.contains_key(RETIRED_LABEL)
     }
-}
 
-impl VolumeRecord {
     /// Whether the volume is deleted and only kept for a while.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
@@ -129,8 +121,8 @@ impl ControlState {
         }
         let id = record.id;
         self.volume_by_id_mut(id)?.deleted_unix_ms = None;
-        self.deferred.purged.remove(&id);
-        self.deferred.retained.remove(&id);
+        self.work.purged.remove(&id);
+        self.work.retained.remove(&id);
         self.raise_revision(id, 1);
         Ok(Outcome::Changed)
     }
@@ -183,15 +175,15 @@ impl ControlState {
         self.drop_unused_catalogs();
         self.retire_luns(id, None);
         self.compression.volumes.remove(&id);
-        self.deferred.rollbacks.remove(&id);
+        self.work.rollbacks.remove(&id);
         self.leave_group_rollback(id);
         self.hosts.nvme.volumes.remove(&id);
         self.detach_policies(id);
-        self.deferred.purged.remove(&id);
-        self.deferred.retained.remove(&id);
-        self.deferred.snapshots.remove(&id);
-        self.deferred.migrations.remove(&id);
-        self.deferred.former_replicas.remove(&id);
+        self.work.purged.remove(&id);
+        self.work.retained.remove(&id);
+        self.work.snapshots.remove(&id);
+        self.work.migrations.remove(&id);
+        self.work.former_replicas.remove(&id);
         let tombstone = Tombstone {
             name: record.name.clone(),
             deleted_unix_ms: record.deleted_unix_ms.unwrap_or(now_unix_ms),

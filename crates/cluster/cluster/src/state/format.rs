@@ -7,7 +7,6 @@
 
 use super::access::AllowedInitiator;
 use super::alert::AlertTarget;
-use super::deferred::DeferCommand;
 use super::host::HostCommand;
 use super::node::ROOMS_FORMAT;
 use super::portals::PORTALS_FORMAT;
@@ -106,25 +105,25 @@ impl Command {
     pub fn format(&self) -> u32 {
         match self {
             Self::RaiseFormat { format } => *format,
-            Self::Defer(DeferCommand::Group(_)) => INTEGRITY_FORMAT,
+            Self::Group(_) => INTEGRITY_FORMAT,
             _ if self.names_nvme_host() => SITE_FORMAT,
-            Self::Defer(DeferCommand::Retain { .. })
+            Self::RetainVolume { .. }
+            | Self::SaveRollback { .. }
+            | Self::Catalog(_)
+            | Self::Migration(_)
+            | Self::Redundancy(_)
+            | Self::Authority(..)
+            | Self::Hosts(HostCommand::FormerChap(_))
             | Self::Scopes(ScopeCommand::LimitVolumes { .. } | ScopeCommand::MarkChap { .. }) => {
                 INTEGRITY_FORMAT
             }
-            Self::Defer(
-                DeferCommand::Catalog(_)
-                | DeferCommand::Migration(_)
-                | DeferCommand::Redundancy(_)
-                | DeferCommand::Authority(..),
-            ) => INTEGRITY_FORMAT,
-            Self::Hosts(HostCommand::FormerChap(_)) => INTEGRITY_FORMAT,
             Self::Batch(commands) if commands.iter().any(|own| own.format() == INTEGRITY_FORMAT) => {
                 INTEGRITY_FORMAT
             }
-            Self::Defer(DeferCommand::SaveRollback { .. }) => INTEGRITY_FORMAT,
             Self::Hosts(_)
-            | Self::Defer(_)
+            | Self::DeferDeletion { .. }
+            | Self::DeleteSnapshot { .. }
+            | Self::SnapshotDropped { .. }
             | Self::Scopes(_)
             | Self::SetSecondFactor { .. }
             | Self::UseCode { .. }

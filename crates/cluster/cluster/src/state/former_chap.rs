@@ -48,20 +48,13 @@ pub enum FormerChapCommand {
     Revoke(BTreeSet<InitiatorName>),
 }
 
-/// What the control state knows of replaced credentials.
-pub trait FormerChapQueries {
+impl ControlState {
     /// The changes of credentials that are in progress.
     #[must_use]
-    fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap>;
-}
-
-impl FormerChapQueries for ControlState {
-    fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap> {
+    pub fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap> {
         &self.hosts.former_chap
     }
-}
 
-impl ControlState {
     /// [`Self::prune_former_chap`] must follow.
     pub(super) fn change_former_chap(&mut self, command: FormerChapCommand) {
         let mut all = std::mem::take(&mut self.hosts.former_chap);

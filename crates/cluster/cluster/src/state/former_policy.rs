@@ -52,29 +52,21 @@ impl FormerPolicies {
     }
 }
 
-/// What the control state knows of former policies.
-pub trait FormerPolicyQueries {
+impl ControlState {
     /// What volumes keep of their former policies.
     #[must_use]
-    fn former_policies(&self) -> &BTreeMap<VolumeId, FormerPolicies>;
-    /// How long a volume's recovery points are kept: for its retention window, or that of a former policy.
-    #[must_use]
-    fn window_in_effect(&self, record: &VolumeRecord) -> Option<RetentionSeconds>;
-}
-
-impl FormerPolicyQueries for ControlState {
-    fn former_policies(&self) -> &BTreeMap<VolumeId, FormerPolicies> {
+    pub fn former_policies(&self) -> &BTreeMap<VolumeId, FormerPolicies> {
         &self.former_policies
     }
 
-    fn window_in_effect(&self, record: &VolumeRecord) -> Option<RetentionSeconds> {
+    /// How long a volume's recovery points are kept: for its retention window, or that of a former policy.
+    #[must_use]
+    pub fn window_in_effect(&self, record: &VolumeRecord) -> Option<RetentionSeconds> {
         let former = self.former_policies.get(&record.id).and_then(|former| former.window);
         self.retention_of(record)
             .max(former.filter(|_| !self.is_replica(record.id)).map(|window| window.seconds))
     }
-}
 
-impl ControlState {
     /// Makes a change that may take policies from these volumes, or give them back.
     pub(super) fn noting_lost_policies(
         &mut self,

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use gemel_message::{Message, message};
 use serde::{Deserialize, Serialize};
 
-use super::deferred::DeferCommand;
 use super::volume::{VolumeRecord, Watermark};
 use super::{Category, Command, ControlState, Rejection};
 use crate::name::{NodeName, VolumeName};
@@ -101,7 +100,7 @@ impl GroupCommand {
     /// As a command of the control state.
     #[must_use]
     pub fn into_command(self) -> Command {
-        Command::Defer(DeferCommand::Group(self))
+        Command::Group(self)
     }
 }
 
@@ -119,57 +118,46 @@ impl GroupRollback {
     }
 }
 
-/// What the control state knows of group rollbacks and clones.
-pub trait GroupQueries {
+impl ControlState {
     /// The group rollbacks in progress.
     #[must_use]
-    fn group_rollbacks(&self) -> &BTreeMap<u64, GroupRollback>;
-    /// The number of the group rollback that a volume is part of.
-    #[must_use]
-    fn group_rollback_of(&self, volume: VolumeId) -> Option<u64>;
-    /// How a recent group rollback has ended.
-    #[must_use]
-    fn ending_of(&self, rollback: u64) -> Option<&Ending>;
-    /// The numbers of the holds.
-    fn holds(&self) -> impl Iterator<Item = u64>;
-    /// Whether any snapshot or recovery point of a volume may be about to get a clone.
-    #[must_use]
-    fn is_being_cloned(&self, volume: VolumeId) -> bool;
-}
-
-impl GroupQueries for ControlState {
-    fn group_rollbacks(&self) -> &BTreeMap<u64, GroupRollback> {
-        &self.deferred.groups.rollbacks
+    pub fn group_rollbacks(&self) -> &BTreeMap<u64, GroupRollback> {
+        &self.work.groups.rollbacks
     }
 
-    fn group_rollback_of(&self, volume: VolumeId) -> Option<u64> {
+    /// The number of the group rollback that a volume is part of.
+    #[must_use]
+    pub fn group_rollback_of(&self, volume: VolumeId) -> Option<u64> {
         self.group_rollbacks()
             .iter()
             .find(|(_, own)| own.plan.targets.contains_key(&volume))
             .map(|(id, _)| *id)
     }
 
-    fn ending_of(&self, rollback: u64) -> Option<&Ending> {
-        self.deferred.groups.ended.iter().find(|(id, _)| *id == rollback).map(|(_, ending)| ending)
+    /// How a recent group rollback has ended.
+    #[must_use]
+    pub fn ending_of(&self, rollback: u64) -> Option<&Ending> {
+        self.work.groups.ended.iter().find(|(id, _)| *id == rollback).map(|(_, ending)| ending)
     }
 
-    fn holds(&self) -> impl Iterator<Item = u64> {
-        self.deferred.groups.holds.keys().copied()
+    /// The numbers of the holds.
+    pub fn holds(&self) -> impl Iterator<Item = u64> {
+        self.work.groups.holds.keys().copied()
     }
 
-    fn is_being_cloned(&self, volume: VolumeId) -> bool {
-        self.deferred.groups.holds.values().any(|held| held.contains(&volume))
+    /// Whether any snapshot or recovery point of a volume may be about to get a clone.
+    #[must_use]
+    pub fn is_being_cloned(&self, volume: VolumeId) -> bool {
+        self.work.groups.holds.values().any(|held| held.contains(&volume))
     }
-}
 
-impl ControlState {
     /// Returns whether anything has changed.
     pub(super) fn change_groups(&mut self, command: GroupCommand) -> Result<bool, Rejection> {
         Ok(match command {
             GroupCommand::Begin(id, plan) => {
                 self.check_plan(id, &plan)?;
                 let waiting = plan.targets.keys().copied().collect();
-                self.deferred
+                self.work
                     .groups
                     .rollbacks
                     .insert(id, GroupRollback { plan, phase: Phase::Preparing, waiting });
@@ -179,7 +167,7 @@ impl ControlState {
                 epochs.retain(|volume, epoch| {
                     self.volume_by_id(*volume).is_some_and(|own| own.epoch == *epoch)
                 });
-                let rollback = self.deferred.groups.rollbacks.get_mut(&id).filter(|own| own.phase == phase);
+                let rollback = self.work.groups.rollbacks.get_mut(&id).filter(|own| own.phase == phase);
                 let count = rollback
                     .map_or(0, |own| epochs.keys().filter(|volume| own.waiting.remove(*volume)).count());
                 self.advance_rollback(id);
@@ -191,14 +179,14 @@ impl ControlState {
             }
             GroupCommand::Abandon(id) => self.end_rollback(id, Ending::Abandoned),
             GroupCommand::Hold(id, volumes) => {
-                let holds = &mut self.deferred.groups.holds;
+                let holds = &mut self.work.groups.holds;
                 if holds.len() >= MAX_HOLDS || holds.contains_key(&id) {
                     return Err(Category::Conflict.because(message!("group-too-many-calls")));
                 }
                 holds.insert(id, volumes).is_none()
             }
             GroupCommand::Release(id) => {
-                let held = self.deferred.groups.holds.remove(&id);
+                let held = self.work.groups.holds.remove(&id);
                 held.map(|_| true)
                     .ok_or_else(|| Category::Conflict.because(message!("group-hold-expired")))?
             }
@@ -215,7 +203,7 @@ impl ControlState {
     /// The others go on without a volume that is purged.
     pub(super) fn leave_group_rollback(&mut self, volume: VolumeId) {
         let Some(id) = self.group_rollback_of(volume) else { return };
-        self.deferred.groups.rollbacks.entry(id).and_modify(|own| {
+        self.work.groups.rollbacks.entry(id).and_modify(|own| {
             own.plan.targets.remove(&volume);
             own.waiting.remove(&volume);
         });
@@ -225,7 +213,7 @@ impl ControlState {
     /// A forced primary may lack what its predecessor has reported.
     pub(super) fn repeat_group_rollback(&mut self, volume: VolumeId) {
         for rollback in
-            self.deferred.groups.rollbacks.values_mut().filter(|own| own.plan.targets.contains_key(&volume))
+            self.work.groups.rollbacks.values_mut().filter(|own| own.plan.targets.contains_key(&volume))
         {
             rollback.waiting.insert(volume);
         }
@@ -264,7 +252,7 @@ impl ControlState {
     }
 
     fn advance_rollback(&mut self, id: u64) {
-        let Some(rollback) = self.deferred.groups.rollbacks.get_mut(&id).filter(|own| own.waiting.is_empty())
+        let Some(rollback) = self.work.groups.rollbacks.get_mut(&id).filter(|own| own.waiting.is_empty())
         else {
             return;
         };
@@ -274,14 +262,14 @@ impl ControlState {
             return;
         }
         for volume in volumes.into_iter().filter(|_| rollback.plan.discard) {
-            self.deferred.snapshots.entry(volume).or_default().insert(id);
+            self.work.snapshots.entry(volume).or_default().insert(id);
         }
         self.end_rollback(id, Ending::Done);
     }
 
     /// Returns whether it was in progress.
     fn end_rollback(&mut self, id: u64, ending: Ending) -> bool {
-        let Groups { rollbacks, ended, .. } = &mut self.deferred.groups;
+        let Groups { rollbacks, ended, .. } = &mut self.work.groups;
         let was_running = rollbacks.remove(&id).is_some();
         if was_running {
             ended.push_front((id, ending));

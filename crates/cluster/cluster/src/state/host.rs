@@ -150,7 +150,6 @@ pub enum HostCommand {
     },
 }
 
-#[doc(hidden)]
 impl ControlState {
     /// All hosts, by name.
     pub fn hosts(&self) -> impl Iterator<Item = (&HostName, &BTreeSet<InitiatorName>)> {

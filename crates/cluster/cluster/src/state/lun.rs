@@ -76,7 +76,6 @@ impl SharedTarget {
     }
 }
 
-#[doc(hidden)]
 impl ControlState {
     /// The shared targets, by owner. An unchanged one is the same `Arc` in later states.
     pub fn shared_targets(&self) -> impl Iterator<Item = (&AllowedInitiator, &Arc<SharedTarget>)> {

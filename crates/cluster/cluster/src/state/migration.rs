@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::deferred::DeferCommand;
 use super::secret::{Secret, SecretContext, SecretWithContext};
 use super::volume::{Redundancy, VolumeRecord};
 use super::{Category, Command, ControlState, Rejection};
@@ -132,33 +131,24 @@ pub enum MigrationCommand {
 
 impl From<MigrationCommand> for Command {
     fn from(command: MigrationCommand) -> Self {
-        Self::Defer(DeferCommand::Migration(command))
+        Self::Migration(command)
     }
 }
 
-/// What the control state knows of migrations.
-pub trait MigrationQueries {
+impl ControlState {
     /// All migrations, also those that have ended.
-    fn migrations(&self) -> &BTreeMap<VolumeId, Migration>;
+    pub fn migrations(&self) -> &BTreeMap<VolumeId, Migration> {
+        &self.work.migrations
+    }
 
     /// The origin that stands for the source, if a new replica must be linked to it.
-    fn source_origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)>;
-
-    /// The phase that `node` has to work on now, and from where.
-    fn migration_step(&self, volume: VolumeId, node: &NodeName) -> Option<(Phase, Position)>;
-}
-
-impl MigrationQueries for ControlState {
-    fn migrations(&self) -> &BTreeMap<VolumeId, Migration> {
-        &self.deferred.migrations
-    }
-
-    fn source_origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)> {
+    pub fn source_origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)> {
         let linked = self.migrations().get(&volume).filter(|own| own.phase < Phase::Unlinking);
         linked.map(|own| own.settings.identity.link().origin())
     }
 
-    fn migration_step(&self, volume: VolumeId, node: &NodeName) -> Option<(Phase, Position)> {
+    /// The phase that `node` has to work on now, and from where.
+    pub fn migration_step(&self, volume: VolumeId, node: &NodeName) -> Option<(Phase, Position)> {
         let (own, record) = (self.migrations().get(&volume)?, self.volume_by_id(volume)?);
         let is_due = match own.phase {
             _ if !record.in_sync.contains(node) || record.recovery.is_some() || own.differs_at.is_some() => {
@@ -307,7 +297,7 @@ impl ControlState {
                 let is_due = self.migration_step(volume, &node).is_some_and(|(due, from)| {
                     due == phase && from.epoch == position.epoch && from.block <= position.block
                 });
-                let known = self.deferred.migrations.get_mut(&volume).zip(self.volumes.get(&volume));
+                let known = self.work.migrations.get_mut(&volume).zip(self.volumes.get(&volume));
                 let Some((own, record)) = known.filter(|_| is_due) else { return Ok(false) };
                 own.positions.insert(node, position);
                 if own.is_phase_complete(record) {
@@ -317,7 +307,7 @@ impl ControlState {
             }
             MigrationCommand::Differs { volume, block } => {
                 let comparing =
-                    self.deferred.migrations.get_mut(&volume).filter(|own| own.phase == Phase::Comparing);
+                    self.work.migrations.get_mut(&volume).filter(|own| own.phase == Phase::Comparing);
                 Ok(comparing.is_some_and(|own| own.differs_at.replace(block) != Some(block)))
             }
         }
@@ -327,7 +317,7 @@ impl ControlState {
         let record = self.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
         let (id, is_new, is_local) = (record.id, record.epoch == 0, record.redundancy == Redundancy::Local);
         let needs_one_copy = || Category::Conflict.because(message!("migration-needs-local-volume", volume));
-        if let Some(own) = self.deferred.migrations.get_mut(&id).filter(|own| own.is_active()) {
+        if let Some(own) = self.work.migrations.get_mut(&id).filter(|own| own.is_active()) {
             let known = &own.settings.identity;
             if !known.is_same_disk(&settings.identity) {
                 return Err(Category::Conflict.because(message!("migration-other-disk", volume)));
@@ -364,7 +354,7 @@ impl ControlState {
             accepts_changes,
             unreadable_blocks,
         };
-        self.deferred.migrations.insert(id, begun);
+        self.work.migrations.insert(id, begun);
         Ok(true)
     }
 }

@@ -19,6 +19,7 @@ mod compression;
 pub mod deferred;
 pub mod deletion;
 pub mod detach;
+mod encoding;
 pub mod format;
 pub mod former_chap;
 pub mod former_policy;
@@ -34,9 +35,9 @@ pub mod migration;
 mod naming;
 pub mod node;
 pub mod nvme;
+mod outcome;
 pub mod policy;
 pub mod portals;
-pub mod prelude;
 mod reason;
 pub mod recovery;
 pub mod redundancy;
@@ -56,6 +57,7 @@ pub mod user;
 pub mod volume;
 pub mod volume_settings;
 mod volume_table;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -74,7 +76,8 @@ use super::name::{
 };
 use gemel_base::units::VolumeId;
 
-pub use self::command::{Command, Outcome};
+pub use self::command::Command;
+pub use self::outcome::Outcome;
 pub use self::rejection::{Category, Rejection};
 pub use self::volume_table::VolumeKind;
 use self::volume_table::VolumeTable;
@@ -133,8 +136,8 @@ pub struct ControlState {
     #[serde(default, skip_serializing_if = "is_zero")]
     hosts: host::Hosts,
     /// Since format 21.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    deferred: deferred::Deferred,
+    #[serde(default, skip_serializing_if = "is_zero", rename = "deferred")]
+    work: work::Work,
     /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     policies: BTreeMap<PolicyName, policy::Policy>,
@@ -192,7 +195,7 @@ impl ControlState {
             replications: BTreeMap::new(),
             catalogs: BTreeMap::new(),
             hosts: host::Hosts::default(),
-            deferred: deferred::Deferred::default(),
+            work: work::Work::default(),
             policies: BTreeMap::new(),
             former_policies: BTreeMap::new(),
             scopes: scope::Scopes::default(),
@@ -275,21 +278,18 @@ impl ControlState {
     }
 
     /// Whether mirrored volumes that are out of sync must still fit the other node's pool.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_resync_reserve(&self) -> bool {
         !self.is_resync_reserve_off
     }
 
     /// Whether volumes are rebalanced when a node is back.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_rebalancing(&self) -> bool {
         self.is_rebalancing
     }
 
     /// Grows whenever a volume leaves a node that fails, stops or is in maintenance, if rebalancing is on.
-    #[doc(hidden)]
     #[must_use]
     pub fn displacements(&self) -> u64 {
         self.displacements

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::portals::NodePortal;
 use super::{ClusterUuid, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, RoomName};
-use crate::state::prelude::*;
 use gemel_base::units::VolumeId;
 
 /// A node that holds data.
@@ -205,7 +204,7 @@ impl ControlState {
         is_first: bool,
     ) -> Result<Outcome, Rejection> {
         if !is_first {
-            super::authority::AuthorityQueries::check_not_rotating(self)?;
+            self.check_not_rotating()?;
         }
         if !key.is_known() || !key.is_valid() {
             return Err(Rejection::BadDescription);
@@ -267,7 +266,7 @@ impl ControlState {
             record.home = record.home.take().filter(|home| home != name);
             record.unlinked(name);
         }
-        self.deferred.former_replicas.retain(|_, (node, _)| node != name);
+        self.work.former_replicas.retain(|_, (node, _)| node != name);
         // Its copies of deleted volumes are gone with it.
         let deleted: Vec<VolumeId> = self.tombstones.keys().copied().collect();
         for volume in deleted {

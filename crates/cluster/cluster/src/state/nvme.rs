@@ -28,15 +28,10 @@ pub(super) struct Nvme {
     portals: BTreeMap<NodeName, Vec<NodePortal>>,
 }
 
-/// What the control state knows of conflicts between namespaces.
-pub trait NamespaceQueries {
+impl ControlState {
     /// The volumes that an NVMe host has in several subsystems, each with that host and the owners of two of them.
     #[must_use]
-    fn duplicate_namespaces(&self) -> BTreeMap<(VolumeId, &InitiatorName), [&AllowedInitiator; 2]>;
-}
-
-impl NamespaceQueries for ControlState {
-    fn duplicate_namespaces(&self) -> BTreeMap<(VolumeId, &InitiatorName), [&AllowedInitiator; 2]> {
+    pub fn duplicate_namespaces(&self) -> BTreeMap<(VolumeId, &InitiatorName), [&AllowedInitiator; 2]> {
         let mut subsystems: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (owner, target) in self.shared_targets() {
             for host in self.members(owner).into_iter().filter(|name| nqn::is_nqn(name.as_str())) {
@@ -58,7 +53,6 @@ impl NamespaceQueries for ControlState {
     }
 }
 
-#[doc(hidden)]
 impl ControlState {
     /// Whether hosts use a volume over NVMe/TCP, and not over iSCSI.
     #[must_use]

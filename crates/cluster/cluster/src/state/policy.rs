@@ -125,15 +125,10 @@ pub enum PolicyCommand {
     },
 }
 
-/// What a volume's labels say of its use.
-pub trait ScratchQueries {
+impl VolumeRecord {
     /// Whether its contents need no protection.
     #[must_use]
-    fn is_scratch(&self) -> bool;
-}
-
-impl ScratchQueries for VolumeRecord {
-    fn is_scratch(&self) -> bool {
+    pub fn is_scratch(&self) -> bool {
         is_scratch(&self.labels)
     }
 }
@@ -263,7 +258,6 @@ pub fn is_scratch(labels: &BTreeMap<String, String>) -> bool {
     labels.get(SCRATCH_KEY).is_some_and(|value| value == "yes")
 }
 
-#[doc(hidden)]
 impl ControlState {
     /// The policies, by name.
     #[must_use]

@@ -211,9 +211,9 @@ impl ControlState {
             };
             let Some(mut record) = self.volume_by_id(id).filter(is_wanted).cloned() else { continue };
             self.redo_changes(&mut record, &copy);
-            self.deferred.rollbacks.remove(&id);
+            self.work.rollbacks.remove(&id);
             // The copy that is chosen may have no link to the source any more.
-            self.deferred.migrations.remove(&id);
+            self.work.migrations.remove(&id);
             self.forget_group_rollback(id);
             record.recovery.get_or_insert_default().insert(node.clone(), copy);
             if !self.nodes.keys().any(|node| record.awaits_report_of(node)) {
@@ -243,10 +243,10 @@ impl ControlState {
         record.deleted_unix_ms = None;
         if self.was_converted(record, copy) {
             record.redundancy = Redundancy::Mirrored;
-            self.deferred.former_replicas.remove(&record.id);
+            self.work.former_replicas.remove(&record.id);
         }
-        self.deferred.purged.remove(&record.id);
-        self.deferred.retained.remove(&record.id);
+        self.work.purged.remove(&record.id);
+        self.work.retained.remove(&record.id);
         if copy.revision - record.revision >= PROMOTION_REVISIONS {
             self.redo_promotion(record.id);
         }

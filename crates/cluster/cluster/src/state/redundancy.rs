@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::deferred::DeferCommand;
 use super::volume::{Redundancy, Transition, VolumeRecord};
 use super::{Category, Command, ControlState, Rejection};
 use crate::name::NodeName;
@@ -38,31 +37,22 @@ pub enum RedundancyCommand {
 
 impl From<RedundancyCommand> for Command {
     fn from(command: RedundancyCommand) -> Self {
-        Self::Defer(DeferCommand::Redundancy(command))
-    }
-}
-
-/// What the control state knows of families and former replicas.
-pub trait RedundancyQueries {
-    /// The family of a volume, origins first. It includes deleted volumes that are still kept.
-    fn family(&self, record: &VolumeRecord) -> Vec<&VolumeRecord>;
-
-    /// The former replicas that are not freed yet, each with its node and the epoch in which the volume became local.
-    fn former_replicas(&self) -> &BTreeMap<VolumeId, (NodeName, u32)>;
-}
-
-impl RedundancyQueries for ControlState {
-    fn family(&self, record: &VolumeRecord) -> Vec<&VolumeRecord> {
-        let root = self.root_of(record).id;
-        self.volumes().filter(|other| self.root_of(other).id == root).collect()
-    }
-
-    fn former_replicas(&self) -> &BTreeMap<VolumeId, (NodeName, u32)> {
-        &self.deferred.former_replicas
+        Self::Redundancy(command)
     }
 }
 
 impl ControlState {
+    /// The family of a volume, origins first. It includes deleted volumes that are still kept.
+    pub fn family(&self, record: &VolumeRecord) -> Vec<&VolumeRecord> {
+        let root = self.root_of(record).id;
+        self.volumes().filter(|other| self.root_of(other).id == root).collect()
+    }
+
+    /// The former replicas that are not freed yet, each with its node and the epoch in which the volume became local.
+    pub fn former_replicas(&self) -> &BTreeMap<VolumeId, (NodeName, u32)> {
+        &self.work.former_replicas
+    }
+
     /// The most distant ancestor of a volume, or itself.
     pub(super) fn root_of<'a>(&'a self, record: &'a VolumeRecord) -> &'a VolumeRecord {
         let parent = |own: &&VolumeRecord| self.volume_by_id(own.origin.as_ref()?.volume);
@@ -81,7 +71,7 @@ impl ControlState {
             }
             RedundancyCommand::Freed { volume, epoch } => {
                 let is_meant = self.former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch);
-                Ok(is_meant && self.deferred.former_replicas.remove(&volume).is_some())
+                Ok(is_meant && self.work.former_replicas.remove(&volume).is_some())
             }
         }
     }
@@ -107,7 +97,7 @@ impl ControlState {
                 return Err(Rejection::OtherImport(volume.clone()));
             }
             // Two nodes could copy different states of the source, and nothing would compare them.
-            let migration = self.deferred.migrations.get(&record.id);
+            let migration = self.work.migrations.get(&record.id);
             if migration.is_some_and(|own| own.is_active() && own.accepts_changes) {
                 return Err(Category::Conflict.because(message!("migration-not-finished", volume)));
             }
@@ -137,8 +127,8 @@ impl ControlState {
         record.revision = record.revision.saturating_add(CONVERSION_REVISIONS);
         if let Some(other) = other.filter(|_| redundancy == Redundancy::Local) {
             record.unlinked(&other);
-            self.deferred.migrations.get_mut(&id).and_then(|own| own.positions.remove(&other));
-            self.deferred.former_replicas.insert(id, (other, epoch));
+            self.work.migrations.get_mut(&id).and_then(|own| own.positions.remove(&other));
+            self.work.former_replicas.insert(id, (other, epoch));
         }
         Ok(())
     }

@@ -16,7 +16,6 @@ use super::user::KeyDigest;
 use super::volume::{MAX_VOLUMES, NewVolume, Redundancy, SectorSize, VolumeRecord, Watermark};
 use super::{ClusterUuid, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, RemoteName, VolumeName};
-use crate::state::prelude::*;
 use gemel_base::units::VolumeId;
 
 /// A volume's part in replication.
@@ -208,17 +207,9 @@ impl Replication {
     }
 }
 
-/// What the control state knows of replication groups.
-pub trait ReplicationGroupQueries {
+impl ControlState {
     /// The volumes that are replicated at one cut with `own` and are not deleted, by number.
-    fn replication_group<'a>(
-        &'a self,
-        own: &'a Replication,
-    ) -> std::vec::IntoIter<(&'a VolumeRecord, &'a Replication)>;
-}
-
-impl ReplicationGroupQueries for ControlState {
-    fn replication_group<'a>(
+    pub fn replication_group<'a>(
         &'a self,
         own: &'a Replication,
     ) -> std::vec::IntoIter<(&'a VolumeRecord, &'a Replication)> {
@@ -227,9 +218,7 @@ impl ReplicationGroupQueries for ControlState {
         // Collected here, so that callers that are built without optimization do not run the scan.
         Vec::from_iter(members.filter(|(record, _)| !record.is_deleted())).into_iter()
     }
-}
 
-impl ControlState {
     /// A volume's replication record.
     #[must_use]
     pub fn replication(&self, volume: VolumeId) -> Option<&Replication> {

@@ -19,7 +19,6 @@ use super::rejection::Category;
 use super::volume::{MAX_VOLUMES, VolumeRecord};
 use super::{Command, ControlState, Outcome, Rejection, is_zero};
 use crate::name::{TokenName, UserName, VolumeName};
-use crate::state::prelude::*;
 use gemel_base::units::VolumeId;
 
 /// The part of the state that describes scopes.
@@ -94,7 +93,7 @@ pub enum ScopeCommand {
         id: u64,
         /// The claim.
         claim: Claim,
-        /// What the scope stores beyond its sizes: [`ScopeQueries::scope_extra_bytes`].
+        /// What the scope stores beyond its sizes: [`ControlState::scope_extra_bytes`].
         snapshot_bytes: u64,
     },
     /// Sets how many volumes a scope may have. Since format 22.
@@ -156,98 +155,65 @@ impl Scope {
     }
 }
 
-/// What the control state knows of scopes.
-pub trait ScopeQueries {
+impl ControlState {
     /// A token's scope, if it has one.
     #[must_use]
-    fn scope_of(&self, user: &UserName, token: &TokenName) -> Option<&Scope>;
-    /// The scopes of all tokens.
-    fn scopes(&self) -> impl Iterator<Item = &Scope>;
-    /// The label of the scope that has created a host or group.
-    #[must_use]
-    fn owner_of(&self, entry: &AllowedInitiator) -> Option<&String>;
-    /// Whether the CHAP credentials of a scope's host were last set from outside the scope.
-    #[must_use]
-    fn has_foreign_chap(&self, entry: &AllowedInitiator) -> bool;
-    /// Whether a volume is in a scope. The export of a snapshot belongs to its volume's scope.
-    #[must_use]
-    fn is_in_scope(&self, scope: &Scope, record: &VolumeRecord) -> bool;
-    /// The limit that an administrator has set for the number of a scope's volumes.
-    #[must_use]
-    fn volume_limit_of(&self, label: &str) -> Option<u32>;
-    /// The number of volumes that count towards a scope's limit, and that limit. One that an administrator has set does not
-    /// count deleted volumes, so that a disk can be replaced.
-    #[must_use]
-    fn scope_volumes(&self, scope: &Scope) -> (usize, usize);
-    /// The number of a scope's volumes, with deleted ones and exports, and its bound. Unless the scope's limit is higher, that
-    /// is seven eighths of what the others leave, so some always remain for them.
-    #[must_use]
-    fn scope_kept_volumes(&self, scope: &Scope) -> (usize, usize);
-    /// Refuses if a scope would exceed its limit with `added` more volumes.
-    ///
-    /// # Errors
-    /// [`Rejection`].
-    fn check_scope_volumes(&self, scope: &Scope, added: usize) -> Result<(), Rejection>;
-    /// Whether `entry` names a host or group that exists.
-    #[must_use]
-    fn has_entry(&self, entry: &AllowedInitiator) -> bool;
-    /// The commands that restore the owners of hosts and groups, before these are restored.
-    fn owner_commands(&self) -> impl Iterator<Item = Command>;
-    /// The sum of the sizes in a scope, with its claims. Before format 22, deleted volumes that clones need count too.
-    #[must_use]
-    fn scope_bytes(&self, scope: &Scope) -> u64;
-    /// What a scope stores beyond [`Self::scope_bytes`]: snapshots, and the data of volumes that stay only for their clones or
-    /// snapshots. A clone's size pays for what it may inherit from those. `heir` is a volume whose data is about to be
-    /// paid for by a claim, and that claim's size.
-    #[must_use]
-    fn scope_extra_bytes(
-        &self,
-        scope: &Scope,
-        heir: Option<(VolumeId, u64)>,
-        usage: impl Fn(&VolumeRecord) -> Usage,
-    ) -> u64;
-    /// The commands that restore the scopes.
-    fn scope_commands(&self) -> impl Iterator<Item = Command>;
-}
-
-impl ScopeQueries for ControlState {
-    fn scope_of(&self, user: &UserName, token: &TokenName) -> Option<&Scope> {
+    pub fn scope_of(&self, user: &UserName, token: &TokenName) -> Option<&Scope> {
         self.scopes.tokens.get(user)?.get(token)
     }
 
-    fn scopes(&self) -> impl Iterator<Item = &Scope> {
+    /// The scopes of all tokens.
+    pub fn scopes(&self) -> impl Iterator<Item = &Scope> {
         self.scopes.tokens.values().flat_map(BTreeMap::values)
     }
 
-    fn owner_of(&self, entry: &AllowedInitiator) -> Option<&String> {
+    /// The label of the scope that has created a host or group.
+    #[must_use]
+    pub fn owner_of(&self, entry: &AllowedInitiator) -> Option<&String> {
         self.scopes.owners.get(entry)
     }
 
-    fn has_foreign_chap(&self, entry: &AllowedInitiator) -> bool {
+    /// Whether the CHAP credentials of a scope's host were last set from outside the scope.
+    #[must_use]
+    pub fn has_foreign_chap(&self, entry: &AllowedInitiator) -> bool {
         self.scopes.foreign_chap.contains(entry)
     }
 
-    fn is_in_scope(&self, scope: &Scope, record: &VolumeRecord) -> bool {
+    /// Whether a volume is in a scope. The export of a snapshot belongs to its volume's scope.
+    #[must_use]
+    pub fn is_in_scope(&self, scope: &Scope, record: &VolumeRecord) -> bool {
         let origin = record.origin.as_ref().filter(|_| record.is_snapshot_export);
         scope.contains(origin.and_then(|origin| self.volume_by_id(origin.volume)).unwrap_or(record))
     }
 
-    fn volume_limit_of(&self, label: &str) -> Option<u32> {
+    /// The limit that an administrator has set for the number of a scope's volumes.
+    #[must_use]
+    pub fn volume_limit_of(&self, label: &str) -> Option<u32> {
         self.scopes.volume_limits.get(label).copied()
     }
 
-    fn scope_volumes(&self, scope: &Scope) -> (usize, usize) {
+    /// The number of volumes that count towards a scope's limit, and that limit. One that an administrator has set does not
+    /// count deleted volumes, so that a disk can be replaced.
+    #[must_use]
+    pub fn scope_volumes(&self, scope: &Scope) -> (usize, usize) {
         let Some(limit) = self.volume_limit_of(&scope.label()) else { return self.scope_kept_volumes(scope) };
         (self.live_volumes().filter(|record| self.is_in_scope(scope, record)).count(), limit as usize)
     }
 
-    fn scope_kept_volumes(&self, scope: &Scope) -> (usize, usize) {
+    /// The number of a scope's volumes, with deleted ones and exports, and its bound. Unless the scope's limit is higher, that
+    /// is seven eighths of what the others leave, so some always remain for them.
+    #[must_use]
+    pub fn scope_kept_volumes(&self, scope: &Scope) -> (usize, usize) {
         let count = self.volumes().filter(|record| self.is_in_scope(scope, record)).count();
         let default = MAX_VOLUMES.saturating_sub(self.volumes.len() - count) * 7 / 8;
         (count, self.volume_limit_of(&scope.label()).map_or(default, |limit| default.max(limit as usize)))
     }
 
-    fn check_scope_volumes(&self, scope: &Scope, added: usize) -> Result<(), Rejection> {
+    /// Refuses if a scope would exceed its limit with `added` more volumes.
+    ///
+    /// # Errors
+    /// [`Rejection`].
+    pub fn check_scope_volumes(&self, scope: &Scope, added: usize) -> Result<(), Rejection> {
         let ((count, limit), (kept, bound)) = (self.scope_volumes(scope), self.scope_kept_volumes(scope));
         if self.format < INTEGRITY_FORMAT || (count + added <= limit && kept + added <= bound) {
             return Ok(());
@@ -256,7 +222,9 @@ impl ScopeQueries for ControlState {
         Err(Category::Conflict.because(message!("scope-volume-limit-reached", scope = scope.label(), limit)))
     }
 
-    fn has_entry(&self, entry: &AllowedInitiator) -> bool {
+    /// Whether `entry` names a host or group that exists.
+    #[must_use]
+    pub fn has_entry(&self, entry: &AllowedInitiator) -> bool {
         match entry {
             AllowedInitiator::Host(host) => self.host(host).is_some(),
             AllowedInitiator::Group(group) => self.host_group(group).is_some(),
@@ -264,7 +232,8 @@ impl ScopeQueries for ControlState {
         }
     }
 
-    fn owner_commands(&self) -> impl Iterator<Item = Command> {
+    /// The commands that restore the owners of hosts and groups, before these are restored.
+    pub fn owner_commands(&self) -> impl Iterator<Item = Command> {
         self.scopes
             .owners
             .clone()
@@ -272,7 +241,9 @@ impl ScopeQueries for ControlState {
             .map(|(entry, label)| Command::Scopes(ScopeCommand::Own { entry, label }))
     }
 
-    fn scope_bytes(&self, scope: &Scope) -> u64 {
+    /// The sum of the sizes in a scope, with its claims. Before format 22, deleted volumes that clones need count too.
+    #[must_use]
+    pub fn scope_bytes(&self, scope: &Scope) -> u64 {
         let own =
             self.volumes_in_use().filter(|record| scope.contains(record) && self.counts_by_size(record));
         let (deleted, live): (Vec<_>, Vec<_>) = own.partition(|record| record.is_deleted());
@@ -284,7 +255,11 @@ impl ScopeQueries for ControlState {
         sizes.into_values().chain(deleted.iter().map(|record| record.size_bytes)).fold(0, u64::saturating_add)
     }
 
-    fn scope_extra_bytes(
+    /// What a scope stores beyond [`Self::scope_bytes`]: snapshots, and the data of volumes that stay only for their clones or
+    /// snapshots. A clone's size pays for what it may inherit from those. `heir` is a volume whose data is about to be
+    /// paid for by a claim, and that claim's size.
+    #[must_use]
+    pub fn scope_extra_bytes(
         &self,
         scope: &Scope,
         heir: Option<(VolumeId, u64)>,
@@ -312,7 +287,8 @@ impl ScopeQueries for ControlState {
         extra_bytes
     }
 
-    fn scope_commands(&self) -> impl Iterator<Item = Command> {
+    /// The commands that restore the scopes.
+    pub fn scope_commands(&self) -> impl Iterator<Item = Command> {
         let Scopes { tokens, volume_limits, foreign_chap, .. } = self.scopes.clone();
         let tokens = tokens.into_iter().flat_map(|(user, tokens)| {
             tokens.into_iter().map(move |(name, scope)| ScopeCommand::Restrict {
@@ -327,9 +303,7 @@ impl ScopeQueries for ControlState {
         let marks = foreign_chap.into_iter().map(|entry| ScopeCommand::MarkChap { entry, is_foreign: true });
         tokens.chain(limits).chain(marks).map(Command::Scopes)
     }
-}
 
-impl ControlState {
     /// Refuses if a volume with a number above `last_id` exceeds the limit that was set for its scope.
     pub(super) fn check_volume_limits(&self, last_id: u32) -> Result<(), Rejection> {
         let new = Vec::from_iter(

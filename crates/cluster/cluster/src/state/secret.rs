@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use super::alert::{AlertTarget, Channel};
-use super::deferred::DeferCommand;
 use super::host::HostCommand;
 use super::migration::MigrationCommand;
 use super::{Command, ControlState, Outcome, Rejection};
@@ -211,7 +210,7 @@ impl Command {
             Self::SetSecondFactor { user, secret: Some(secret) } => {
                 std::iter::once((SecretContext::second_factor(user), secret)).try_for_each(seal)
             }
-            Self::Defer(DeferCommand::Migration(MigrationCommand::Set { settings, .. })) => {
+            Self::Migration(MigrationCommand::Set { settings, .. }) => {
                 settings.secret_mut().into_iter().try_for_each(seal)
             }
             Self::SetAlert { name, target } => target.change_secrets(name, format, seal),
@@ -235,7 +234,7 @@ impl ControlState {
         let former = self.hosts.former_chap.values_mut().flat_map(|own| &mut own.credentials);
         chap.chain(shared)
             .chain(former.flat_map(|(owner, chap)| chap.secrets_of(owner)))
-            .chain(self.deferred.migrations.values_mut().filter_map(|own| own.settings.secret_mut()))
+            .chain(self.work.migrations.values_mut().filter_map(|own| own.settings.secret_mut()))
             .for_each(&mut change);
         for (name, target) in &mut self.alerts {
             let Ok(()) = target.change_secrets(name, self.format, |placed| {

@@ -205,7 +205,6 @@ impl ControlState {
     }
 
     /// A user's TOTP secret, if they have a second factor.
-    #[doc(hidden)]
     #[must_use]
     pub fn second_factor(&self, name: &UserName) -> Option<&Secret> {
         self.second_factors.get(name)

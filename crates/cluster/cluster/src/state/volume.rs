@@ -439,7 +439,7 @@ impl ControlState {
         record.watermark = record.watermark.min(kept);
         record.proposer_life = incarnation;
         record.reason = FORCED_PRIMARY.to_owned();
-        self.deferred.rollbacks.remove(&id);
+        self.work.rollbacks.remove(&id);
         self.repeat_group_rollback(id);
         Ok(Outcome::EpochBegun { epoch })
     }

@@ -35,7 +35,6 @@ pub enum VolumeKind {
     InRecovery,
 }
 
-#[doc(hidden)]
 impl ControlState {
     /// The volumes of a kind, by number.
     pub fn volumes_of(&self, kind: VolumeKind) -> impl DoubleEndedIterator<Item = &VolumeRecord> {

@@ -17,7 +17,6 @@ use crate::{Failure, FailureKind, Replicator, Settings, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{ReplicaState, Replication, ReplicationRole, SourceState};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;

@@ -20,7 +20,6 @@ use super::records::by_identity;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{PolicyName, RemoteName, VolumeName};
 use gemel_cluster::state::catalog::{Departure, Entry};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{ReceivedPoint, Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, ControlState};

@@ -5,7 +5,6 @@
 use crate::names::spare;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::Replication;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};

@@ -18,7 +18,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::policy::SCRATCH_KEY;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};

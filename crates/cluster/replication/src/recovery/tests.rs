@@ -7,7 +7,6 @@ use crate::names::renamings;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::remote::{Remote, RemotePolicy};
 use gemel_cluster::state::replication::{ReplicaState, ReplicationCommand};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, Watermark};

@@ -63,7 +63,7 @@ impl Control {
     }
 
     pub fn look<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
-        self.0.core.look(look)
+        look(&self.0.core.look(ControlState::of))
     }
 
     pub async fn decide(&self, request: ControlRequest) {
@@ -124,6 +124,10 @@ impl Control {
 
     pub async fn retire_disk(&self, disk: &DiskReport, reason: &str, is_read: bool) -> bool {
         self.0.disks.retire_disk(&convert(disk.clone()), &convert(reason), is_read).await
+    }
+
+    pub fn snapshot_export(&self, volume: &str, snapshot: &str) -> Result<VolumeRecord, Refusal> {
+        self.0.volumes.snapshot_export(volume, snapshot).map(convert).map_err(convert)
     }
 
     pub fn status_by(&self, report: &EngineReport) -> Status {
@@ -231,7 +235,6 @@ delegate! {
         snapshot: &str,
         initiator: &str,
     ) -> Result<VolumeName, Refusal>;
-    fn snapshot_export(&self, volume: &str, snapshot: &str) -> Result<VolumeRecord, Refusal>;
     fn is_unused_export(&self, volume: &str) -> bool;
     async fn move_volume(&self, request: MoveVolumeRequest) -> Result<Volume, Refusal>;
     async fn resize_volume(&self, request: ResizeVolumeRequest) -> Result<Volume, Refusal>;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
+use super::serving;
 use crate::base::units::VolumeId;
 use crate::cluster::name::NodeName;
 use crate::cluster::state::ControlState;
@@ -17,7 +18,7 @@ use crate::convert::{adapt, convert, counterparts, message_of, wraps};
 use crate::daemon::config::{Config, PoolConfig};
 use crate::daemon::control_requests::ControlHandle;
 use crate::daemon::data::disk_registry::RegistryContents;
-use crate::daemon::engine::{AccessRules, Request, VolumeSpec};
+use crate::daemon::engine::{AccessRules, QUEUE, Request, VolumeSpec};
 use crate::daemon::event_log::EventReporter;
 use crate::daemon::state_directory::StateDirectory;
 use crate::daemon::steady_clock::SteadyClock;
@@ -27,6 +28,8 @@ use crate::pair::Timeouts;
 use crate::peer::quorum::QuorumHandle;
 use crate::scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
 use crate::store::Store;
+use gemel_data_plane::data::Running;
+use gemel_data_plane::data::mirrored::SpecOfVolume;
 
 pub struct Setup {
     pub config: Config,
@@ -44,11 +47,6 @@ pub struct Setup {
     pub requests: mpsc::Receiver<Request>,
 }
 
-counterparts!(@struct Setup => gemel_data_plane::data::Setup, {
-    config, #[cfg(feature = "memory-pool")] memory_pool, state, volumes, purge, portal_group_tag,
-    access, events, control, renewal, pair, requests,
-}, is_resuming: false);
-
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(pub String);
@@ -65,7 +63,33 @@ pub fn spawn(
     setup: Setup,
     started: oneshot::Sender<Result<(), StartError>>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
-    gemel_data_plane::data::spawn(convert(setup), convert(started))
+    let (product, requests) = mpsc::channel(QUEUE);
+    let released = setup.requests;
+    let setup = gemel_data_plane::data::Setup {
+        config: setup.config,
+        #[cfg(feature = "memory-pool")]
+        memory_pool: setup.memory_pool,
+        state: convert(setup.state),
+        volumes: setup.volumes,
+        purge: setup.purge,
+        portal_group_tag: setup.portal_group_tag,
+        access: setup.access,
+        events: setup.events,
+        control: convert(setup.control),
+        renewal: setup.renewal,
+        is_resuming: false,
+        pair: convert(setup.pair),
+        requests,
+    };
+    let serve = move |running| match running {
+        Running::Disks(parts) => serving::start(parts, released, product),
+        #[cfg(feature = "memory-pool")]
+        Running::Memory(parts) => serving::start(parts, released, product),
+    };
+    gemel_data_plane::data::spawn(
+        setup,
+        Box::new(|running| drop(started.send(running.map(serve).map_err(convert)))),
+    )
 }
 
 pub fn erase(config: &Config, disks: &[PathBuf]) -> Result<(usize, Vec<String>), StartError> {
@@ -102,8 +126,12 @@ pub struct PairSetup {
     pub patience: Timeouts,
 }
 
-counterparts!(struct PairSetup = gemel_data_plane::data::mirrored::PairSetup, {
+counterparts!(@struct PairSetup => gemel_data_plane::data::mirrored::PairSetup, {
     own, peer, quorum, records, clock, spec, explicit_alua, patience,
+});
+
+adapt!(|spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec| -> SpecOfVolume {
+    Box::new(move |state, record| spec(&ControlState::of(state), &VolumeRecord::of(record)))
 });
 
 #[derive(Debug, thiserror::Error)]

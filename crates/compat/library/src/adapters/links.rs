@@ -37,7 +37,7 @@ impl Links {
         peers: Vec<PeerAddress>,
         events: mpsc::Sender<LinkEvent>,
     ) -> Arc<Self> {
-        convert(gemel_peer::link::Links::new(introduction, keys, peers, convert(events)))
+        convert(gemel_peer::link::Links::new(introduction, convert(keys), peers, convert(events)))
     }
 
     pub fn refuse_before(&self, version: u32) {
@@ -106,7 +106,7 @@ pub async fn dial(
     address: &str,
     set: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Result<Channel, String> {
-    gemel_peer::dial::dial(keys, (member, kind), address, set).await.map_err(convert)
+    gemel_peer::dial::dial(keys.product(), (member, kind), address, set).await.map_err(convert)
 }
 
 pub struct JoinService(pub(crate) Arc<gemel_peer::joining::service::JoinService>);

@@ -53,8 +53,8 @@ impl gemel_pair::ClusterContext for Context {
     // The released context finds the reason in the command.
     fn explain_epoch(&self, _: VolumeId, _: &Message) {}
 
-    fn propose(&self, command: Command) {
-        self.0.propose(command);
+    fn propose(&self, command: gemel_cluster::state::Command) {
+        self.0.propose(convert(command));
     }
 
     fn has_lease(&self) -> bool {
@@ -85,8 +85,8 @@ impl gemel_pair::ClusterContext for Context {
         self.0.save_promise(volume, epoch)
     }
 
-    fn event(&self, volume: &VolumeRecord, message: Message) {
-        self.0.event(volume, convert(message));
+    fn event(&self, volume: &gemel_cluster::state::volume::VolumeRecord, message: Message) {
+        self.0.event(&VolumeRecord::of(volume), convert(message));
     }
 }
 

@@ -15,3 +15,4 @@ pub(crate) mod parsing;
 pub(crate) mod quorum;
 pub(crate) mod reports;
 pub(crate) mod requests;
+mod serving;

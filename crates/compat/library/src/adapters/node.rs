@@ -116,7 +116,7 @@ wraps!(PeerClients, gemel_node::peer_clients::PeerClients);
 impl PeerClients {
     #[must_use]
     pub fn new(settings: &PeerSettings, keys: Keys) -> Self {
-        convert(gemel_node::peer_clients::PeerClients::new(settings, keys))
+        convert(gemel_node::peer_clients::PeerClients::new(settings, convert(keys)))
     }
 
     pub fn names(&self) -> impl Iterator<Item = &NodeName> {

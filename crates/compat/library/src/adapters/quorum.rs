@@ -1,6 +1,6 @@
 //! The quorum and its thread, with reasons as text.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -19,19 +19,20 @@ use crate::peer::quorum::{LeaseView, QuorumError, QuorumSetup};
 use crate::store::interface::space::Headroom;
 use gemel_cluster::raft;
 
-pub struct Quorum<M: Medium>(pub(crate) gemel_cluster::quorum::Quorum<M>);
+/// The second field has the state in the released shape, from its first use until the next call that may change it.
+pub struct Quorum<M: Medium>(gemel_cluster::quorum::Quorum<M>, OnceLock<Arc<ControlState>>);
 
 impl<M: Medium> Quorum<M> {
     pub fn new(member: Member<M>, setup: Setup, now_ms: u64) -> Self {
-        Self(gemel_cluster::quorum::Quorum::new(member, setup, now_ms))
+        Self(gemel_cluster::quorum::Quorum::new(member, setup, now_ms), OnceLock::new())
     }
 
     pub fn handle_tick(&mut self, now_ms: u64) {
-        self.0.handle_tick(now_ms);
+        self.changing().handle_tick(now_ms);
     }
 
     pub fn handle_peer(&mut self, name: NodeName, info: Option<PeerInfo>) {
-        self.0.handle_peer(name, info);
+        self.changing().handle_peer(name, info);
     }
 
     #[must_use]
@@ -40,7 +41,7 @@ impl<M: Medium> Quorum<M> {
     }
 
     pub fn handle_sight(&mut self, name: &NodeName, sees_other_node: Option<bool>) {
-        self.0.handle_sight(name, sees_other_node);
+        self.changing().handle_sight(name, sees_other_node);
     }
 
     pub fn handle_message(
@@ -49,28 +50,28 @@ impl<M: Medium> Quorum<M> {
         from: &NodeName,
         message: Message,
     ) -> Result<(), raft::wire::WireError> {
-        self.0.handle_message(now_ms, from, message)
+        self.changing().handle_message(now_ms, from, message)
     }
 
     pub fn propose(&mut self, now_ms: u64, command: &Command) -> u64 {
-        self.0.propose(now_ms, command)
+        self.changing().propose(now_ms, &command.product())
     }
 
     pub fn replace_member(&mut self, seat: NodeName) {
-        self.0.replace_member(seat);
+        self.changing().replace_member(seat);
     }
 
     pub fn remove_member(&mut self, seat: NodeName) {
-        self.0.remove_member(seat);
+        self.changing().remove_member(seat);
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        convert(self.0.poll_effect())
+        convert(self.changing().poll_effect())
     }
 
     #[must_use]
     pub fn state(&self) -> &Arc<ControlState> {
-        self.0.state()
+        self.1.get_or_init(|| convert(self.0.state().clone()))
     }
 
     #[must_use]
@@ -90,15 +91,20 @@ impl<M: Medium> Quorum<M> {
     }
 
     pub fn set_store_health(&mut self, is_healthy: bool) {
-        self.0.set_store_health(is_healthy);
+        self.changing().set_store_health(is_healthy);
     }
 
     pub fn give_back(&mut self, now_ms: u64) {
-        self.0.give_back(now_ms);
+        self.changing().give_back(now_ms);
     }
 
     pub fn resume(&mut self) {
-        self.0.resume();
+        self.changing().resume();
+    }
+
+    fn changing(&mut self) -> &mut gemel_cluster::quorum::Quorum<M> {
+        self.1.take();
+        &mut self.0
     }
 }
 
@@ -184,17 +190,17 @@ impl QuorumHandle {
     }
 
     pub async fn apply(&self, command: Command) -> Result<Outcome, ProposalError> {
-        self.0.apply(command).await.map_err(convert)
+        self.0.apply(convert(command)).await.map_err(convert)
     }
 
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
-        self.0.watch()
+        convert(self.0.watch())
     }
 
     #[must_use]
     pub fn state(&self) -> Arc<ControlState> {
-        self.0.state()
+        convert(self.0.state())
     }
 
     #[must_use]
@@ -213,7 +219,7 @@ impl QuorumHandle {
     }
 
     pub async fn state_becomes(&self, timeout: Duration, is_wanted: impl Fn(&ControlState) -> bool) -> bool {
-        self.0.state_becomes(timeout, is_wanted).await
+        self.0.state_becomes(timeout, |state| is_wanted(&ControlState::of(state))).await
     }
 
     pub async fn status_becomes(&self, timeout: Duration, is_wanted: impl Fn(&QuorumStatus) -> bool) -> bool {

@@ -78,8 +78,10 @@ pub enum Request {
 /// Converts requests in both directions. Those listed differ at most in their name and in the types of their fields.
 macro_rules! requests {
     ($($Same:ident($($field:ident),*),)* ; $($Old:ident = $New:ident($($item:ident),*),)*) => {
-        adapt!(|request: Request| -> Product {
-            match request {
+        /// Returns the request itself if the product has none like it.
+        #[allow(clippy::result_large_err)]
+        pub(super) fn to_product(request: Request) -> Result<Product, Request> {
+            Ok(match request {
                 $(Request::$Same($($field),*) => Product::$Same($(convert($field)),*),)*
                 $(Request::$Old($($item),*) => Product::$New($(convert($item)),*),)*
                 Request::HandOver(id, reply) => Product::HandOver(id, moved_by_administrator(), convert(reply)),
@@ -89,8 +91,10 @@ macro_rules! requests {
                 }
                 Request::Report(reply) => Product::Report(map_reply(reply, adapt_both)),
                 Request::Internal(request) => request,
-            }
-        });
+                own => return Err(own),
+            })
+        }
+
         adapt!(|request: Product| -> Request {
             match request {
                 $(Product::$Same($($field),*) => Request::$Same($(convert($field)),*),)*
@@ -111,13 +115,12 @@ macro_rules! requests {
 }
 
 requests! {
-    OpenVolume(a, b), PrepareGrowth(a, b, c), ResizeVolume(a, b, c), SetLimits(a, b, c, d),
-    SetTierPolicy(a, b, c), DeleteVolume(a, b), SetAccess(a, b), ForcePrimary(a, b),
-    RenameVolume(a, b, c), CopyInherited(a, b, c), UnlinkClone(a, b), ClearReservations(a, b),
+    OpenVolume(a, b), PrepareGrowth(a, b, c), ResizeVolume(a, b, c), DeleteVolume(a, b),
+    ForcePrimary(a, b), CopyInherited(a, b, c), UnlinkClone(a, b), ClearReservations(a, b),
     Sessions(a), TakeLoad(a), FreeSpace(a), ChangeDisks(a, b), TakeSnapshots(a, b, c),
     DropSnapshot(a, b, c, d), RollBack(a, b, c, d), ListSnapshots(a, b), SnapshotRecords(a, b),
     SetAside(a, b), DropSetAside(a, b, c), LookAtRanges(a, b), IsCutOff(a, b, c, d),
-    ReadSnapshot(a, b, c, d), ReadUnpinned(a, b, c, d), Digest(a, b, c, d), Fill(a, b, c, d),
+    ReadSnapshot(a, b, c, d), ReadUnpinned(a, b, c, d), Fill(a, b, c, d),
     StopVolumes(a, b), SetLabels(a, b), Inventory(a), Stop(a),
     ;
     TakeMoment = TakeRecoveryPoint(a, b, c, d), DropMoments = DropRecoveryPoints(a, b, c, d),

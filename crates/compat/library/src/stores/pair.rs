@@ -49,10 +49,10 @@ pub trait Hosts<S: SnapshotStore + 'static> {
 impl<S: SnapshotStore + 'static> gemel_pair::Hosts<Own<S>> for Link<dyn Hosts<S>> {
     fn attach(
         &self,
-        record: &VolumeRecord,
+        record: &gemel_cluster::state::volume::VolumeRecord,
         volume: Volume<ServedStore<S>>,
     ) -> LocalBoxFuture<'static, Result<(), gemel_message::Message>> {
-        let attached = self.0.attach(record, volume);
+        let attached = self.0.attach(&VolumeRecord::of(record), volume);
         Box::pin(async { attached.await.map_err(convert) })
     }
 
@@ -101,7 +101,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     }
 
     pub fn handle_state(&self, state: &ControlState) {
-        self.0.handle_state(state);
+        self.0.handle_state(state.product());
     }
 
     pub fn exclude(&self, volume: VolumeId) {

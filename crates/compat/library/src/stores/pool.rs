@@ -130,7 +130,7 @@ impl DiskPool {
         buffers: BufferPool,
         events: &EventReporter,
     ) -> Result<Self, PoolOpenError> {
-        disk_pool::DiskPool::open_for(state, (engine, kick), node, runtime, buffers, events)
+        disk_pool::DiskPool::open_for(state.product(), (engine, kick), node, runtime, buffers, events)
             .await
             .map(Self)
             .map_err(convert)

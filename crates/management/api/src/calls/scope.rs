@@ -13,7 +13,6 @@ use tonic::{Code, Status};
 use gemel_cluster::name::{InitiatorName, VolumeName};
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_cluster::state::user::Role;
 use gemel_cluster::state::volume::VolumeRecord;

@@ -6,7 +6,6 @@ use tonic::{Code, Status};
 
 use super::{ManagementService, failed_precondition, internal, invalid_name, status};
 use gemel_cluster::name::NodeName;
-use gemel_cluster::state::prelude::*;
 use gemel_message::{ToMessage, argument, message};
 use gemel_peer::backup::Backup;
 use gemel_peer::joining::service::JoinServiceError;

@@ -3,7 +3,6 @@
 
 use super::*;
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::{Scope, Usage};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_control::control::scopes::PeerUsage;

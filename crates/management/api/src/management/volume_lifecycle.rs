@@ -2,7 +2,6 @@
 
 use super::volumes::settings;
 use super::*;
-use gemel_cluster::state::prelude::*;
 use gemel_rpc::claims;
 
 impl Call for messages::DeleteVolumeRequest {

@@ -3,7 +3,6 @@
 use super::*;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_rpc::claims;
 
 impl Call for messages::CreateVolumeRequest {

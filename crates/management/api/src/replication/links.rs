@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::{Stream, StreamExt};
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -35,6 +35,7 @@ use gemel_replication::frame::MAX_FRAME_BYTES;
 use gemel_replication::pairing::all_paired;
 use gemel_replication::{Failure, FailureKind, Link};
 use gemel_service::listen::listen;
+use gemel_threads::spawn_local;
 
 /// A node of a remote that this cluster connects to.
 type Target = (RemoteName, KeyFingerprint, String);

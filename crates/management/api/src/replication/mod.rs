@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::LocalSet;
 use tonic::{Request, Status};
 
 use self::links::Links;
@@ -31,6 +31,7 @@ use gemel_rpc::management::{
     CloneVolumeRequest, CreateSnapshotGroupRequest, DeleteVolumeRequest, ListSnapshotsRequest,
     MoveVolumeRequest, ResizeVolumeRequest,
 };
+use gemel_threads::spawn_local;
 
 /// Runs the replication thread for a node that listens on `listen`, until the future is dropped.
 pub async fn run(service: Arc<ManagementService>, listen: Vec<SocketAddr>) {

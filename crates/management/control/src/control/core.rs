@@ -13,7 +13,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::format::{LIFECYCLE_FORMAT, SITE_FORMAT};
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection, VolumeKind};
 use gemel_message::{Message, message};

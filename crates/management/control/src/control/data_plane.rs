@@ -12,7 +12,6 @@ use crate::opaque::Opaque;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_message::message;
 use gemel_node::engine::{
     AccessRules, ChapRule, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request,

@@ -12,7 +12,6 @@ use super::members::ReportedPresence;
 use super::members::decisions::ReportedDecisions;
 use super::{Control, OwnPortals, machine};
 use gemel_cluster::name::NodeName;
-use gemel_cluster::state::prelude::*;
 use gemel_message::message;
 use gemel_peer::quorum::QuorumHandle;
 

@@ -12,7 +12,6 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::{Claim, Scope, ScopeCommand, Usage};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;

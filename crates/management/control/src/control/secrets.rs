@@ -16,7 +16,6 @@ use gemel_base::sync::Mutex;
 use gemel_cluster::name::InitiatorName;
 use gemel_cluster::sealing::{SealingKey, UnsealError};
 use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::secret::{SEALING_FORMAT, SecretWithContext};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, message};

@@ -13,7 +13,6 @@ use crate::accounts::password::{self, PasswordError};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::{NodeName, TokenName, UserName};
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_cluster::state::secret::{Secret, SecretContext};
 use gemel_cluster::state::user::{ApiToken, Invitation, PasswordHash, Role, UnknownRole, User};

@@ -36,7 +36,7 @@ impl ClusterContext for NodeContext {
         if let Command::ForcePrimary { forced_unix_ms, .. } = &mut command {
             *forced_unix_ms = unix_ms();
         }
-        tokio::task::spawn_local(async move {
+        gemel_threads::spawn_local(async move {
             let text = format!("{command:?}");
             match quorum.apply(command).await {
                 Ok(outcome) => tracing::info!(node = %own, proposed = text, ?outcome),

@@ -229,20 +229,20 @@ impl DiskPool {
 
     fn start_tasks(&self) {
         let Self { store, registry, configured, events, .. } = self;
-        tokio::task::spawn_local(follow_members(
+        gemel_threads::spawn_local(follow_members(
             store.array().clone(),
             (registry.clone(), self.departures.clone()),
             configured.clone(),
             events.clone(),
         ));
-        tokio::task::spawn_local(self.discovery.clone().await_returns(
+        gemel_threads::spawn_local(self.discovery.clone().await_returns(
             Store::clone(store),
             registry.clone(),
             configured.clone(),
         ));
-        tokio::task::spawn_local(self.scrubber.clone().run());
-        tokio::task::spawn_local(self.damage.clone().run(self.scrubber.clone()));
-        tokio::task::spawn_local(self.encryption.clone().follow(events.clone()));
+        gemel_threads::spawn_local(self.scrubber.clone().run());
+        gemel_threads::spawn_local(self.damage.clone().run(self.scrubber.clone()));
+        gemel_threads::spawn_local(self.encryption.clone().follow(events.clone()));
     }
 }
 
@@ -498,7 +498,7 @@ impl Pool for DiskPool {
             && let Some(secret) = self.block_secret.take()
         {
             let store = self.store.clone();
-            tokio::task::spawn_local(async move { store.use_keyed_checksums(secret).await });
+            gemel_threads::spawn_local(async move { store.use_keyed_checksums(secret).await });
         }
     }
 

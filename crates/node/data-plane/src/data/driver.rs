@@ -93,7 +93,7 @@ pub(super) fn spawn(engine: Engine, spin: Duration) -> Kick {
     ENGINE.with(|own| _ = own.set((engine.clone(), kick.clone())));
     gemel_threads::after_each_wait(check_completions);
     let driven = drive(engine, kick.clone(), spin);
-    tokio::task::spawn_local(async move {
+    gemel_threads::spawn_local(async move {
         if let Err(error) = driven.await {
             // No I/O can complete without the engine. Acknowledged data is safe.
             tracing::error!(%error, "the disk engine cannot be polled");

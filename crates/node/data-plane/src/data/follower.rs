@@ -21,7 +21,6 @@ use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::{INTEGRITY_FORMAT, SITE_FORMAT};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::volume_settings::VolumeSettings;
@@ -101,7 +100,7 @@ impl<P: Pool> Follower<P> {
         if has_new_labels {
             let (follower, pending) =
                 (self.clone(), Vec::from_iter(self.pending_labels.borrow().keys().copied()));
-            tokio::task::spawn_local(async move { follower.store_labels(&pending).await });
+            gemel_threads::spawn_local(async move { follower.store_labels(&pending).await });
         }
     }
 

@@ -12,7 +12,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::Phase;
-use gemel_cluster::state::prelude::*;
 use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::{GroupRequest, NewCut, PhaseResults};
 use gemel_pair::ServedStore;
@@ -70,7 +69,7 @@ impl<P: Pool> DataThread<P> {
         let taken = cut.volumes().map(Volume::id).collect();
         if let Some(answer) = answer {
             cut.hold_only(|id| held.contains(&id));
-            tokio::task::spawn_local(async move {
+            gemel_threads::spawn_local(async move {
                 if let Ok(Ok(theirs)) = tokio::time::timeout(MAX_HOLD, answer).await {
                     cut.confirm(theirs);
                 }

@@ -9,7 +9,6 @@ use futures::FutureExt;
 use super::pool::Pool;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
-use gemel_cluster::state::prelude::*;
 use gemel_message::ToMessage;
 use gemel_message::message;
 use gemel_node::engine::EngineError;

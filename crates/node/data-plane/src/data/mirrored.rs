@@ -34,7 +34,6 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::{SeatKind, View};
 use gemel_cluster::state::migration::OutdatedLinks;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, argument, message};
@@ -54,6 +53,9 @@ use gemel_scsi::forward::forwarder::ForwardingUnit;
 use gemel_service::listen::listen_on_links;
 use gemel_volume::device::DeviceGeometry;
 
+/// Derives how a volume is served from its record.
+pub type SpecOfVolume = Box<dyn Fn(&ControlState, &VolumeRecord) -> VolumeSpec + Send>;
+
 /// The startup parameters of a node in a pair.
 pub struct PairSetup {
     /// Name of the node.
@@ -67,7 +69,7 @@ pub struct PairSetup {
     /// The clock against which snapshot protection is checked.
     pub clock: Arc<SteadyClock>,
     /// Derives the data plane's description of a volume.
-    pub spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
+    pub spec: SpecOfVolume,
     /// Whether hosts may move volumes.
     pub explicit_alua: bool,
     /// The timeouts.
@@ -87,7 +89,7 @@ pub struct Mirrored<P: Pool> {
     buffers: BufferPool,
     records: Arc<StateDirectory>,
     quorum: QuorumHandle,
-    spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
+    spec: SpecOfVolume,
     explicit_alua: bool,
     timeouts: Timeouts,
     /// The index of the last control state that the replicas have received.
@@ -261,15 +263,15 @@ impl<P: Pool> Mirrored<P> {
 
     /// Follows the control state, the lease and the reachability of the peer until the quorum has ended.
     pub async fn follow(self: Rc<Self>) {
-        tokio::task::spawn_local(heartbeat(self.quorum.lease()));
-        tokio::task::spawn_local(self.follower.clone().run(self.quorum.watch()));
+        gemel_threads::spawn_local(heartbeat(self.quorum.lease()));
+        gemel_threads::spawn_local(self.follower.clone().run(self.quorum.watch()));
         let exchange = peer_space::exchange(
             self.pool.clone(),
             self.quorum.clone(),
             self.own.clone(),
             self.records.clone(),
         );
-        tokio::task::spawn_local(exchange);
+        gemel_threads::spawn_local(exchange);
         let mut recorded_at = tokio::time::Instant::now();
         let mut lease_seen_at = recorded_at;
         let mut contact_at = None;
@@ -340,9 +342,9 @@ impl<P: Pool> Mirrored<P> {
         if !watermarks.is_empty() {
             let quorum = self.quorum.clone();
             // A failed proposal is superseded by the next one.
-            tokio::task::spawn_local(
-                async move { quorum.apply(Command::RecordWatermarks { watermarks }).await },
-            );
+            gemel_threads::spawn_local(async move {
+                quorum.apply(Command::RecordWatermarks { watermarks }).await
+            });
         }
     }
 

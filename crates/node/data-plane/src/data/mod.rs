@@ -50,13 +50,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
 use super::memory::KEPT_BUFFER_BYTES;
 use super::server::{OtherNode, Server};
 use access::Access;
-use access_follower::AccessChange;
 use disk_pool::{DiskPool, PoolOpenError};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
@@ -112,24 +111,42 @@ pub struct Setup {
     pub requests: mpsc::Receiver<Request>,
 }
 
-/// Starts the data plane's thread. `started` receives success once initiators can log in, or the startup error.
-pub fn spawn(
-    setup: Setup,
-    started: oneshot::Sender<Result<(), Message>>,
-) -> std::io::Result<std::thread::JoinHandle<()>> {
+/// A data plane that has started, on one of the kinds of pool.
+pub enum Running {
+    /// On disks.
+    Disks(Parts<DiskPool>),
+    /// In memory.
+    #[cfg(feature = "memory-pool")]
+    Memory(Parts<memory_pool::MemoryPool>),
+}
+
+/// The parts of a running data plane. They cannot leave its thread.
+pub struct Parts<P: Pool> {
+    /// The volumes, and through them the pool.
+    pub volumes: Rc<Volumes<P>>,
+    /// The access rules.
+    pub access: Rc<Access>,
+    /// The server of both protocols.
+    pub server: Rc<Server<P>>,
+}
+
+/// Is called on the data plane's thread once initiators can log in, or with the startup error.
+pub type Started = Box<dyn FnOnce(Result<Running, Message>) + Send>;
+
+/// Starts the data plane's thread.
+pub fn spawn(setup: Setup, started: Started) -> std::io::Result<std::thread::JoinHandle<()>> {
     std::thread::Builder::new().name("data".to_owned()).spawn(move || {
         let runtime = match gemel_threads::event_loop() {
             Ok(runtime) => runtime,
             Err(error) => {
-                let _ = started.send(Err(Message::plain(format!("cannot start the data service: {error}"))));
-                return;
+                return started(Err(Message::plain(format!("cannot start the data service: {error}"))));
             }
         };
         LocalSet::new().block_on(&runtime, run(setup, started));
     })
 }
 
-async fn run(setup: Setup, started: oneshot::Sender<Result<(), Message>>) {
+async fn run(setup: Setup, started: Started) {
     // With one thread configured, the ordering thread does all the work.
     let count = Some(setup.config.io_threads.get() as usize).filter(|count| *count > 1).unwrap_or(0);
     let preference = engine_preference(&setup.config);
@@ -138,22 +155,23 @@ async fn run(setup: Setup, started: oneshot::Sender<Result<(), Message>>) {
             open_and_serve(setup, started).await;
             threads.stop();
         }
-        Err(error) => drop(started.send(Err(message!("start-cannot-start-io-threads", error)))),
+        Err(error) => started(Err(message!("start-cannot-start-io-threads", error))),
     }
 }
 
-async fn open_and_serve(setup: Setup, started: oneshot::Sender<Result<(), Message>>) {
+async fn open_and_serve(setup: Setup, started: Started) {
     let world =
         World { runtime: TokioRuntime::start().handle(), buffers: BufferPool::new(KEPT_BUFFER_BYTES) };
     #[cfg(feature = "memory-pool")]
     if let Some(capacity_bytes) = setup.memory_pool {
         let pool = memory_pool::MemoryPool::new(capacity_bytes);
-        return run_on(setup, world, pool, "memory", started).await;
+        return run_on(setup, world, pool, "memory", |result| started(result.map(Running::Memory))).await;
     }
     match open_disks(&setup, &world).await {
-        Ok((pool, engine)) => run_on(setup, world, pool, engine, started).await,
-        // The receiver is gone if the control thread has aborted the start.
-        Err(error) => drop(started.send(Err(error))),
+        Ok((pool, engine)) => {
+            run_on(setup, world, pool, engine, |result| started(result.map(Running::Disks))).await
+        }
+        Err(error) => started(Err(error)),
     }
 }
 
@@ -204,16 +222,16 @@ async fn run_on<P: Pool>(
     world: World,
     pool: P,
     engine: &'static str,
-    started: oneshot::Sender<Result<(), Message>>,
+    started: impl FnOnce(Result<Parts<P>, Message>),
 ) {
     match DataThread::start(setup, world, Rc::new(pool), engine).await {
         Ok((thread, requests)) => {
-            // The receiver is gone if the control thread has aborted the start.
-            let _ = started.send(Ok(()));
-            tokio::task::spawn_local(heartbeat());
+            let DataThread { volumes, access, server, .. } = &*thread;
+            started(Ok(Parts { volumes: volumes.clone(), access: access.clone(), server: server.clone() }));
+            gemel_threads::spawn_local(heartbeat());
             thread.serve(requests).await;
         }
-        Err(error) => drop(started.send(Err(error))),
+        Err(error) => started(Err(error)),
     }
 }
 
@@ -321,8 +339,8 @@ impl<P: Pool> DataThread<P> {
         let connections = match (&mirrored, &config.pair) {
             (Some(mirrored), Some(settings)) => {
                 let connections = mirrored.connect(settings)?;
-                tokio::task::spawn_local(mirrored.clone().follow());
-                tokio::task::spawn_local(healing::heal_from_peer(
+                gemel_threads::spawn_local(mirrored.clone().follow());
+                gemel_threads::spawn_local(healing::heal_from_peer(
                     pool.clone(),
                     mirrored.clone(),
                     healing_events,
@@ -385,7 +403,7 @@ impl<P: Pool> DataThread<P> {
     /// Serves requests until it receives a stop request or the channel closes.
     async fn serve(self: Rc<Self>, mut requests: mpsc::Receiver<Request>) {
         let (changes, queue) = mpsc::channel(gemel_node::engine::QUEUE);
-        let changing = tokio::task::spawn_local(self.clone().change(queue));
+        let changing = gemel_threads::spawn_local(self.clone().change(queue));
         let mut stopped = None;
         while let Some(request) = requests.recv().await {
             match request {
@@ -461,11 +479,6 @@ impl<P: Pool> DataThread<P> {
                         Ok(thread.device(id)?.is_cut_off(snapshot, end).await?)
                     });
                 }
-                Request::Digest(id, at, blocks, reply) => {
-                    self.spawn_on(reply, async move |thread| {
-                        Ok(thread.device(id)?.digest(at, blocks).await?)
-                    });
-                }
                 Request::ReadSnapshot(id, at, blocks, reply) => {
                     self.spawn_on(reply, async move |thread| thread.read_snapshot(id, at, blocks).await);
                 }
@@ -509,7 +522,7 @@ impl<P: Pool> DataThread<P> {
         reply: Reply<T>,
         work: impl Future<Output = Result<T, EngineError>> + 'static,
     ) {
-        tokio::task::spawn_local(async move { answer(reply, work.await) });
+        gemel_threads::spawn_local(async move { answer(reply, work.await) });
     }
 
     /// The same for work that needs the data plane.
@@ -536,25 +549,6 @@ impl<P: Pool> DataThread<P> {
                     answer(reply, self.volumes.prepare_growth(id, size).await);
                 }
                 Request::ResizeVolume(id, size, reply) => answer(reply, self.volumes.resize(id, size).await),
-                // These four are for users of the library. The control thread passes the control state instead.
-                Request::SetLimits(id, limits, space, reply) => {
-                    answer(reply, self.volumes.limit(id, limits, space));
-                }
-                Request::RenameVolume(id, name, reply) => {
-                    self.volumes.rename(id, name);
-                    answer(reply, Ok(()));
-                }
-                Request::SetTierPolicy(id, policy, reply) => {
-                    self.pool.set_tier_policy(id, policy);
-                    answer(reply, Ok(()));
-                }
-                Request::SetAccess(rules, reply) => {
-                    let narrowed = self.access.replace(rules).into_iter().collect();
-                    self.volumes.apply_write_access();
-                    self.server.enforce(&AccessChange { narrowed, ..AccessChange::default() });
-                    self.server.revocations_drained().await;
-                    answer(reply, Ok(()));
-                }
                 Request::DeleteVolume(id, reply) => {
                     self.server.end_sessions_of(id).await;
                     self.volumes.close(id).await;
@@ -590,7 +584,7 @@ impl<P: Pool> DataThread<P> {
         if let Some(mirrored) = self.mirrored.clone() {
             // A command that waits for the other node must not block the shutdown.
             let timeout = self.drain_timeout;
-            tokio::task::spawn_local(async move {
+            gemel_threads::spawn_local(async move {
                 tokio::time::sleep(timeout).await;
                 mirrored.stop_forwarding();
             });

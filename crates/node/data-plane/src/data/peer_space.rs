@@ -16,7 +16,6 @@ use super::pool::Pool;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::VolumeKind;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::state_directory::StateDirectory;
 use gemel_pair::Timeouts;
@@ -36,7 +35,7 @@ pub(super) async fn exchange<P: Pool>(
         None
     });
     let (capacity, to_save) = watch::channel(saved);
-    tokio::task::spawn_local(save_capacity(records, to_save));
+    gemel_threads::spawn_local(save_capacity(records, to_save));
     let mut rooms = quorum.watch_peer_room();
     let mut told_at: Option<Instant> = None;
     while let Ok(has_changed) = rooms.has_changed() {

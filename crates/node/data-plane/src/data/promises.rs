@@ -23,7 +23,7 @@ type Promise = ((u32, u32), oneshot::Sender<bool>);
 impl PromiseSaver {
     pub(super) fn start(records: Arc<StateDirectory>) -> Self {
         let (queue, waiting) = mpsc::unbounded_channel();
-        tokio::task::spawn_local(save_all(records, waiting));
+        gemel_threads::spawn_local(save_all(records, waiting));
         Self { queue }
     }
 

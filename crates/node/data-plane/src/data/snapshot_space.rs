@@ -58,7 +58,7 @@ impl SnapshotSpace {
                 Some(Measured { bytes, fresh_until: Instant::now() + began.elapsed() * 10 })
             };
             let result = measuring.boxed_local().shared();
-            tokio::task::spawn_local(result.clone());
+            gemel_threads::spawn_local(result.clone());
             known.insert(key, Measurement { neighbours, result });
         }
         let result = known.get(&key).map(|own| own.result.clone());

@@ -42,7 +42,7 @@ impl<P: Pool> DataThread<P> {
         let mut part = begun.unwrap_or_else(|| SlowPart {
             from,
             asked_at,
-            task: tokio::task::spawn_local(self.verify_part(volume, from)),
+            task: gemel_threads::spawn_local(self.verify_part(volume, from)),
         });
         part.asked_at = asked_at;
         async move {

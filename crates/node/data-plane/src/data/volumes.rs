@@ -16,7 +16,6 @@ use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
 use gemel_node::control_requests::{ControlHandle, ControlRequest};

@@ -33,7 +33,7 @@ impl<P: Pool> Server<P> {
         begin: impl Fn(&Rc<Self>, Accepted) + 'static,
     ) {
         let server = self.clone();
-        self.listeners.borrow_mut().push(tokio::task::spawn_local(async move {
+        self.listeners.borrow_mut().push(gemel_threads::spawn_local(async move {
             let listener = listener.opened(&server.faults).await;
             loop {
                 match listener.accept().await {

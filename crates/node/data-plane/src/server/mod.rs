@@ -218,7 +218,7 @@ impl<P: Pool> Server<P> {
         ));
         if self.stall_detector.is_some() {
             let server = Rc::downgrade(self);
-            tokio::task::spawn_local(async move {
+            gemel_threads::spawn_local(async move {
                 for tick in 0u64.. {
                     let Some(server) = server.upgrade() else { return };
                     server.stalls();
@@ -286,7 +286,7 @@ impl<P: Pool> Server<P> {
                 machine
             });
         let transport = Placement::new(transport, self.workers.clone(), policy);
-        tokio::task::spawn_local(connection::run(self.clone(), id, (peer, local), transport, mailbox));
+        gemel_threads::spawn_local(connection::run(self.clone(), id, (peer, local), transport, mailbox));
     }
 
     /// Counts a discovery session, and drops the one that it displaces. A discovery takes only a few round trips, so that one

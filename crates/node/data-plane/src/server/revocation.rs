@@ -46,7 +46,7 @@ impl<P: Pool> Server<P> {
         let ended = self.drop_sessions(|own| !self.targets.allows(own) || may_be_writing(own));
         let drained = futures::future::join(ended, join_all(drains.into_iter().map(Drain::wait)));
         let drained = drained.map(drop).boxed_local().shared();
-        tokio::task::spawn_local(drained.clone());
+        gemel_threads::spawn_local(drained.clone());
         let mut pending = self.revocations.borrow_mut();
         pending.retain(|earlier| earlier.peek().is_none());
         pending.push(drained);
@@ -55,6 +55,12 @@ impl<P: Pool> Server<P> {
     /// Completes when the commands that the changes so far have forbidden can no longer take effect.
     pub(crate) fn revocations_drained(&self) -> LocalBoxFuture<'static, ()> {
         join_all(self.revocations.borrow().clone()).map(drop).boxed_local()
+    }
+
+    /// Ends what initiators may no longer do with these volumes, and waits until that has drained.
+    pub fn revoke(self: &Rc<Self>, narrowed: Vec<VolumeId>) -> LocalBoxFuture<'static, ()> {
+        self.enforce(&AccessChange { narrowed: narrowed.into_iter().collect(), ..AccessChange::default() });
+        self.revocations_drained()
     }
 
     /// Ends the sessions of a volume that is to be deleted, and waits until they have drained.

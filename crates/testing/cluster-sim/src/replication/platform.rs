@@ -7,7 +7,6 @@
 
 use super::workload::stamp;
 use super::*;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_replication::recovery::{DiskState, Selection, plan};
 use gemel_replication::{PolicyGroup, Site};

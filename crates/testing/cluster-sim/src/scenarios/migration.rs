@@ -3,7 +3,7 @@
 use super::*;
 use crate::migration::{SIZE_BLOCKS, UNTOUCHED, finish, settings};
 use gemel_base::units::BlockAddress;
-use gemel_cluster::state::migration::{Migration, MigrationCommand, MigrationQueries, Phase};
+use gemel_cluster::state::migration::{Migration, MigrationCommand, Phase};
 use gemel_cluster::state::volume::Redundancy;
 use gemel_migration::mutant::{self, Mutant};
 use gemel_store_api::{BlockStore, StoreError};

@@ -78,10 +78,7 @@ fn try_scenario_with<F: Future<Output = ()>>(
     run: impl FnOnce(Rc<Cluster>) -> F,
 ) -> Result<(), String> {
     let outcome = run_with(seed, true, features, |cluster| async move {
-        cluster.bootstrap().await?;
-        cluster
-            .until("the first node serves", 200, || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2)
-            .await?;
+        until_first_node_serves(&cluster).await?;
         run(cluster.clone()).await;
         cluster.oracle.check(&cluster.snapshots)?;
         cluster.check_reservations()
@@ -89,8 +86,15 @@ fn try_scenario_with<F: Future<Output = ()>>(
     outcome.map(drop)
 }
 
+async fn until_first_node_serves(cluster: &Rc<Cluster>) -> Result<(), String> {
+    cluster.bootstrap().await?;
+    cluster
+        .until("the first node serves", 200, || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2)
+        .await
+}
+
 async fn until(cluster: &Rc<Cluster>, what: &str, condition: impl Fn() -> bool) {
-    cluster.until(what, 1000, condition).await.unwrap();
+    cluster.poll_until(what, 1000, &condition).await.unwrap();
 }
 
 async fn pass(cluster: &Cluster, millis: u64) {

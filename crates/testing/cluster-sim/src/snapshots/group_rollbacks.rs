@@ -17,7 +17,6 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::{Ending, GroupCommand, Phase, RollbackPlan};
-use gemel_cluster::state::prelude::*;
 use gemel_message::Message;
 use gemel_pair::group_rollback::carry_out_phase;
 use gemel_scsi::suspension::Suspend;

@@ -219,6 +219,45 @@ fn format_22_is_still_read() {
     check_read(include_bytes!("../fixtures/state-22-upgraded.json"), &state);
 }
 
+/// Members of earlier releases read the log that this one writes.
+#[test]
+fn commands_are_written_as_the_releases_wrote_them() {
+    let commands = [
+        r#"{"delete_volume":{"name":"x","force":false,"deleted_unix_ms":1}}"#,
+        r#"{"defer":{"delete_volume":{"name":"x","force":false,"purge":true,"deleted_unix_ms":1}}}"#,
+        r#"{"defer":{"retain":{"volume":1,"deleted_unix_ms":1,"retained":{"protected_until_ms":2,"expires_ms":null}}}}"#,
+        r#"{"defer":{"delete_snapshot":{"volume":1,"snapshot":2}}}"#,
+        r#"{"batch":[{"defer":{"snapshot_dropped":{"volume":1,"snapshot":2}}}]}"#,
+        r#"{"defer":{"migration":{"differs":{"volume":1,"block":2}}}}"#,
+        r#"{"defer":{"redundancy":{"freed":{"volume":1,"epoch":2}}}}"#,
+        r#"{"defer":{"authority":[1,"finish"]}}"#,
+        r#"{"defer":{"save_rollback":{"volume":1,"expected_epoch":2,"mark":{"epoch":1,"sequence":5},"cursor":6}}}"#,
+    ];
+    for text in commands {
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Command>(text).unwrap()).unwrap(), text);
+    }
+    // These have the commands of groups and catalogues.
+    for log in
+        [include_str!("../fixtures/commands-22.json"), include_str!("../fixtures/commands-22-upgraded.json")]
+    {
+        let written = serde_json::to_string(&serde_json::from_str::<Vec<Command>>(log).unwrap()).unwrap();
+        assert_eq!(written.matches("\"defer\"").count(), log.matches("\"defer\"").count());
+    }
+}
+
+#[test]
+fn a_command_in_a_form_that_no_release_writes_is_refused() {
+    for text in [
+        r#"{"delete_snapshot":{"volume":1,"snapshot":2}}"#,
+        r#"{"defer_deletion":{"name":"x","force":false,"purge":true,"deleted_unix_ms":1}}"#,
+        r#"{"defer":{"add_node":{"name":"a"}}}"#,
+        r#"{"defer":{"defer":{"delete_snapshot":{"volume":1,"snapshot":2}}}}"#,
+        r#""defer""#,
+    ] {
+        assert!(serde_json::from_str::<Command>(text).is_err(), "{text}");
+    }
+}
+
 /// Members of two releases must get the same state from the same log.
 #[test]
 fn in_format_19_a_new_volume_replaces_the_deleted_one_of_its_name() {

@@ -5,7 +5,6 @@ use rand_chacha::ChaCha8Rng;
 
 use super::*;
 use crate::state::group::{Ending, GroupCommand, Phase, RollbackPlan};
-use crate::state::prelude::*;
 
 #[test]
 fn a_group_is_rolled_back_completely_or_not_at_all() {

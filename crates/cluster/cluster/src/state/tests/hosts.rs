@@ -5,7 +5,6 @@ use crate::state::access::InitiatorChap;
 use crate::state::former_chap::FormerChapCommand;
 use crate::state::host::HostCommand;
 use crate::state::lun::{LunChoice, MAX_LUN};
-use crate::state::prelude::*;
 
 fn parsed<T: std::str::FromStr<Err: std::fmt::Debug> + Ord>(names: &[&str]) -> BTreeSet<T> {
     names.iter().map(|name| name.parse().unwrap()).collect()

@@ -3,7 +3,6 @@
 use super::*;
 use crate::state::format::SITE_FORMAT;
 use crate::state::history::KeptThrough;
-use crate::state::prelude::*;
 use crate::state::volume::Watermark;
 use crate::state::volume_settings::VolumeSettings;
 use gemel_base::units::VolumeId;
@@ -11,9 +10,8 @@ use gemel_base::units::VolumeId;
 #[test]
 fn a_rollback_cursor_does_not_outlive_acknowledged_writes() {
     let mut machine = served();
-    let text =
-        r#"{"save_rollback":{"volume":1,"expected_epoch":2,"mark":{"epoch":1,"sequence":5},"cursor":640}}"#;
-    let save = Command::Defer(serde_json::from_str(text).unwrap());
+    let text = r#"{"defer":{"save_rollback":{"volume":1,"expected_epoch":2,"mark":{"epoch":1,"sequence":5},"cursor":640}}}"#;
+    let save: Command = serde_json::from_str(text).unwrap();
     machine.must(epoch(1, 1, Transition::Shrink, "a", &["a"]));
     machine.must(save.clone());
     let stored = String::from_utf8(machine.state.encode()).unwrap();

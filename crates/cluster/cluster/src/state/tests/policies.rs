@@ -6,7 +6,6 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::state::prelude::*;
 
 fn command(json: Value) -> Command {
     serde_json::from_value(json).unwrap()

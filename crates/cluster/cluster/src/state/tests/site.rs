@@ -4,7 +4,6 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::state::prelude::*;
 use crate::state::scope::Usage;
 
 fn command(json: Value) -> Command {

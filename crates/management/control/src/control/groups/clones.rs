@@ -11,7 +11,6 @@ use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::GroupCommand;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};

@@ -6,7 +6,6 @@ use super::clones::NewClone;
 use super::members;
 use crate::control::Refusal;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::{ControlState, Rejection};
 use gemel_message::message;
 use gemel_rpc::management::CloneGroupRequest;

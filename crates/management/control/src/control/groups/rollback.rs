@@ -6,7 +6,6 @@ use super::{Groups, abridged, members, new_number};
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::{Ending, GroupCommand, Phase, RollbackPlan};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_node::peer_clients::PeerClients;

@@ -10,7 +10,6 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::{GroupCommand, GroupRollback, Phase, RollbackPlan};
-use gemel_cluster::state::prelude::*;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::GroupRequest;

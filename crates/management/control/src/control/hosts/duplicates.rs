@@ -5,7 +5,6 @@ use super::{MAX_HOST_ALERTS, shown_name};
 use crate::control::Refusal;
 use crate::control::attention::Kind;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_message::message;
 use gemel_rpc::management::{Attention, Severity};
 

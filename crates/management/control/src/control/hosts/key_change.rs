@@ -14,7 +14,6 @@ use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::former_chap::FormerChapCommand;
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_node::sessions::Validity;

@@ -14,7 +14,6 @@ use super::core::Core;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};

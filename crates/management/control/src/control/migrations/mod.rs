@@ -18,7 +18,6 @@ use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::secret::Secret;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
 use gemel_cluster::state::{Command, Rejection};

@@ -7,7 +7,6 @@ use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::{Migration, Phase};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_rpc::management::{self as messages, Attention, Severity};

@@ -16,7 +16,6 @@ use crate::control::core::has_copy;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings, Phase, Position};
-use gemel_cluster::state::prelude::*;
 use gemel_message::{Message, ToMessage, message};
 use gemel_migration::{Step, StepError};
 use gemel_node::engine::Request;

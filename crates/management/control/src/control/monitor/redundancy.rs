@@ -11,7 +11,6 @@ use crate::control::members::decisions::last_decision;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_mirror::ResyncProgress;

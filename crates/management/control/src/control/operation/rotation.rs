@@ -8,7 +8,6 @@ use crate::control::attention::Kind;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::authority::AuthorityCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_peer::authority::Authority;

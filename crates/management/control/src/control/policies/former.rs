@@ -9,7 +9,6 @@ use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_cluster::state::Command;
 use gemel_cluster::state::former_policy::FormerPolicies;
 use gemel_cluster::state::policy::PolicyCommand;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 
 impl Policies {

@@ -18,7 +18,6 @@ use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::{PolicyName, RemoteName, VolumeName};
 use gemel_cluster::state::policy::{Policy, PolicyCommand, PolicyReplication, PolicyRules, no_such_policy};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};

@@ -23,7 +23,6 @@ use gemel_cluster::name::{PolicyName, VolumeName};
 use gemel_cluster::rotation::{self, ListedSnapshot};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::{Policy, PolicySchedule};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::VolumeSnapshot;

@@ -8,7 +8,6 @@ use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::policy::{Policy, PolicyReplication};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_replication::Settings;

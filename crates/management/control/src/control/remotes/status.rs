@@ -8,7 +8,6 @@ use crate::control::now_ms;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::waits_for_migration;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};

@@ -22,7 +22,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::{GroupRequest, NewCut};

@@ -14,7 +14,6 @@ use gemel_base::clocks::ExpiryCutoff;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::{self, ListedSnapshot};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
 use gemel_message::{Message, message};
 use gemel_rpc::management as messages;

@@ -15,8 +15,6 @@ use crate::control::Refusal;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
-use gemel_cluster::state::deferred::DeferCommand;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
@@ -82,7 +80,7 @@ impl Snapshots {
                 self.core.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);
             }
         }
-        let forget = |snapshot| Command::Defer(DeferCommand::SnapshotDropped { volume: id, snapshot });
+        let forget = |snapshot| Command::SnapshotDropped { volume: id, snapshot };
         self.core.apply_together(dropped.into_iter().map(forget).collect()).await.map(drop)
     }
 
@@ -111,8 +109,8 @@ impl Snapshots {
             return Ok(());
         }
         let _change_lock = self.core.change_lock().await;
-        let delete = DeferCommand::DeleteSnapshot { volume: snapshot.volume, snapshot: snapshot.record.id };
-        self.core.change(Command::Defer(delete)).await?;
+        let delete = Command::DeleteSnapshot { volume: snapshot.volume, snapshot: snapshot.record.id };
+        self.core.change(delete).await?;
         self.cloning.lock().checked.remove(&snapshot.volume);
         self.data_plane.catch_up().await
     }

@@ -23,7 +23,6 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::Rejection;
-use gemel_cluster::state::prelude::*;
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{EngineError, Request};
 use gemel_node::peer_clients::forwarded;

@@ -21,7 +21,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_message::message;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_node::importing;

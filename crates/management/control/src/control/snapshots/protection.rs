@@ -13,7 +13,6 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::Clocks;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
 use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};

@@ -12,7 +12,6 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::snapshot_commands::SnapshotContext;

@@ -4,7 +4,6 @@ use super::{Snapshots, refusal};
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::prelude::*;
 use gemel_message::message;
 use gemel_node::engine::{Request, VolumeSnapshot};
 use gemel_rpc::time::{show as show_time, show_seconds};

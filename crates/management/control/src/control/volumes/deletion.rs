@@ -10,9 +10,7 @@ use super::Volumes;
 use super::retained::{crowded_volumes, purge_ms};
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::deferred::DeferCommand;
 use gemel_cluster::state::deletion::{KEEP_DELETED_MS, RETIRED_LABEL};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
@@ -68,17 +66,14 @@ impl Volumes {
         let needed_by = self.core.state().descendant_in_use(id).map(|clone| clone.name.to_string());
         let needed_by = needed_by.filter(|_| request.deferred);
         let delete = match (needed_by.is_some() || held_until_ms.is_some(), is_kept) {
-            (true, _) => Command::Defer(DeferCommand::DeleteVolume {
-                name: name.clone(),
-                force,
-                purge: request.purge,
-                deleted_unix_ms,
-            }),
+            (true, _) => {
+                Command::DeferDeletion { name: name.clone(), force, purge: request.purge, deleted_unix_ms }
+            }
             (false, true) => Command::TrashVolume { name: name.clone(), force, deleted_unix_ms },
             (false, false) => Command::DeleteVolume { name: name.clone(), force, deleted_unix_ms },
         };
-        let retain = retained.map(|retained| DeferCommand::Retain { volume: id, deleted_unix_ms, retained });
-        self.core.apply_together(std::iter::once(delete).chain(retain.map(Command::Defer)).collect()).await?;
+        let retain = retained.map(|retained| Command::RetainVolume { volume: id, deleted_unix_ms, retained });
+        self.core.apply_together(std::iter::once(delete).chain(retain).collect()).await?;
         let purge_ms =
             self.core.look(|state| purge_ms(state, state.volume_by_id(id)?)).filter(|_| needed_by.is_none());
         self.data_plane.catch_up().await?;

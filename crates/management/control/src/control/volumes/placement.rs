@@ -3,7 +3,6 @@
 use super::Volumes;
 use crate::control::Refusal;
 use gemel_cluster::name::{NodeName, VolumeName};
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;

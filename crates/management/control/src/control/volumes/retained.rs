@@ -9,10 +9,9 @@ use std::time::Duration;
 use super::Volumes;
 use crate::control::{Refusal, identity, now_ms};
 use gemel_base::units::VolumeId;
-use gemel_cluster::state::deferred::{DeferCommand, Retained};
+use gemel_cluster::state::deferred::Retained;
 use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, VolumeKind};
 use gemel_peer::quorum::clock_ms;
@@ -76,7 +75,7 @@ impl Volumes {
         self.snapshots
             .check_unprotected(&record.name, &Vec::from_iter(listed.into_iter().map(|own| own.record)))?;
         let retained = Retained { protected_until_ms: None, ..retained };
-        self.core.change(Command::Defer(DeferCommand::Retain { volume, deleted_unix_ms, retained })).await?;
+        self.core.change(Command::RetainVolume { volume, deleted_unix_ms, retained }).await?;
         self.data_plane.catch_up().await
     }
 

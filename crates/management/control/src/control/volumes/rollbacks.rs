@@ -6,9 +6,7 @@ use std::time::Duration;
 use super::Volumes;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::deferred::DeferCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::prelude::*;
 use gemel_node::engine::Request;
 use gemel_volume::RollbackStatus;
 
@@ -42,9 +40,8 @@ impl Volumes {
                     && cursor > 0
                     && state.saved_rollback(volume) < Some((mark.into(), cursor))
             });
-            let save =
-                DeferCommand::SaveRollback { volume, expected_epoch: epoch, mark: mark.into(), cursor };
-            if is_due && let Err(error) = self.core.apply(vec![Command::Defer(save)]).await {
+            let save = Command::SaveRollback { volume, expected_epoch: epoch, mark: mark.into(), cursor };
+            if is_due && let Err(error) = self.core.apply(vec![save]).await {
                 tracing::debug!(volume = volume.0, %error, "cannot save the cursor of a rollback");
             }
         }

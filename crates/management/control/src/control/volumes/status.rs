@@ -6,7 +6,6 @@ use crate::control::monitor::redundancy::resync;
 use crate::control::remotes::status::replication_message;
 use crate::control::retention::schedules::schedule_message;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};

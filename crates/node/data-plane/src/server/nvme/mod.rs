@@ -64,7 +64,7 @@ pub(super) fn begin<P: Pool>(server: &Rc<Server<P>>, accepted: Accepted, discove
             Connection::new(server.buffers.clone(), (&server.budget, waker), now.after(timeout))
         });
     let view = Rc::new(View { server: server.clone(), discovery, id, peer, local });
-    tokio::task::spawn_local(connection::run(
+    gemel_threads::spawn_local(connection::run(
         view,
         Placement::new(transport, server.workers.clone(), ()),
         mailbox,

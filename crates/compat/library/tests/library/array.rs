@@ -1,7 +1,5 @@
 //! The released array, superblock and format switches, on simulated disks.
 
-#![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
-
 use std::rc::Rc;
 
 use gemel_library::array::superblock::{EXPANSION_FORMAT, LogKey, MIN_FORMAT, Superblock, Uuid};

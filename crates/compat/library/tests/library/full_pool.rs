@@ -1,7 +1,5 @@
 //! A small pool that is full takes an append that needs no space, also without `prepare`.
 
-#![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
-
 use std::cell::Cell;
 use std::rc::Rc;
 

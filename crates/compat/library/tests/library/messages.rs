@@ -16,7 +16,7 @@ use gemel_library::rpc::error::{code, status};
 
 #[test]
 fn a_refusal_has_its_code_and_its_translation() {
-    static FRENCH: Catalog = Catalog::new("fr", &[include_str!("../../../../locales/fr/control.ftl")]);
+    static FRENCH: Catalog = Catalog::new("fr", &[include_str!("../../../../../locales/fr/control.ftl")]);
     let name: VolumeName = "data".parse().unwrap();
     let original = gemel_control::control::images::refuse_in_use(&name, 2).unwrap_err().to_message();
     let refusal = refuse_in_use(&name, 2).unwrap_err();

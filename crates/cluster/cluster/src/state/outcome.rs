@@ -1,0 +1,43 @@
+//! What an accepted command did.
+
+use gemel_base::units::VolumeId;
+
+/// The result of an accepted command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The state changed.
+    Changed,
+    /// The state was already as requested.
+    Unchanged,
+    /// A volume was created.
+    VolumeCreated {
+        /// Its number.
+        id: VolumeId,
+    },
+    /// A volume was deleted: every node now purges it.
+    VolumeDeleted {
+        /// Its number.
+        id: VolumeId,
+    },
+    /// An epoch began.
+    EpochBegun {
+        /// Its number.
+        epoch: u32,
+    },
+    /// Reservations were saved.
+    ReservationsSaved {
+        /// Their new revision.
+        revision: u64,
+    },
+    /// The volume is open to all initiators. The caller should warn about that.
+    OpenToEveryone {
+        /// Whether this command opened it.
+        is_new: bool,
+    },
+}
+
+impl Outcome {
+    pub(super) fn of(is_changed: bool) -> Self {
+        if is_changed { Self::Changed } else { Self::Unchanged }
+    }
+}
