@@ -18,11 +18,13 @@ demo:
 	cargo build --locked --profile demo --bins
 	cargo run --quiet --locked --profile demo --bin gemel -- demo $(ARGS)
 
-# What CI checks, after installing the packages and tools that are missing. Ends with the time of each step.
+# What CI checks, after installing the packages and tools that are missing. Ends with the costliest tests and the
+# time of each step.
 test:
 	@scripts/verify.sh --install
 
-# The deep checks that `make test` leaves out. STEPS="sim mutants" picks some, and SEEDS searches longer.
+# The deep checks that `make test` leaves out, without those that have passed for these sources. STEPS=list shows them,
+# STEPS="sim mutants" picks some, AGAIN=1 repeats those that have passed, and SEEDS searches longer.
 test-full: SEEDS = 400
 test-full:
 	@SEEDS=$(SEEDS) scripts/test-full.sh
@@ -33,7 +35,7 @@ verify:
 
 # The tests on real processes (tests/system) whose names contain one of the words in ONLY.
 system:
-	@. scripts/steps.sh && step system cargo nextest run --locked --workspace --test system --test csi_program --no-fail-fast $(ONLY)
+	@. scripts/steps.sh && timed system cargo nextest run --locked --workspace --test system --test csi_program --no-fail-fast $(ONLY)
 
 # Random walks over a pair, a witness and a third site for MINUTES. SEED=n runs one seed, or starts there if MINUTES is
 # given too. WALK=file replays a saved walk. docs/internals/site-test.md has the other variables.

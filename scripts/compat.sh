@@ -1,8 +1,7 @@
 #!/bin/sh
 # Compiles the tests, benchmarks and fuzz targets of each release against the `gemel` library of this tree.
 # The release's own package is used, with a library that only re-exports this one.
-# Then verifies the check of the released shapes, and that the library has gained nothing (docs/internals/library.md).
-# Usage: compat.sh [REVISION...], which only compiles those releases.
+# Usage: compat.sh [REVISION...]
 set -eu
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/release.sh
@@ -41,6 +40,10 @@ redirect_crates() {
 
 for revision in ${*:-$releases}; do
     unpack_release "$revision"
+    if ! grep -rq 'gemel::' "$release/tests" "$release/benches" "$release/fuzz"; then
+        echo "compat: the tests, benchmarks and fuzz targets of $revision do not use the library"
+        continue
+    fi
     place=$tree/target/compat/$revision
     rm -rf "$place"
     mkdir -p "$place/src" "$place/examples"
@@ -64,7 +67,3 @@ for revision in ${*:-$releases}; do
     cargo check --manifest-path "$place/Cargo.toml" --all-targets --all-features --target-dir target
     echo "compat: the tests, benchmarks and fuzz targets of $revision compile"
 done
-
-[ $# = 0 ] || exit 0
-python3 -B scripts/shapes exceptions
-python3 -B scripts/shapes additions

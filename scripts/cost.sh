@@ -1,11 +1,12 @@
 #!/bin/sh
 # Counts the work for each command under callgrind, and fails if a count has grown by 5 % (docs/benchmarks.md).
-# Arguments select the cases whose names contain them. UPDATE=1 records the counts instead.
+# Arguments select the cases whose names contain them. UPDATE=1 records the counts instead. `--build` only compiles.
 set -eu
 cd "$(dirname "$0")/.."
 
 # With this feature rustix reads clocks through libc, where the program replaces them.
 cargo build --locked --profile cost -p gemel-cost --features rustix/use-libc
+[ "${1:-}" != --build ] || exit 0
 
 # The test harness looks for the programs one folder above its own.
 place=target/counts

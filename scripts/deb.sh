@@ -8,7 +8,7 @@ for tool in dpkg-deb readelf strip; do
     command -v "$tool" >/dev/null || { echo "deb: $tool is missing: install dpkg and binutils" >&2; exit 1; }
 done
 binaries=${PROFILE_DIR:-target/release}
-[ -n "${PROFILE_DIR:-}" ] || CARGO_PROFILE_RELEASE_DEBUG=false scripts/build-release.sh
+[ -n "${PROFILE_DIR:-}" ] || scripts/build-release.sh
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 architecture=$(dpkg --print-architecture)

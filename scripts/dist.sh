@@ -11,7 +11,7 @@ fi
 scripts/prerequisites.sh release
 [ -z "${KEY:-}" ] || gpg --list-secret-keys "$KEY" >/dev/null
 scripts/deb.sh
-[ -n "${PROFILE_DIR:-}" ] || CARGO_PROFILE_RELEASE_DEBUG=false scripts/build-release.sh gemel-csi
+[ -n "${PROFILE_DIR:-}" ] || scripts/build-release.sh gemel-csi
 
 version=$(dpkg-deb --field target/deb/gemel_*.deb Version)
 out=target/dist

@@ -1,75 +1,109 @@
 #!/bin/sh
-# The deep checks that `make test` leaves out. All steps run, even after one has failed; STEPS="sim mutants" picks some.
-# shellcheck disable=SC2086 # $make and $nextest are commands with arguments
+# Runs the deep checks that `make test` leaves out; full-steps.sh lists them.
+#
+# A step that has passed is not run again until its command, its sources or the compiler change. A step that skipped something
+# has not passed. All other steps run, even after one has failed.
+# STEPS="sim mutants" selects steps, STEPS=list shows them, and AGAIN=1 runs the selected ones although they have passed.
 set -u
-cd "$(dirname "$0")/.."
-for part in full deny api python; do scripts/prerequisites.sh $part || exit; done
-scripts/platform-tools.sh || exit
+cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/steps.sh
 . scripts/steps.sh
+# See rustc.sh.
+export GEMEL_BUILD_ONCE=1
+# The records are found by content, so they hold for every clone and outlast `cargo clean`.
+records=${XDG_CACHE_HOME:-$HOME/.cache}/gemel/test-full
+max_seconds=1500
+git rev-parse --git-dir >/dev/null || exit
 
-make="make --no-print-directory"
-# Only the simulators' steps take it: other tests read the same variable.
-seeds=${SEEDS:-400}
-unset SEEDS
-nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
-
-# These only compute, so they run beside the others, which mostly wait. Their output follows at the end.
-searches() {
-    # A seed of a cluster takes several times as long as one of a store.
-    # Each search goes on until it has reached every rare path and pair of features.
-    step sim idle env COVERAGE=1 sh -c "$make sim WORLD=store SEEDS=$seeds && $make sim WORLD='cluster replication' SEEDS=$((seeds * 3 / 10))"
-    step sim-parts idle env SEEDS=$((seeds / 4)) $nextest \
-        -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'
-    step mutants idle $make mutants
+# The folders of these packages, and of the workspace's crates that they or their tests use.
+crates() {
+    # shellcheck disable=SC2046 # a list of arguments
+    tree=$(cargo tree --locked --edges normal,build,dev --prefix none $(printf -- '--package gemel-%s ' "$@")) || return
+    echo "$tree" | sed -n "s|^gemel-.* ($(pwd -P)/\([^)]*\)).*|\1|p" | sort -u
 }
-# After the searches, these would leave a processor idle.
-proofs() {
-    step model idle $make model
-    # The ignored tests that no other step runs. The last exclusion is the child process of another test.
-    step long-tests idle $nextest --run-ignored only -E \
-        'not (binary(system) | binary(walks) | package(gemel-protocol-model) | test(/every_.*_is_(found|caught)/) | test(holds_a_disk_for_another_test))'
+
+# fingerprint COMMAND PATH...: changes with the command, the compiler, and the files that git tracks or would add.
+fingerprint() {
+    command=$1
+    shift
+    files=$(git -c core.quotePath=false ls-files --cached --others --exclude-standard -- "$@" | LC_ALL=C sort -u |
+        while read -r file; do [ ! -f "$file" ] || echo "$file"; done)
+    [ -n "$files" ] || { echo "test-full: no file matches: $*" >&2 && return 1; }
+    { echo "$command $compiler $files" && echo "$files" | git hash-object --stdin-paths; } | git hash-object --stdin
 }
-lint_python() (
-    PATH=$PWD/target/tools/python-lint/bin:$PATH
-    others="scripts/bill_of_materials.py deploy/ansible/roles/gemel/library"
-    ruff="--no-cache --config scripts/shapes/pyproject.toml"
-    ruff format --check $ruff $others && ruff check $ruff $others &&
-        mypy --strict --ignore-missing-imports --cache-dir target/tmp/mypy $others &&
-        rm -rf target/tmp/ansible && cp -R deploy/ansible target/tmp &&
-        (cd target/tmp/ansible && ansible-lint --offline --project-dir . site.yml roles) &&
-        cd scripts/shapes && ruff format --check --no-cache && ruff check --no-cache && mypy --cache-dir ../../target/tmp/mypy .
-)
 
-step build cargo test --locked --workspace --no-run || exit
-# In the background, this build would lock the other steps out of the build directory.
-step build-sim scripts/sim.sh --build || exit
-# A background job ignores Ctrl-C.
-trap 'trap "" TERM; kill 0; exit 130' INT
-searches >"$summary.searches" 2>&1 &
-proofs >"$summary.proofs" 2>&1 &
-echo "the searches write to $summary.searches and $summary.proofs"
+# prepare NAME...: runs each function `prepare_NAME` once. What it installs or builds may be gone in a later run, so this is not recorded.
+prepare() {
+    for need in "$@"; do
+        case " $unprepared " in *" $need "*) return 1 ;; esac
+        case " $prepared " in *" $need "*) continue ;; esac
+        timed "prepare: $need" "prepare_$need" || { unprepared="$unprepared $need" && return 1; }
+        prepared="$prepared $need"
+        find_tools
+    done
+}
 
-step deny cargo deny --log-level error --workspace check licenses bans sources
-step advisories scripts/advisories.sh
-# Two crates are empty outside their tests.
-step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
-    cargo doc --locked --workspace --lib --no-deps --document-private-items --keep-going \
-    --exclude gemel-cluster-sim --exclude gemel-protocol-model
-step python lint_python
-step cost $make cost
-step compat scripts/compat.sh
-# Includes libiscsi's Sanitize suite and schemathesis. The steps `soak` and `upgrade` run the excluded tests.
-step long-system-tests $nextest --run-ignored only -E 'binary(system) & not test(/is_only_slow|^pair_soak::|older_release/)'
-step site env SITE_MINUTES="${SITE_MINUTES:-10}" $nextest --run-ignored only -E 'binary(walks)'
-step failovers $make failovers FAILOVERS=30
-step soak $make soak MINUTES="${SOAK_MINUTES:-2}"
-step upgrade $make upgrade
-step packages sh -c "$make deb try-deb && scripts/try-demo.sh target/deb/*.deb"
-# These use the packages of the step before.
-step zabbix scripts/try-zabbix.sh
-step acceptance $make acceptance
-wait
-cat "$summary.searches" "$summary.proofs"
-rm "$summary.searches" "$summary.proofs"
+skips() { cat "$GEMEL_SKIP_LOG" 2>/dev/null | wc -l; }
+
+# The table calls `check NAME NEEDS SOURCES COMMAND` for each step, which is one of the next three functions.
+name_step() { names="$names $1"; }
+
+list_step() {
+    # shellcheck disable=SC2086 # a list of paths
+    key=$(fingerprint "$4" $3) || exit
+    # shellcheck disable=SC2012 # the names are hashes
+    newest=$(ls -t "$records/$1" 2>/dev/null | head -n 1)
+    if [ -e "$records/$1/$key" ]; then
+        state=passed newest=$key
+    elif [ -n "$newest" ]; then
+        state=outdated
+    else
+        state=open
+    fi
+    if [ -n "$newest" ]; then
+        read -r seconds day <"$records/$1/$newest"
+        [ "$seconds" -le $max_seconds ] || day="$day, too long: split it"
+        printf '%-8s  %-24s %s  %s\n' $state "$1" "$(minutes "$seconds")" "$day"
+    else
+        printf '%-8s  %s\n' $state "$1"
+    fi
+}
+
+# shellcheck disable=SC2086 # lists of paths and needs
+run_step() {
+    is_selected "$1" || return 0
+    key=$(fingerprint "$4" $3) || exit
+    if [ -z "${AGAIN:-}" ] && [ -e "$records/$1/$key" ]; then
+        echo "== $1: has passed for these sources"
+        return 0
+    fi
+    rm -f "$records/$1/$key"
+    prepare $2 || { note "$1" "$(date +%s)" FAILED && return 0; }
+    skips_before=$(skips)
+    timed "$1" in_subshell "$4" || return 0
+    [ "$(skips)" = "$skips_before" ] || return 0
+    if [ "$(fingerprint "$4" $3)" != "$key" ]; then
+        echo "test-full: the sources of $1 changed while it ran, so it will run again"
+        return 0
+    fi
+    mkdir -p "$records/$1"
+    echo "$(($(date +%s) - timed_began)) $(date +%F)" >"$records/$1/$key"
+}
+
+in_subshell() (eval "$1")
+
+compiler=$(rustc --version) || exit
+names='' prepared='' unprepared=''
+# shellcheck source=scripts/full-steps.sh
+. scripts/full-steps.sh || exit
+if [ "${STEPS:-}" = list ]; then
+    check() { list_step "$@"; }
+else
+    check() { name_step "$@"; }
+    steps
+    # shellcheck disable=SC2086 # a list of names
+    check_selection $names
+    check() { run_step "$@"; }
+fi
+steps
 exit 0

@@ -3,16 +3,15 @@
 # With --install it first installs what the tests need.
 set -eu
 cd "$(dirname "$0")/.."
-if [ "${1:-}" = --install ]; then
-    installing=$(date +%s)
-    scripts/prerequisites.sh test
-fi
 # shellcheck source=scripts/steps.sh
 . scripts/steps.sh
-if [ -n "${installing:-}" ]; then
-    began=$installing
-    note prerequisites "$installing" ok
+check_selection format build clippy tests
+if [ "${1:-}" = --install ]; then
+    timed prerequisites scripts/prerequisites.sh test
+    find_tools
 fi
+# See rustc.sh.
+export GEMEL_BUILD_ONCE=1
 
 # Each change under crates/ tries new simulator seeds, and the same ones on every run. They stay below the seeds' flag bits.
 tree=$(git rev-parse --verify --quiet HEAD:crates 2>/dev/null || echo 0)
@@ -31,7 +30,7 @@ run_tests() {
 
 step format cargo fmt --all --check
 step build build_tests
-# The tests mostly wait, so clippy runs in parallel on the idle processor time. It also checks the library's released shapes.
-step clippy idle cargo clippy --quiet --locked --workspace --all-targets --all-features -- -D warnings &
+# Clippy takes the processor time that waiting tests leave. It also checks the library's released shapes.
+step clippy idle env CARGO_INCREMENTAL=0 cargo clippy --quiet --locked --workspace --all-targets --all-features -- -D warnings &
 step tests run_tests || true
 wait

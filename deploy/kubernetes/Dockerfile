@@ -5,7 +5,7 @@ WORKDIR /source
 COPY . .
 # For `--version`: --build-arg GEMEL_COMMIT=$(git rev-parse --short=12 HEAD)
 ARG GEMEL_COMMIT
-RUN CARGO_PROFILE_RELEASE_LTO=false cargo build --release --locked -p gemel-csi && strip target/release/gemel-csi
+RUN cargo build --release --locked -p gemel-csi && strip target/release/gemel-csi
 
 # Newer tools would create file systems that the kernels of older nodes cannot mount.
 FROM debian:bookworm-slim

@@ -1,4 +1,4 @@
-//! Tests of the project as a whole: its structure, its library, its documents, its messages and the set-up scripts.
+//! Tests of the project as a whole: its structure, its library, its documents, its messages and its scripts.
 
 #![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
 
@@ -8,4 +8,5 @@ mod layering;
 mod library;
 mod messages;
 mod setup_scripts;
+mod step_scripts;
 mod store_layers;

@@ -1,0 +1,110 @@
+# shellcheck shell=sh
+# The steps of `make test-full`, for test-full.sh. Each takes at most 25 minutes on two slow cores, without its preparations.
+#
+#   check NAME NEEDS SOURCES COMMAND
+#
+# NEEDS names functions `prepare_*`. SOURCES has every path whose change could change the result.
+
+# shellcheck source=scripts/release.sh
+. scripts/release.sh
+
+prepare_deny() { scripts/prerequisites.sh deny; }
+prepare_python() { scripts/prerequisites.sh python; }
+prepare_tools() { scripts/prerequisites.sh full && scripts/prerequisites.sh api && scripts/platform-tools.sh; }
+prepare_tests() { scripts/prerequisites.sh test && cargo test --locked --workspace --no-run; }
+prepare_simulators() { scripts/sim.sh --build; }
+prepare_cost() { scripts/prerequisites.sh cost && scripts/cost.sh --build; }
+prepare_programs() { scripts/build-release.sh; }
+prepare_packages() { scripts/prerequisites.sh deb && scripts/deb.sh; }
+
+seeds=${SEEDS:-400} site_minutes=${SITE_MINUTES:-10} soak_minutes=${SOAK_MINUTES:-2}
+# These would narrow a step without changing its record.
+unset SEEDS SEED FIRST WORLD MUTANT CASES UPDATE PREVIOUS PREVIOUS_PROGRAMS PROFILE_DIR SITE_MINUTES SOAK_MINUTES MAKEFLAGS
+
+make="make --no-print-directory"
+nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
+ignored="$nextest --run-ignored only -E"
+
+build="Cargo.toml Cargo.lock .cargo .config scripts/rustc.sh locales proto"
+rust="$build crates src tests benches"
+store_sim="$build $(crates store-sim)" || return
+cluster_sim="$build $(crates cluster-sim)" || return
+parts="$build $(crates mirror scsi cluster map-model mirror-stream disk)" || return
+model="$build $(crates protocol-model)" || return
+programs="$build src deploy $(crates daemon setup witness csi)" || return
+system="$programs tests docs/manual/hosts.md scripts/linux-host.sh scripts/platform-tools.sh $(crates harness counterparts load)" || return
+packages="$programs scripts docs/manual tests/support"
+
+lint_python() {
+    PATH=$PWD/target/tools/python-lint/bin:$PATH
+    others="scripts/bill_of_materials.py deploy/ansible/roles/gemel/library"
+    ruff="--no-cache --config scripts/shapes/pyproject.toml"
+    # shellcheck disable=SC2086 # lists of arguments
+    ruff format --check $ruff $others && ruff check $ruff $others &&
+        mypy --strict --ignore-missing-imports --cache-dir target/tmp/mypy $others &&
+        rm -rf target/tmp/ansible && cp -R deploy/ansible target/tmp &&
+        (cd target/tmp/ansible && ansible-lint --offline --project-dir . site.yml roles) &&
+        cd scripts/shapes && ruff format --check --no-cache && ruff check --no-cache && mypy --cache-dir ../../target/tmp/mypy .
+}
+
+steps() {
+    check deny deny "deny.toml Cargo.lock *Cargo.toml" "cargo deny --log-level error --workspace check licenses bans sources"
+    # New advisories appear for the same sources.
+    check advisories deny "deny.toml Cargo.lock scripts/advisories.sh" "scripts/advisories.sh # $(date +%F)"
+    check python python "scripts/bill_of_materials.py scripts/shapes deploy/ansible" lint_python
+    # Two crates are empty outside their tests.
+    check rustdoc "" "$rust" "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --locked --workspace --lib \
+        --no-deps --document-private-items --keep-going --exclude gemel-cluster-sim --exclude gemel-protocol-model"
+    check compat "" "$rust scripts/compat.sh scripts/release.sh" scripts/compat.sh
+    check shapes "" "$rust scripts/shapes scripts/release.sh" "python3 -B scripts/shapes exceptions && python3 -B scripts/shapes additions"
+
+    # Each search goes on until it has reached every rare path and pair of features. A seed of a cluster takes several times as
+    # long as one of a store.
+    search="scripts/sim.sh scripts/sim-profile.toml"
+    check sim-store simulators "$store_sim $search" "COVERAGE=1 $make sim WORLD=store SEEDS=$seeds"
+    for world in cluster replication; do
+        check sim-$world simulators "$cluster_sim $search" "COVERAGE=1 $make sim WORLD=$world SEEDS=$((seeds * 3 / 10))"
+    done
+    check sim-parts tests "$parts" \
+        "SEEDS=$((seeds / 4)) $nextest -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'"
+    mutants='test(/every_.*_is_(found|caught)/)'
+    check mutants-store tests "$store_sim" "$ignored 'package(gemel-store-sim) & $mutants'"
+    check mutants-cluster tests "$cluster_sim" "$ignored 'package(gemel-cluster-sim) & $mutants'"
+    check mutants-parts tests "$parts $model" "$ignored '$mutants - package(/-sim\$/)'"
+    check model tests "$model" "$ignored 'package(gemel-protocol-model) - $mutants'"
+    # The last exclusion is the child process of another test.
+    check long-tests tests "$parts $store_sim $cluster_sim" \
+        "$ignored 'not (binary(system) | binary(walks) | package(gemel-protocol-model) | $mutants | test(holds_a_disk_for_another_test))'"
+    check cost cost "$programs scripts/cost.sh $(crates cost)" "$make cost"
+
+    # The steps `soak` and `upgrade` run these. Each group adds its own, and the last one takes the rest.
+    taken='test(/is_only_slow|^pair_soak::|older_release/)'
+    system_group pair '^(pair_(crashes|links|reservations|slow_link)|mixed_versions|quorum_processes|cluster_setup)::'
+    system_group disks '^(pair_disks|disk_healing|double_parity|compression|power_cuts)::'
+    system_group interfaces '^(api|browser_hosts|conformance|conformance_pair|directory)::'
+    system_group linux-host '^pair_linux_(host|nvme)::'
+    system_group linux-luns '^pair_linux_luns::'
+    system_group linux-initiator '^pair_linux_initiator::'
+    system_group platforms '^(pair_linux_kubelet|platform_disaster)::'
+    system_group other .
+    check site "tests tools" "$system $(crates site)" "SITE_MINUTES=$site_minutes $ignored 'binary(walks)'"
+    check failovers tests "$system" "$make failovers FAILOVERS=30"
+    check soak tests "$system" "$make soak MINUTES=$soak_minutes"
+    for previous in $releases; do
+        check "upgrade-$(echo "$previous" | cut -c 1-7)" tests "$system scripts/upgrade.sh scripts/previous-profile.toml" \
+            "$make upgrade PREVIOUS=$previous"
+    done
+
+    check release programs "$packages" "$make release"
+    check packages "programs packages" "$packages" "scripts/check-deb.sh && scripts/try-deb.sh && scripts/try-demo.sh target/deb/*.deb"
+    check zabbix "programs packages" "$packages" scripts/try-zabbix.sh
+    for protocol in iscsi nvme; do
+        check acceptance-$protocol "programs packages tools" "$packages" "scripts/acceptance.sh $protocol"
+    done
+}
+
+# system_group NAME PATTERN: the long system tests that match, and that no earlier step has taken.
+system_group() {
+    check "system-$1" "tests tools" "$system" "$ignored 'binary(system) & test(/$2/) - ($taken)'"
+    taken="$taken | test(/$2/)"
+}
