@@ -1,6 +1,7 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Cargo compiles the workspace's crates through this script (.cargo/config.toml). In the `dev` profile it sets what a profile
-# cannot: flags for single targets, and for single runs of cargo. CONTRIBUTING.md gives the gains.
+# cannot: flags for single targets, and for single runs of cargo. CONTRIBUTING.md has the reasons.
+# It needs bash, because dash drops variables such as CARGO_BIN_EXE_gemel-witness.
 case "$*" in *"/debug/deps"*) ;; *) exec "$@" ;; esac
 
 # A build that is not repeated after small changes takes less time in one piece. Cargo does not see the difference, so this
