@@ -13,6 +13,7 @@ use crate::cluster::raft::log::Medium;
 use crate::cluster::raft::member::Member;
 use crate::cluster::raft::{Leadership, MemberId, Voters};
 use crate::cluster::state::{Command, ControlState, Outcome, Rejection};
+use crate::convert::channels::relayed;
 use crate::convert::{adapt, convert, counterparts, wraps};
 use crate::message::ToMessage;
 use crate::peer::quorum::{LeaseView, QuorumError, QuorumSetup};
@@ -190,7 +191,10 @@ impl QuorumHandle {
     }
 
     pub async fn apply(&self, command: Command) -> Result<Outcome, ProposalError> {
-        self.0.apply(convert(command)).await.map_err(convert)
+        let outcome = self.0.apply(convert(command)).await;
+        // The caller's receivers show the new state when this returns.
+        relayed().await;
+        outcome.map_err(convert)
     }
 
     #[must_use]
@@ -219,7 +223,9 @@ impl QuorumHandle {
     }
 
     pub async fn state_becomes(&self, timeout: Duration, is_wanted: impl Fn(&ControlState) -> bool) -> bool {
-        self.0.state_becomes(timeout, |state| is_wanted(&ControlState::of(state))).await
+        let has_become = self.0.state_becomes(timeout, |state| is_wanted(&ControlState::of(state))).await;
+        relayed().await;
+        has_become
     }
 
     pub async fn status_becomes(&self, timeout: Duration, is_wanted: impl Fn(&QuorumStatus) -> bool) -> bool {

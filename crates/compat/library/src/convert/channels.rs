@@ -73,6 +73,12 @@ where
     }
 }
 
+/// Waits until the relays have passed on what was sent before the call.
+pub(crate) async fn relayed() {
+    // Their thread runs tasks in the order in which they were woken.
+    drop(RELAYS.spawn(async {}).await);
+}
+
 async fn unless<T>(closed: impl Future<Output = ()>, work: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
