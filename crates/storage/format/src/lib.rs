@@ -17,4 +17,5 @@ pub mod pages;
 pub mod root;
 pub mod runs;
 pub mod shape;
+pub mod shared;
 pub mod stripe;

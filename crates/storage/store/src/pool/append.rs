@@ -219,7 +219,9 @@ impl Store {
                 BlockWrite::Shared { address, blocks } => {
                     let found = self.parts().sharing.found(&blocks);
                     let found = found.ok_or(StoreError::NotShared(blocks.source))?;
-                    for (entry, payload) in found.log_entries(volume, address, version) {
+                    for (entry, payload) in
+                        gemel_format::shared::log_entries(&found.runs, volume, address, version)
+                    {
                         let count = if let Content::Shared { blocks, .. } = entry.content {
                             u64::from(blocks)
                         } else {

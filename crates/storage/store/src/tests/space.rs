@@ -412,7 +412,8 @@ fn a_copy_whose_record_is_lost_keeps_nothing_else_from_being_read() {
     let found = pool.block_on(pool.store.parts().sharing.find(VOLUME, BlockAddress(0), 64, |_| false));
     let found = found.unwrap().unwrap();
     let version = pool.next_version();
-    let (_, record) = found.log_entries(OTHER, BlockAddress(0), version).remove(0);
+    let (_, record) =
+        gemel_format::shared::log_entries(&found.runs, OTHER, BlockAddress(0), version).remove(0);
     let copy = vec![BlockWrite::Shared { address: BlockAddress(0), blocks: found.blocks }];
     pool.block_on(pool.store.append(OTHER, version, copy)).unwrap();
     drop(found);

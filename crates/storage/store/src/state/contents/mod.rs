@@ -13,12 +13,12 @@ use gemel_array::{Location, SegmentIndex};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::backlog::Backlog;
 use gemel_format::batch::{Content, Entry};
+use gemel_format::shared;
 use gemel_map::lsm::{LsmMap, TreeOptions};
 use gemel_map::snapshots::Snapshots;
 use gemel_map::volume_map::{Summed, VolumeMap};
 use gemel_map::{KeyedSince, MapEntry, MapExtent, MapValue, View, savings};
 
-use crate::state::copies;
 use crate::state::map::StoreMap;
 use crate::state::segments::{SegmentTable, SharedRange};
 use crate::state::tables::PoolTables;
@@ -250,7 +250,7 @@ impl Contents {
         let is_within = |extents: &Vec<MapExtent>| {
             extents.iter().all(|extent| extent.place.segment().index() < segments.count())
         };
-        let extents = record.and_then(|record| copies::extents(record, blocks, version)).filter(is_within);
+        let extents = record.and_then(|record| shared::extents(record, blocks, version)).filter(is_within);
         let (snapshots, mut next) = (state.snapshots.versions(), address);
         let Some(extents) = extents else {
             let lost = MapEntry { version, value: MapValue::Lost };
