@@ -5,6 +5,8 @@ use gemel_library::cluster::state::{Command, ControlState};
 
 const COMMANDS: &str = include_str!("../../../../cluster/cluster/src/state/fixtures/commands-22.json");
 const STATE: &[u8] = include_bytes!("../../../../cluster/cluster/src/state/fixtures/state-22.json");
+const WITH_VOLUMES: &[u8] =
+    include_bytes!("../../../../cluster/cluster/src/state/fixtures/state-22-upgraded.json");
 
 #[test]
 fn a_log_with_newer_commands_passes_through_the_released_types() {
@@ -24,7 +26,7 @@ fn a_log_with_newer_commands_passes_through_the_released_types() {
 
 #[test]
 fn records_follow_the_commands() {
-    let mut state = ControlState::decode(STATE).unwrap();
+    let mut state = ControlState::decode(WITH_VOLUMES).unwrap();
     let before = state.live_volumes().next().unwrap().clone();
     assert_eq!(
         serde_json::from_str::<VolumeRecord>(&serde_json::to_string(&before).unwrap()).unwrap(),

@@ -36,6 +36,7 @@ fn a_pair_that_is_wrongly_declared_impossible_fails_a_search() {
 #[test]
 fn the_deep_checks_require_coverage_with_any_number_of_seeds() {
     let script =
-        std::fs::read_to_string(gemel_test_support::sources::root().join("scripts/test-full.sh")).unwrap();
-    assert!(script.contains("step sim idle env COVERAGE=1 "));
+        std::fs::read_to_string(gemel_test_support::sources::root().join("scripts/full-steps.sh")).unwrap();
+    let searches = Vec::from_iter(script.lines().filter(|line| line.contains("$make sim ")));
+    assert!(!searches.is_empty() && searches.iter().all(|line| line.contains("COVERAGE=1 ")), "{searches:?}");
 }
