@@ -56,10 +56,10 @@ macro_rules! counterparts {
         $crate::convert::counterparts!(@$kind $Released => $Product, $members);
         $crate::convert::counterparts!(@$kind $Product => $Released, $members);
     };
-    (@struct $From:ty => $To:ty, { $($(#[$cfg:meta])? $field:ident),* $(,)? } $(, $added:ident: $fixed:expr)*) => {
+    (@struct $From:ty => $To:ty, { $($field:ident),* $(,)? }) => {
         $crate::convert::adapt!(|value: $From| -> $To {
             type To = $To;
-            To { $($added: $fixed,)* $($(#[$cfg])? $field: $crate::convert::convert(value.$field)),* }
+            To { $($field: $crate::convert::convert(value.$field)),* }
         });
     };
     (@enum $From:ty => $To:ty, { $($Variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?),* $(,)? }) => {

@@ -35,23 +35,24 @@ macro_rules! commands {
         pub enum Command {
             $($Variant { $($field: $Field),* },)*
             Replicate(ReplicationCommand),
-            /// A newer command, read from a log or on its way through a caller's code.
+            /// A newer command, read from a log or on its way through a caller's code. Releases had a hidden
+            /// variant of this name, so the library gains none.
             #[doc(hidden)]
-            Internal(Product),
+            Defer(Product),
         }
 
         adapt!(|command: Command| -> Product {
             match command {
                 $(Command::$Variant { $($field),* } => Product::$Variant { $($field),* },)*
                 Command::Replicate(command) => Product::Replicate(command),
-                Command::Internal(command) => command,
+                Command::Defer(command) => command,
             }
         });
         adapt!(|command: Product| -> Command {
             match command {
                 $(Product::$Variant { $($field),* } => Command::$Variant { $($field),* },)*
                 Product::Replicate(command) => Command::Replicate(command),
-                newer => Command::Internal(newer),
+                newer => Command::Defer(newer),
             }
         });
     };
