@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# The steps of `make test-full`, for test-full.sh. Each takes at most 25 minutes on two slow cores, without its preparations.
+# The steps of `make test-full`, for test-full.sh. Split one that takes over 25 minutes, without its preparations.
 #
 #   check NAME NEEDS SOURCES COMMAND
 #
@@ -20,6 +20,7 @@ prepare_packages() { scripts/prerequisites.sh deb && scripts/deb.sh; }
 seeds=${SEEDS:-400} site_minutes=${SITE_MINUTES:-10} soak_minutes=${SOAK_MINUTES:-2}
 # These would narrow a step without changing its record.
 unset SEEDS SEED FIRST WORLD MUTANT CASES UPDATE PREVIOUS PREVIOUS_PROGRAMS PROFILE_DIR SITE_MINUTES SOAK_MINUTES MAKEFLAGS
+unset GEMEL_TEST_SETUP
 
 make="make --no-print-directory"
 nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
@@ -51,7 +52,7 @@ steps() {
     check deny deny "deny.toml Cargo.lock *Cargo.toml" "cargo deny --log-level error --workspace check licenses bans sources"
     # New advisories appear for the same sources.
     check advisories deny "deny.toml Cargo.lock scripts/advisories.sh" "scripts/advisories.sh # $(date +%F)"
-    check python python "scripts/bill_of_materials.py scripts/shapes deploy/ansible" lint_python
+    check python python "scripts/bill_of_materials.py scripts/shapes scripts/full-steps.sh deploy/ansible" lint_python
     # Two crates are empty outside their tests.
     check rustdoc "" "$rust" "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --locked --workspace --lib \
         --no-deps --document-private-items --keep-going --exclude gemel-cluster-sim --exclude gemel-protocol-model"
