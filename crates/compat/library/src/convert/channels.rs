@@ -63,7 +63,14 @@ where
     B: Send + Sync + 'static,
 {
     fn adapt(mut self) -> watch::Receiver<B> {
-        let (to, receiver) = watch::channel(self.borrow().clone().adapt());
+        let (first, is_unseen) = {
+            let first = self.borrow_and_update();
+            (first.clone(), first.has_changed())
+        };
+        let (to, mut receiver) = watch::channel(first.adapt());
+        if is_unseen {
+            receiver.mark_changed();
+        }
         RELAYS.spawn(async move {
             while let Some(Ok(())) = unless(to.closed(), self.changed()).await {
                 to.send_replace(self.borrow_and_update().clone().adapt());

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use super::command::Command;
 use super::record::VolumeRecord;
@@ -234,10 +234,34 @@ impl ControlState {
     }
 
     fn records(&self) -> &BTreeMap<VolumeId, Arc<VolumeRecord>> {
-        let entry = |record: &ProductRecord| (record.id, Arc::new(VolumeRecord::of(record)));
-        self.records.get_or_init(|| self.product.volumes().map(entry).collect())
+        self.records.get_or_init(|| {
+            let mut converted = CONVERTED.lock().unwrap_or_else(PoisonError::into_inner);
+            self.product.shared_volumes().map(|record| (record.id, converted.get(record))).collect()
+        })
     }
 }
+
+/// The released form of each of the product's records, so that an unchanged record is the same `Arc` in later states.
+struct Converted {
+    /// By address. The weak reference keeps it from being used again, and makes a record move when it changes.
+    records: BTreeMap<usize, (Weak<ProductRecord>, Arc<VolumeRecord>)>,
+    /// The number of entries at which those of dropped records are removed.
+    max_records: usize,
+}
+
+impl Converted {
+    fn get(&mut self, record: &Arc<ProductRecord>) -> Arc<VolumeRecord> {
+        if self.records.len() >= self.max_records {
+            self.records.retain(|_, (product, _)| product.strong_count() > 0);
+            self.max_records = 2 * self.records.len() + 1;
+        }
+        let entry = self.records.entry(Arc::as_ptr(record).addr());
+        entry.or_insert_with(|| (Arc::downgrade(record), Arc::new(VolumeRecord::of(record)))).1.clone()
+    }
+}
+
+/// Shared, because states also arrive from the product's threads, without their predecessors.
+static CONVERTED: Mutex<Converted> = Mutex::new(Converted { records: BTreeMap::new(), max_records: 0 });
 
 impl PartialEq for ControlState {
     fn eq(&self, other: &Self) -> bool {

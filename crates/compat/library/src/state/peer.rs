@@ -15,7 +15,8 @@ use crate::cluster::name::{ClusterName, NodeName};
 use crate::cluster::quorum::SeatKind;
 use crate::cluster::state::ClusterUuid;
 use crate::cluster::state::node::KeyFingerprint;
-use crate::convert::{adapt, convert, forward, stored_as, wraps};
+use crate::convert::channels::relayed;
+use crate::convert::{adapt, convert, forward, stored_as};
 use crate::peer::authority::Authority;
 use crate::peer::backup::BackupError;
 use crate::peer::quorum::QuorumError;
@@ -24,18 +25,23 @@ use crate::peer::tls::{Caller, CallerError, KeysError};
 use gemel_peer::{backup, quorum, tls};
 
 #[derive(Clone)]
-pub struct Keys(tls::Keys);
+pub struct Keys {
+    /// Follows the control state through a relay, and so a moment later.
+    relayed: tls::Keys,
+    known: Option<watch::Receiver<Arc<ControlState>>>,
+}
 
-wraps!(Keys, tls::Keys);
+adapt!(|relayed: tls::Keys| -> Keys { Keys { relayed, known: None } });
+adapt!(|keys: Keys| -> tls::Keys { keys.relayed });
 
 impl Keys {
     pub fn load(directory: &Path, cluster: ClusterUuid) -> Result<Self, KeysError> {
-        tls::Keys::load(directory, cluster).map(Self)
+        tls::Keys::load(directory, cluster).map(convert)
     }
 
     #[must_use]
     pub fn knowing(self, state: watch::Receiver<Arc<ControlState>>) -> Self {
-        Self(self.0.knowing(convert(state)))
+        Self { relayed: self.relayed.knowing(convert(state.clone())), known: Some(state) }
     }
 
     forward! {
@@ -44,6 +50,10 @@ impl Keys {
         fn server(&self) -> ServerTlsConfig;
         fn server_with_guests(&self) -> ServerTlsConfig;
         fn client(&self, member: &NodeName) -> ClientTlsConfig;
+    }
+
+    forward! {
+        current:
         fn caller(&self, certificates: Option<&[CertificateDer<'static>]>) -> Result<Caller, CallerError>;
         fn check_caller(
             &self, certificates: Option<&[CertificateDer<'static>]>, member: &NodeName, kind: SeatKind
@@ -56,18 +66,28 @@ impl Keys {
         kind: SeatKind,
         stream: S,
     ) -> io::Result<client::TlsStream<S>> {
-        self.0.encrypt(member, kind, stream).await
+        relayed().await;
+        self.relayed.encrypt(member, kind, stream).await
     }
 
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
     ) -> io::Result<server::TlsStream<S>> {
-        self.0.accept(stream).await
+        self.relayed.accept(stream).await
     }
 
     pub(crate) fn product(&self) -> &tls::Keys {
-        &self.0
+        &self.relayed
+    }
+
+    /// The product's keys with the present state, so that a revocation holds as soon as it is sent.
+    fn current(&self) -> tls::Keys {
+        let keys = self.relayed.clone();
+        match &self.known {
+            Some(known) => keys.knowing(watch::channel(convert(known.borrow().clone())).1),
+            None => keys,
+        }
     }
 }
 
