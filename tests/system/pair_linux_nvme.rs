@@ -133,12 +133,14 @@ fn a_linux_host_loses_nothing_over_nvme() {
         let restart = || (cluster.spawn(victim), cluster.wait_in_sync(other(victim), VOLUME)).1;
         survive(&format!("node {victim} killed"), &|| cluster.kill(victim), &restart);
     }
+    // Linux does not repeat a read-ahead (flags 0x80700) on the other path, but reads the block again when it is needed. udev
+    // causes one after each stamp, and some are on their way when a node fails.
     host.run(
         "[ ! -e /tmp/ended ]; touch /tmp/enough; until [ -e /tmp/ended ]; do sleep 1; done
          umount /mnt; e2fsck -fn /volume 2>&1; mount /volume /mnt; last=$(tail -n 1 /tmp/written)
          for n in $(seq $last); do yes $n | head -c 8192; done >/tmp/all; cd /mnt; cat $(seq $last) | cmp - /tmp/all
          dd if=/stamps bs=8k skip=1 count=$last iflag=direct 2>/dev/null | cmp - /tmp/all
-         ! dmesg | grep -e 'I/O error' -e 'EXT4-fs error'",
+         ! dmesg | grep -v 'dev nvme[0-9]*c.*(READ) flags 0x[0-9a-f]*80700 ' | grep -e 'I/O error' -e 'EXT4-fs error'",
     );
     cluster.administer("a", &["access", "deny", "stamps", "host:host1"]);
     host.run("while [ -b /stamps ]; do sleep 1; done; echo more >/mnt/more; sync");
