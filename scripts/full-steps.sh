@@ -18,23 +18,36 @@ prepare_programs() { scripts/build-release.sh; }
 prepare_packages() { scripts/prerequisites.sh deb && scripts/deb.sh; }
 
 seeds=${SEEDS:-400} site_minutes=${SITE_MINUTES:-10} soak_minutes=${SOAK_MINUTES:-2}
-# These would narrow a step without changing its record.
-unset SEEDS SEED FIRST WORLD MUTANT CASES UPDATE PREVIOUS PREVIOUS_PROGRAMS PROFILE_DIR SITE_MINUTES SOAK_MINUTES MAKEFLAGS
-unset GEMEL_TEST_SETUP
+# These would change a step without changing its record.
+# shellcheck disable=SC2046 # a list of names
+unset $(env | grep -oE '^(SEED|SITE_|SIM_|NEXTEST_|UPDATE|PREVIOUS)[A-Z_]*')
+unset ACTS AGE_SECONDS ANY_CPU BEFORE BINARIES CASES CLONES COVERAGE DEADLINE FAILOVERS FIRST FUZZ_ROUNDS HISTORY IMAGE LARGE LIVE
+unset MAKEFLAGS MINUTES MUTANT PACED_MINUTES POOL PROFILE_DIR REPLAYS RESCUE_SEEDS ROUNDS SEGMENTS SOAK_MINUTES WORLD
+unset GEMEL_TEST_SETUP GEMEL_TRUST_OLD_CRCS
 
 make="make --no-print-directory"
 nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
 ignored="$nextest --run-ignored only -E"
 
-build="Cargo.toml Cargo.lock .cargo .config scripts/rustc.sh locales proto"
+build="Makefile Cargo.toml Cargo.lock .cargo .config scripts/rustc.sh scripts/run-test.sh locales proto"
 rust="$build crates src tests benches"
 store_sim="$build $(crates store-sim)" || return
 cluster_sim="$build $(crates cluster-sim)" || return
 parts="$build $(crates mirror scsi cluster map-model mirror-stream disk)" || return
 model="$build $(crates protocol-model)" || return
 programs="$build src deploy $(crates daemon setup witness csi)" || return
-system="$programs tests docs/manual/hosts.md scripts/linux-host.sh scripts/platform-tools.sh $(crates harness counterparts load)" || return
-packages="$programs scripts docs/manual tests/support"
+system="$programs tests docs/manual docs/internals/conformance-results.md $(crates harness counterparts load)" || return
+system="$system scripts/prerequisites.sh scripts/linux-host.sh scripts/platform-tools.sh"
+packages="$programs scripts docs tests/support LICENSE *.md"
+
+# `make release` refuses uncommitted changes, unless it is given the programs.
+try_release() {
+    if ! git diff --quiet HEAD; then
+        scripts/build-release.sh gemel-csi || return
+        export PROFILE_DIR=target/release
+    fi
+    $make release
+}
 
 lint_python() {
     PATH=$PWD/target/tools/python-lint/bin:$PATH
@@ -52,7 +65,8 @@ steps() {
     check deny deny "deny.toml Cargo.lock *Cargo.toml" "cargo deny --log-level error --workspace check licenses bans sources"
     # New advisories appear for the same sources.
     check advisories deny "deny.toml Cargo.lock scripts/advisories.sh" "scripts/advisories.sh # $(date +%F)"
-    check python python "scripts/bill_of_materials.py scripts/shapes scripts/full-steps.sh deploy/ansible" lint_python
+    check python python "scripts/bill_of_materials.py scripts/shapes scripts/full-steps.sh scripts/prerequisites.sh deploy/ansible" \
+        lint_python
     # Two crates are empty outside their tests.
     check rustdoc "" "$rust" "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --locked --workspace --lib \
         --no-deps --document-private-items --keep-going --exclude gemel-cluster-sim --exclude gemel-protocol-model"
@@ -96,7 +110,7 @@ steps() {
             "$make upgrade PREVIOUS=$previous"
     done
 
-    check release programs "$packages" "$make release"
+    check release programs "$packages" try_release
     check packages "programs packages" "$packages" "scripts/check-deb.sh && scripts/try-deb.sh && scripts/try-demo.sh target/deb/*.deb"
     check zabbix "programs packages" "$packages" scripts/try-zabbix.sh
     for protocol in iscsi nvme; do

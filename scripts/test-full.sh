@@ -29,11 +29,15 @@ fingerprint() {
     files=$(git -c core.quotePath=false ls-files --cached --others --exclude-standard -- "$@" | LC_ALL=C sort -u |
         while read -r file; do [ ! -f "$file" ] || echo "$file"; done)
     [ -n "$files" ] || { echo "test-full: no file matches: $*" >&2 && return 1; }
-    { echo "$command $compiler $files" && echo "$files" | git hash-object --stdin-paths; } | git hash-object --stdin
+    executables=$(echo "$files" | while read -r file; do [ ! -x "$file" ] || echo "$file"; done)
+    { echo "$command $compiler $files $executables" && echo "$files" | git hash-object --stdin-paths; } | git hash-object --stdin
 }
 
-# prepare NAME...: runs each function `prepare_NAME` once. What it installs or builds may be gone in a later run, so this is not recorded.
+# prepare NAME...: runs each function `prepare_NAME` once, and again after an edit. What it installs or builds may be gone in a later
+# run, so this is not recorded.
 prepare() {
+    all_sources=$(fingerprint "" .) || exit
+    [ "$all_sources" = "$prepared_for" ] || prepared='' unprepared='' prepared_for=$all_sources
     for need in "$@"; do
         case " $unprepared " in *" $need "*) return 1 ;; esac
         case " $prepared " in *" $need "*) continue ;; esac
@@ -92,8 +96,8 @@ run_step() {
 
 in_subshell() (eval "$1")
 
-compiler=$(rustc --version) || exit
-names='' prepared='' unprepared=''
+compiler="$(rustc --version) ${RUSTFLAGS:-}" || exit
+names='' prepared='' unprepared='' prepared_for=''
 # shellcheck source=scripts/full-steps.sh
 . scripts/full-steps.sh || exit
 if [ "${STEPS:-}" = list ]; then

@@ -1,7 +1,8 @@
 //! `scripts/test-full.sh` runs exactly the steps that have not passed for their sources. The real scripts run in a repository
 //! with a small list of steps.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -57,6 +58,22 @@ fn a_step_that_did_not_check_all_its_sources_has_not_passed() {
 }
 
 #[test]
+fn what_was_prepared_before_an_edit_is_prepared_again() {
+    let project = Project::new();
+    project.write("scripts/full-steps.sh", &STEPS.replace("echo a", "echo edited >b/file; echo a"));
+    assert_eq!(project.run(&[("STEPS", "one")]), (0, "tool a tool b".to_owned()));
+}
+
+#[test]
+fn a_step_is_outdated_by_other_permissions_or_compiler_flags() {
+    let project = Project::new();
+    assert_eq!(project.run(&[]), (0, "tool a b two".to_owned()));
+    fs::set_permissions(project.path().join("a/file"), Permissions::from_mode(0o755)).unwrap();
+    assert_eq!(project.states(), "outdated passed outdated");
+    assert_eq!(project.run(&[("STEPS", "one-b"), ("RUSTFLAGS", "--cfg other")]), (0, "tool b".to_owned()));
+}
+
+#[test]
 fn an_unknown_step_is_refused_before_any_runs() {
     assert_eq!(Project::new().run(&[("STEPS", "two on")]), (2, String::new()));
 }
@@ -83,6 +100,7 @@ impl Project {
         for (name, text) in [("a/file", ""), ("b/script", ""), ("scripts/full-steps.sh", STEPS)] {
             project.write(name, text);
         }
+        project.write(".gitignore", "/ran\n/cache\n/target\n");
         for script in ["scripts/test-full.sh", "scripts/steps.sh", "scripts/run-test.sh"] {
             std::os::unix::fs::symlink(root().join(script), project.path().join(script)).unwrap();
         }
