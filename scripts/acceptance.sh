@@ -106,7 +106,8 @@ is_consistent
 
 stage "a dropped table comes back"
 cp "$place/commits" "$place/before-drop"
-sleep 2
+# The time below is rounded down, and the last recovery point before it may be a second older.
+sleep 3
 second_before=$(date -u -d '1 second ago' +%FT%T)
 must sql 'DROP TABLE ledger'
 stop_clients
