@@ -93,6 +93,9 @@ impl Mutant {
             Self::Pair(pair::Mutant::ReadWithoutPermit) | Self::Plan(plan::Mutant::WithoutPermit) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_read_past_the_unit))
             }
+            Self::Cluster(cluster::Mutant::DeposeAtOnce) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_primary_that_seems_dead))
+            }
             Self::Cluster(cluster::Mutant::ForeignEpochTaken) => {
                 Some(|| scenarios::epochs_of_previous_incarnations().map(drop))
             }

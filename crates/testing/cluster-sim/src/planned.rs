@@ -19,7 +19,7 @@ const P: usize = 0;
 const S: usize = 1;
 
 /// Asks `node` to hand the volume over. Returns whether it accepted.
-fn hand_over(cluster: &Cluster, node: usize) -> bool {
+pub(super) fn hand_over(cluster: &Cluster, node: usize) -> bool {
     let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data());
     data.is_some_and(|data| data.node.hand_over(VOLUME, "an administrator requested it".into()))
 }

@@ -3,6 +3,7 @@
 use futures::future::join;
 
 use super::*;
+use crate::planned::hand_over;
 use gemel_base::read_plan::ReadMode;
 use gemel_volume::device::BlockDevice;
 
@@ -431,6 +432,29 @@ pub(crate) async fn a_lease_that_comes_with_the_deposition(cluster: Rc<Cluster>)
 #[test]
 fn a_lease_counts_only_after_the_newest_record_is_applied() {
     scenario(a_lease_that_comes_with_the_deposition);
+}
+
+/// The primary's connections are reset as it is cut off, so the other node misses it before its lease expires.
+pub(crate) async fn a_primary_that_seems_dead(cluster: Rc<Cluster>) {
+    let (one, other) = (host(&cluster, 0), host(&cluster, 1));
+    lead(&cluster, S).await;
+    let is_ready = |node| cluster.in_sync(VOLUME) == 2 && cluster.serves(node, VOLUME);
+    until(&cluster, "both are in sync", || is_ready(P) || is_ready(S) && hand_over(&cluster, S)).await;
+    until(&cluster, "the volume is back", || is_ready(P)).await;
+    pass(&cluster, 30).await;
+    assert!(one.write(P, sectors(0)).await);
+    cluster.set_isolated(P, false, false);
+    cluster.network.close_connections_of(&cluster.incarnation(P).unwrap());
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
+    assert!(!cluster.serves(P, VOLUME), "both nodes serve");
+    assert!(other.write(S, sectors(0)).await);
+    cluster.restore_network();
+    heals(&cluster).await;
+}
+
+#[test]
+fn a_takeover_waits_for_the_lease_of_a_primary_that_seems_dead() {
+    scenario(a_primary_that_seems_dead);
 }
 
 #[test]

@@ -25,8 +25,8 @@ use std::time::Duration;
 
 pub(super) use self::failover::{
     a_late_local_snapshot, a_lease_that_comes_with_the_deposition, a_move_with_a_write_in_flight,
-    a_paused_primary, a_promise_and_a_crash, a_read_of_a_write_in_doubt, a_read_of_a_write_in_flight,
-    a_read_past_the_unit, a_write_while_an_expansion_is_proposed,
+    a_paused_primary, a_primary_that_seems_dead, a_promise_and_a_crash, a_read_of_a_write_in_doubt,
+    a_read_of_a_write_in_flight, a_read_past_the_unit, a_write_while_an_expansion_is_proposed,
 };
 pub(super) use self::groups::a_group_of_both_nodes;
 pub(super) use self::incarnations::{
