@@ -354,7 +354,8 @@ fn a_disk_that_is_only_slow_is_retired_while_a_spare_waits() {
     let process = site.node.process_id().to_string();
     let mut slowing = Command::new("strace");
     slowing.args(["-f", "-qq", "-o", "/dev/null", "-p", &process, "-P", &old]);
-    slowing.args(["-e", "trace=pread64,pwritev", "-e", "inject=pread64,pwritev:delay_enter=250000"]);
+    let calls = "pread64,pwritev,pwritev2";
+    slowing.args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:delay_enter=250000")]);
     let mut slowing = slowing.spawn().unwrap();
     site.wait_within(Duration::from_secs(600), "the disk is retired", |site| site.has_event("disk-retired"));
     site.wait_until_redundant();
