@@ -32,6 +32,7 @@ array-disks-outdated = { $count ->
 array-one-of-two-disks = only half of the pool's disks were found, and they have no record that the others failed, so their data may be stale. Connect the other disks and restart. If those failed while this node was off, run `gemeld accept-pool`
 array-not-last-used-pool = the disks hold pool { $found }, but this node last used pool { $pool }
 array-pool-older-copy = the disks hold an older copy of this node's pool
+array-disk-reinstated = disk { $path } had left the pool and may lack later writes
 
 ## Why a disk is not used
 
@@ -65,18 +66,20 @@ next-failure-these-disks = the pool would go offline if one of these disks faile
 ## Disk replacement
 
 array-slot-in-use = disk { $slot } is in use
-array-rebuild-in-progress = another disk is being rebuilt; wait for the rebuild to finish
+array-rebuild-in-progress = a disk is being rebuilt or replaced; wait until that has finished
 array-replacement-too-small = disk { $path } is too small: it has { $bytes } bytes, and the pool requires { $needed }
 array-replacement-not-blank = disk { $path }: { $reason }; to destroy its contents, use --force
 array-disk-join-failed = the pool went offline, or the disk failed while it was being added
 array-disk-joined = disk { $path } was added to slot { $slot } of the pool. It takes part in new writes, and existing data is being rebuilt onto it
+array-replacement-started = disk { $path } is replacing disk { $slot } ({ $old }), which stays in use until all of its data is copied
+array-replacement-failed = the replacement of disk { $slot } ({ $old }) has stopped, because the new disk { $path } failed: { $reason }. No data is lost. Replace the disk again
 array-disk-rejoined = disk { $path } is back in slot { $slot } of the pool. The writes that it missed are being rebuilt
 array-spare-used = spare disk { $path } replaced disk { $slot }, which is out of service. If it was the only spare, add another one
 array-spare-unusable = spare disk { $path } cannot replace disk { $slot }: { $error }. Replace the disk
 
 ## Expansion
 
-array-expand-degraded = the pool cannot be expanded while a disk is missing, failed or being rebuilt. Replace the disk and wait for the rebuild (see `gemel pool show`). A second parity or fast disks must also wait until a shrink has ended
+array-expand-degraded = the pool cannot be expanded while a disk is missing, failed, being rebuilt or being replaced. Replace the disk and wait for the rebuild (see `gemel pool show`). A second parity or fast disks must also wait until a shrink has ended
 array-expand-too-many-disks = the pool would have { $count } disks, and the maximum is { $max }
 array-expand-fast-disk-count = a fast tier needs 2 to { $max } disks, and this one would have { $count }
 array-expand-nothing-to-add = the disks have no unused space: the smallest, { $path }, has { $bytes } bytes. Enlarge or replace every disk first, or name disks to add
@@ -84,7 +87,7 @@ array-expand-too-often = the fast tier has been enlarged { $max } times, or the 
 array-expand-timed-out = a new disk does not respond. The pool was not changed
 array-expand-interrupted = the pool went offline while it was being expanded. No data is lost. After a restart, `gemel pool show` tells whether it was expanded
 array-shrink-old-format = disks can be removed once all members are upgraded
-array-shrink-degraded = a disk is missing or being rebuilt: restore the pool's redundancy first
+array-shrink-degraded = a disk is missing, being rebuilt or being replaced: wait until all disks are ok
 array-shrink-busy = the pool is still shrinking or gaining parity: wait until `gemel pool show` reports no restriping
 array-shrink-part-of-fast-tier = the fast tier is removed as a whole: name all of its disks
 array-shrink-too-few = the pool needs at least { $min } disks to keep its redundancy

@@ -4,6 +4,7 @@
 
 node-service-ready = node { $node } of cluster { $cluster } is ready
 node-service-stopping = node { $node } is shutting down
+node-restarts-for-pool = node { $node } restarts, because its pool is offline and can be opened again
 node-still-starting = the node is starting: it may be waiting for the other members to accept it
 node-shutting-down = the node is shutting down
 program-not-executable = the program { $program } does not exist, or is not executable

@@ -17,6 +17,7 @@ source-not-a-disk = the source is neither a disk nor a regular file; for iSCSI, 
 source-has-no-identifier = the source reports no identifier, so it could not be told from another disk
 source-geometry-unsupported = the source has { $bytes } bytes in sectors of { $sector }; supported are 1 MiB to 64 TiB, in sectors of 512 or 4096
 source-is-own = the source is a disk of a pool, or part of this node's configuration or state
+disk-is-migration-source = { $path } is the source of volume { $volume }, whose migration has not ended: nothing was changed. Use it once `gemel volume migrate { $volume }` says that it can be unplugged
 source-not-raw = the file is not a raw image: use `gemel volume import`
 source-other-disk = the source is now { $found } with { $found_bytes } bytes, and was { $expected } with { $expected_bytes }
 source-was-written = the source was written after the migration began

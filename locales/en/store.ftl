@@ -15,6 +15,7 @@ recovery-pool-too-small = the pool is too small
 
 store-block-lost = block { $block } of volume { $volume } is unreadable on disk { $slot } and cannot be reconstructed from parity. Only this block is affected. In a pair, it is fetched from the other node. If no node has it, its data is lost and reads of it fail until it is overwritten: restore it from a backup
 store-disk-rebuilt = disk { $slot } is rebuilt; { $next }
+store-disk-replaced = the replacement of disk { $slot } is complete. The old disk { $old } is no longer used and can be removed
 store-rebuild-damage = { $count } { $count ->
         [one] block
        *[other] blocks

@@ -32,6 +32,7 @@ array-disks-outdated = { $count ->
 array-one-of-two-disks = la moitié seulement des disques du pool a été trouvée, et ils n’indiquent aucune panne des autres : leurs données sont peut-être périmées. Brancher les autres disques, puis redémarrer. S’ils sont tombés en panne pendant l’arrêt de ce nœud, lancer `gemeld accept-pool`
 array-not-last-used-pool = les disques contiennent le pool { $found }, mais ce nœud utilisait le pool { $pool }
 array-pool-older-copy = les disques contiennent une copie ancienne du pool de ce nœud
+array-disk-reinstated = le disque { $path } avait quitté le pool, et il peut lui manquer des écritures ultérieures
 
 ## Raisons d’écarter un disque
 
@@ -65,18 +66,20 @@ next-failure-these-disks = le pool passerait hors ligne si l’un de ces disques
 ## Remplacement de disques
 
 array-slot-in-use = le disque { $slot } est en service
-array-rebuild-in-progress = un autre disque est en reconstruction ; attendre qu’elle se termine
+array-rebuild-in-progress = un disque est en reconstruction ou en cours de remplacement ; attendre que cela se termine
 array-replacement-too-small = le disque { $path } est trop petit : il a { $bytes } octets, et le pool en exige { $needed }
 array-replacement-not-blank = disque { $path } : { $reason } ; pour détruire son contenu, utiliser --force
 array-disk-join-failed = le pool est passé hors ligne, ou le disque est tombé en panne pendant son ajout
 array-disk-joined = le disque { $path } a été ajouté à l’emplacement { $slot } du pool. Il reçoit les nouvelles écritures, et les données existantes y sont en cours de reconstruction
+array-replacement-started = le disque { $path } remplace le disque { $slot } ({ $old }), qui reste en service jusqu’à ce que toutes ses données soient copiées
+array-replacement-failed = le remplacement du disque { $slot } ({ $old }) s’est arrêté, car le nouveau disque { $path } est en panne : { $reason }. Aucune donnée n’est perdue. Remplacer de nouveau le disque
 array-disk-rejoined = le disque { $path } est de retour à l’emplacement { $slot } du pool. Les écritures qu’il a manquées sont en cours de reconstruction
 array-spare-used = le disque de secours { $path } a remplacé le disque { $slot }, qui est hors service. Si c’était le seul disque de secours, en ajouter un autre
 array-spare-unusable = le disque de secours { $path } ne peut pas remplacer le disque { $slot } : { $error }. Remplacer le disque
 
 ## Agrandissement
 
-array-expand-degraded = le pool ne peut pas être agrandi tant qu’un disque est absent, en panne ou en reconstruction. Remplacer le disque et attendre la fin de la reconstruction (voir `gemel pool show`). Une seconde parité ou des disques rapides doivent aussi attendre la fin d’une réduction
+array-expand-degraded = le pool ne peut pas être agrandi tant qu’un disque est absent, en panne, en reconstruction ou en cours de remplacement. Remplacer le disque et attendre la fin de la reconstruction (voir `gemel pool show`). Une seconde parité ou des disques rapides doivent aussi attendre la fin d’une réduction
 array-expand-too-many-disks = le pool aurait { $count } disques, et le maximum est de { $max }
 array-expand-fast-disk-count = un niveau rapide demande de 2 à { $max } disques, et celui-ci en aurait { $count }
 array-expand-nothing-to-add = les disques n’ont pas d’espace inutilisé : le plus petit, { $path }, a { $bytes } octets. Agrandir ou remplacer d’abord tous les disques, ou indiquer des disques à ajouter
@@ -84,7 +87,7 @@ array-expand-too-often = le niveau rapide a été agrandi { $max } fois, ou le p
 array-expand-timed-out = un nouveau disque ne répond pas. Le pool n’a pas été modifié
 array-expand-interrupted = le pool est passé hors ligne pendant son agrandissement. Aucune donnée n’est perdue. Après un redémarrage, `gemel pool show` indique s’il a été agrandi
 array-shrink-old-format = des disques peuvent être retirés une fois tous les membres mis à niveau
-array-shrink-degraded = un disque est absent ou en reconstruction : rétablissez d’abord la redondance du pool
+array-shrink-degraded = un disque est absent, en reconstruction ou en cours de remplacement : attendez que tous les disques soient en bon état
 array-shrink-busy = le pool est encore en cours de réduction ou d’ajout de parité : attendez que `gemel pool show` n’indique plus de redistribution
 array-shrink-part-of-fast-tier = le niveau rapide se retire en entier : nommez tous ses disques
 array-shrink-too-few = le pool a besoin d’au moins { $min } disques pour garder sa redondance

@@ -4,6 +4,7 @@
 
 node-service-ready = le nœud { $node } du cluster { $cluster } est prêt
 node-service-stopping = le nœud { $node } s’arrête
+node-restarts-for-pool = le nœud { $node } redémarre, car son pool est hors ligne et peut être rouvert
 node-still-starting = le nœud démarre : il attend peut-être que les autres membres l’acceptent
 node-shutting-down = le nœud s’arrête
 program-not-executable = le programme { $program } n’existe pas ou n’est pas exécutable

@@ -17,6 +17,7 @@ source-not-a-disk = la source n’est ni un disque ni un fichier ordinaire ; pou
 source-has-no-identifier = la source n’indique aucun identifiant ; elle ne pourrait pas être distinguée d’un autre disque
 source-geometry-unsupported = la source a { $bytes } octets en secteurs de { $sector } ; sont pris en charge 1 Mio à 64 Tio, en secteurs de 512 ou 4096
 source-is-own = la source est un disque d’un pool, ou fait partie de la configuration ou de l’état de ce nœud
+disk-is-migration-source = { $path } est la source du volume { $volume }, dont la migration n’est pas terminée : rien n’a été modifié. L’utiliser quand `gemel volume migrate { $volume }` indique qu’elle peut être débranchée
 source-not-raw = le fichier n’est pas une image brute : utilisez `gemel volume import`
 source-other-disk = la source est maintenant { $found } avec { $found_bytes } octets, au lieu de { $expected } avec { $expected_bytes }
 source-was-written = la source a été modifiée après le début de la migration

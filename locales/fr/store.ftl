@@ -15,6 +15,7 @@ recovery-pool-too-small = le pool est trop petit
 
 store-block-lost = le bloc { $block } du volume { $volume } est illisible sur le disque { $slot } et ne peut pas être reconstitué par la parité. Seul ce bloc est touché. Dans une paire, il est récupéré sur l’autre nœud. Si aucun nœud ne l’a, ses données sont perdues et sa lecture échoue jusqu’à ce qu’il soit réécrit : le restaurer depuis une sauvegarde
 store-disk-rebuilt = le disque { $slot } est reconstruit ; { $next }
+store-disk-replaced = le remplacement du disque { $slot } est terminé. L’ancien disque { $old } n’est plus utilisé et peut être retiré
 store-rebuild-damage = { $count } { $count ->
         [one] bloc du segment { $segment } ne peut pas être reconstruit
        *[other] blocs du segment { $segment } ne peuvent pas être reconstruits

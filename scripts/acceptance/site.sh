@@ -89,6 +89,10 @@ END
     on admin env -C /root/ansible ansible-playbook -u root -i third.yml site.yml </dev/null 2>&1 \
         -e '{ansible_become: false, gemel_volumes: {scratch: {access: {"*": {state: abesnt}}}}}' |
         grep -q 'must be present or absent' || fail "a typing error is accepted"
+    for state in absent present; do
+        on admin env -C /root/ansible ansible-playbook -u root -i third.yml site.yml </dev/null 2>&1 \
+            -e "{ansible_become: false, gemel_volumes: {scratch: {state: $state}}}"
+    done | grep -q 'deleted volume scratch is restored' || fail "a deleted volume is not restored"
     must on admin sh -c 'dpkg -i /root/new/*.deb && mkdir -p ~/.config/gemel && scp a:/etc/gemel/admin.pem ~/.config/gemel'
 
     # What is changed by hand goes back, and what is added to the inventory arrives.

@@ -145,8 +145,17 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     let log = std::fs::read(site.file("w", "state").join(gemel_peer::log_file::LOG_NAME)).unwrap();
     assert!(!String::from_utf8_lossy(&log).contains(SECRET), "the witness gets only sealed secrets");
 
-    std::fs::remove_dir_all(&state).and_then(|()| std::fs::rename(single, state)).unwrap();
+    let refusals = |site: &Site| site.log("a").matches("belong to a node of a pair").count();
+    std::fs::remove_dir_all(&state).and_then(|()| std::fs::rename(single, &state)).unwrap();
     site.start("a");
-    wait_until("the single node's state is refused", || site.log("a").contains("is from before"));
+    wait_until("the single node's state is refused", || refusals(&site) > 0);
+    site.kill("a");
+    std::fs::remove_dir_all(&state).unwrap();
+    let before = refusals(&site);
+    site.start("a");
+    wait_until("so is an empty state", || refusals(&site) > before);
     assert!(!run(&site, "a", "volume list").status.success());
+    site.kill("a");
+    let records = gemel_node::state_directory::StateDirectory::open(&state).unwrap();
+    assert!(records.control().unwrap().is_none(), "a single node's state would keep it from joining again");
 }

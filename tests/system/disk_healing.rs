@@ -260,14 +260,20 @@ fn a_working_disk_is_replaced() {
     let mut site = Site::start();
     let mut filled = site.filled(6000);
     let load = site.load();
-    let (old, new) = (site.disk(1), site.new_disk("new.img", DISK_BYTES));
+    // Its path sorts before that of the old disk.
+    let (old, new) = (site.disk(1), site.new_disk("0-new.img", DISK_BYTES));
     let small = site.new_disk("small.img", 100 << 20);
     assert!(site.refusal(&["disk", "replace", "1", &small]).contains("too small"));
     assert_eq!(site.pool()["state"], "ok");
     site.node.administer(&["pool", "rebuild-priority", "low"]);
     let joined = site.ask(&["disk", "replace", &old, &new]);
     assert_eq!((joined["state"].as_str(), joined["slot"].as_u64()), (Some("rebuilding"), Some(1)));
-    assert!(site.refusal(&["disk", "replace", "2", &old]).contains("being rebuilt"));
+    assert_eq!((site.state_of(&old), site.pool()["redundancy"].as_u64()), ("ok".into(), Some(1)));
+    assert!(site.refusal(&["disk", "replace", "2", &small]).contains("--cancel"));
+    site.node.administer(&["disk", "replace", &old, "--cancel"]);
+    assert_eq!((site.state_of(&new), site.pool()["state"].as_str()), ("gone".into(), Some("ok")));
+    assert!(site.refusal(&["disk", "replace", "1", "--cancel"]).contains("is not being replaced"));
+    site.node.administer(&["disk", "replace", &old, &new]);
     site.node.administer(&["pool", "rebuild-priority", "high"]);
     site.wait_until_redundant();
     assert_eq!((site.state_of(&new), site.state_of(&old)), ("ok".into(), "gone".into()));

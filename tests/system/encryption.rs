@@ -261,6 +261,31 @@ fn an_unencrypted_pool_is_encrypted_disk_by_disk() {
 }
 
 #[test]
+fn a_scrub_and_a_shutdown_rewrite_lost_headers() {
+    let mut site = Site::start(true);
+    let wipe = |site: &Site, disk, bytes| {
+        let file = std::fs::File::options().write(true).open(site.node.disk_path(disk)).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, &vec![0; bytes], 0)
+            .and_then(|()| file.sync_all())
+            .unwrap();
+    };
+    // The second MiB has the superblocks.
+    (0..2).for_each(|disk| wipe(&site, disk, 2 << 20));
+    site.node.administer(&["pool", "scrub", "start"]);
+    site.wait_until("the scrub has ended", |site| site.has_event("scrub-finished"));
+    let scrub: Value =
+        serde_json::from_str(&site.node.administer(&["--json", "pool", "scrub", "status"])).unwrap();
+    assert_eq!((scrub["found"].as_u64(), scrub["repaired"].as_u64()), (Some(4), Some(4)));
+    site.node.kill();
+    site.node.restart();
+    (1..3).for_each(|disk| wipe(&site, disk, 1 << 20));
+    site.node.stop();
+    site.node.restart();
+    assert!(site.disks().iter().all(|disk| disk["state"] == "ok"));
+    site.check();
+}
+
+#[test]
 fn an_erased_pool_is_gone() {
     let mut site = Site::start(true);
     let unsure = site.gemeld(&["erase"]).unwrap_err();
@@ -269,9 +294,16 @@ fn an_erased_pool_is_gone() {
     let in_use = site.gemeld(&erase).unwrap_err();
     assert!(in_use.contains("in use"), "{in_use}");
     site.check();
+    // A former member that the configuration does not list has a key too.
+    for name in ["former.img", "new.img"] {
+        let path = site.folder.path().join(name);
+        create(&path, DISK_BYTES, Allocation::Sparse).unwrap();
+        site.node.administer(&["disk", "replace", "1", path.to_str().unwrap()]);
+        site.wait_until("it is replaced", |site| site.disks().len() == 4);
+    }
     site.node.stop();
     let erased = site.gemeld(&erase).unwrap();
-    assert!(erased.contains("4 disks"), "{erased}");
+    assert!(erased.contains("6 disks"), "{erased}");
     let refused = site.gemeld(&[]).unwrap_err();
     assert!(refused.contains("none of the disks belongs to a pool"), "{refused}");
 }

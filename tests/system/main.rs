@@ -97,6 +97,7 @@ mod replication;
 mod rescue;
 mod scale;
 mod sealed_secrets;
+mod second_accident;
 mod server_setups;
 mod snapshots;
 mod support_bundle;

@@ -184,6 +184,31 @@ fn a_write_gets_the_space_of_deleted_volumes_and_purges_no_more_than_it_needs() 
     assert_eq!(fill("third", half - 4), "empty third");
 }
 
+#[test]
+fn overwrites_do_not_purge_a_deleted_volume() {
+    let mut service = Service::new(4);
+    service.disks.iter().for_each(|disk| std::fs::File::create(disk).unwrap().set_len(48 << 20).unwrap());
+    service.format();
+    service.start();
+    let capacity_mib = service.json(&["pool", "show"])[0]["capacity_bytes"].as_u64().unwrap() >> 20;
+    let write = |name: &str, percent| {
+        let (portal, mib) = (SocketAddr::from(([127, 0, 0, 1], service.iscsi)), capacity_mib * percent / 100);
+        assert_eq!(write_mib(portal, &format!("iqn.2026-11.io.gemel:test:{name}"), 0..mib), mib, "{name}");
+    };
+    for (name, percent) in [("db", 60), ("archive", 20)] {
+        service.succeed(&["volume", "create", name, "--size", "1G"]);
+        service.succeed(&["access", "allow", name, "*"]);
+        write(name, percent);
+    }
+    service.succeed(&["volume", "delete", "archive", "--force"]);
+    for _ in 0..3 {
+        service.succeed(&["snapshot", "create", "db@backup"]);
+        service.succeed(&["snapshot", "delete", "db@backup"]);
+        write("db", 60);
+    }
+    service.succeed(&["volume", "undelete", "archive"]);
+}
+
 /// Writes these mebibytes of a volume, each only once. Returns the first that is refused for lack of space, or the end.
 fn write_mib(portal: SocketAddr, target: &str, mut range: Range<u64>) -> u64 {
     let (settings, mut session) = (LoginSettings::normal("iqn.2026-11.io.gemel:host", target), None);

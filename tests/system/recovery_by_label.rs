@@ -117,6 +117,31 @@ fn a_platform_fails_over_and_back_to_its_old_cluster_and_to_a_new_one() {
 }
 
 #[test]
+fn after_a_failback_the_time_at_the_third_site_is_a_gap_and_a_recovered_disk_is_not_retired() {
+    let (campus, third) = paired(&[]);
+    create(&campus, "vm-1-a", 1);
+    run(&campus, "policy add far --window 8h --replicate-to dr --group-by vm");
+    run(&campus, "policy attach far --label platform=pve");
+    wait_for_plan(&third, "ready");
+    let at = |time: &str, clone: &str| campus.gemel(&["volume", "clone", "vm-1-a", clone, "--at", time]);
+    let now = || gemel_rpc::time::show_seconds(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
+    wait_until("the window is open", || at(&now(), "before").status.success());
+    by_label(&third, "promote");
+    third.fill("vm-1-a", &noise(2, 1 << 20));
+    run(&campus, "volume set vm-1-a --label csi.gemel.io/deleted=true");
+    by_label(&campus, "accept --from dr");
+    by_label(&third, "reverse --wait");
+    let before = now();
+    wait_until("a whole second has begun there", || now() != before);
+    let away = now();
+    fail_back(&third, &campus);
+    wait_until("the window goes on", || at(&now(), "after").status.success());
+    assert!(campus.contents("after") == noise(2, 1 << 20));
+    let refused = String::from_utf8(at(&away, "meanwhile").stderr).unwrap();
+    assert!(refused.contains("in use at another site"), "{refused}");
+}
+
+#[test]
 fn a_failback_misses_a_promoted_disk_whose_original_is_deleted() {
     let (campus, third) = paired(&[]);
     create(&campus, "vm-1-a", 1);

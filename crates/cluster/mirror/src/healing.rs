@@ -157,9 +157,22 @@ impl<S: Restore + 'static> Mirror<S> {
         (self.shared.healing.fetched.get(), self.shared.healing.repaired.get())
     }
 
-    /// Fetches a block that the local store cannot read from the replica, and rewrites it locally. Fails if the replica
-    /// lacks the block or cannot be asked.
-    pub(super) async fn fetch_current(&self, address: BlockAddress) -> Result<(), StoreError> {
+    /// Reads blocks one by one, and fetches the unreadable ones from the replica.
+    pub(super) async fn read_healing(
+        &self,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let mut blocks = Vec::new();
+        for offset in 0..count {
+            blocks.extend(self.fetch_current(address.offset(offset)).await?);
+        }
+        self.shared.until_settled(address, count).await.map(|()| blocks)
+    }
+
+    /// Reads a block. If the local store cannot, fetches it from the replica, and rewrites it locally if that is possible. Fails if
+    /// the replica lacks the block or cannot be asked.
+    async fn fetch_current(&self, address: BlockAddress) -> Result<Vec<Bytes>, StoreError> {
         let shared = &self.shared;
         let lost = StoreError::Medium { volume: shared.volume, address };
         for _ in 0..MAX_TRIES {
@@ -167,7 +180,7 @@ impl<S: Restore + 'static> Mirror<S> {
             // The block may have been overwritten or repaired in the meantime.
             match shared.local.read(shared.volume, address, 1).await {
                 Err(StoreError::Medium { .. }) => {}
-                read => return read.map(drop),
+                read => return read,
             }
             if shared.chain.borrow().newest_in(address, 1).is_some() {
                 continue;
@@ -181,7 +194,7 @@ impl<S: Restore + 'static> Mirror<S> {
             shared.send(|stream| ToReplica::Fetch { volume, stream, number, address });
             let Ok(Some(block)) = answer.await else { return Err(lost) };
             let data = AlignedBuf::copy_of(&block).freeze();
-            let writes = vec![BlockWrite::block(address, data)];
+            let writes = vec![BlockWrite::block(address, data.clone())];
             let _prepared = shared.local.prepare(volume, &writes).await;
             if watch.is_changed() {
                 continue;
@@ -190,16 +203,21 @@ impl<S: Restore + 'static> Mirror<S> {
             let version = shared.chain.borrow().last();
             let appended = shared.local.start_append(volume, version, writes);
             drop(watch);
-            match appended {
-                Ok(appended) => appended.await?,
-                // The append needs new space only because the newest snapshot shares the block, so restore it there.
+            let stored = match appended {
+                Ok(appended) => appended.await.map(|()| true),
+                // The append needs new space if a snapshot shares the block, or if it is compressed. Restoring it in place needs none.
                 Err(StoreError::OutOfSpace) => {
-                    let newest = shared.local.newest_snapshot(volume)?;
-                    return self.fetch_at(newest.ok_or(lost)?, address).await;
+                    shared.local.restore(volume, Version::GREATEST, address, data.clone()).await
                 }
-                Err(_) => return Err(lost),
+                Err(error) => Err(error),
+            };
+            match stored {
+                Ok(true) => shared.healing.fetched.set(shared.healing.fetched.get() + 1),
+                Err(error @ StoreError::Offline) => return Err(error),
+                // The block stays listed as damaged, so the repair is tried again.
+                Ok(false) | Err(_) => {}
             }
-            shared.healing.fetched.set(shared.healing.fetched.get() + 1);
+            return Ok(vec![data]);
         }
         Err(lost)
     }
@@ -264,7 +282,9 @@ impl<S: LocalStore + 'static> Mirror<S> {
         for at in views_of(local, volume, address).await.0 {
             is_whole &= self.read_at(volume, at, address, 1).await.is_ok();
         }
-        self.read(volume, address, 1).await.is_ok() && is_whole
+        self.read(volume, address, 1).await.is_ok()
+            && local.read(volume, address, 1).await.is_ok()
+            && is_whole
     }
 }
 

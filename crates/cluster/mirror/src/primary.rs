@@ -341,7 +341,7 @@ impl<S: Restore + 'static> BlockStore for Mirror<S> {
         count: u64,
         mut mode: ReadMode,
     ) -> Result<Fetched, StoreError> {
-        let (shared, mut repairs) = (&self.shared, 0);
+        let shared = &self.shared;
         let is_settled = || {
             shared.chain.borrow().newest_in(address, count).is_none()
                 || read_plan::is(read_plan::Mutant::WriteInFlight)
@@ -355,11 +355,9 @@ impl<S: Restore + 'static> BlockStore for Mirror<S> {
                 Ok(plan) if is_settled() && !self.is_closed() => return Ok(plan),
                 // A plan must not wait for an append, which may need the segments that it pins.
                 Ok(_) => mode = ReadMode::Cached,
-                // Fetch locally unreadable blocks from the replica, each at most once.
                 Err(error) => {
-                    let block = damaged(&error, volume).filter(|_| repairs < count).ok_or(error)?;
-                    Box::pin(self.fetch_current(block)).await?; // boxed: rare
-                    (mode, repairs) = (ReadMode::Stored, repairs + 1);
+                    damaged(&error, volume).ok_or(error)?;
+                    return Box::pin(self.read_healing(address, count)).await.map(Fetched::Data); // boxed: rare
                 }
             }
         }

@@ -12,6 +12,7 @@
 //! - The replica saves the cursor, so a later [`Resync::run`] resumes there, even on another stream or after either
 //!   node has restarted.
 //! - Memory use is bounded by one report, one chunk and the window.
+//! - The work follows the number of changes, not the size of the ranges that were unmapped.
 //! - Hosts wait no longer than it takes to read [`CHUNK_BLOCKS`] or to look up an unmapped range.
 //!
 //! A block that the source cannot read is sent as unreadable, with the checksum of its data. A replica whose
@@ -30,6 +31,7 @@
 
 mod contents;
 mod holes_first;
+mod steps;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -53,7 +55,7 @@ use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
     BlockStore, BlockWrite, ChangedRun, Changes, LocalStore, SnapshotStore, StoreError, overlay_of,
 };
-use gemel_volume::{HOLE_BLOCKS, Volume};
+use gemel_volume::Volume;
 
 /// The resync of a volume's replica, for as long as this node is the volume's primary.
 pub struct Resync<S: BlockStore + 'static, V: BlockStore + 'static = Mirror<S>> {
@@ -407,87 +409,6 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
             self.drain(MAX_COPIES, BlockAddress(at)).await?;
         }
         Ok(at)
-    }
-
-    /// Returns the first block that either node has changed in any view, and how many blocks from there on are known to
-    /// be a hole in the source's current view. A block that is unchanged in that view is unchanged in all the source's
-    /// views.
-    async fn next_difference(
-        &self,
-        blocks: Range<u64>,
-        plan: &Plan,
-    ) -> Result<Option<(u64, u64)>, ResyncError> {
-        let there = plan.there.next_from(blocks.start).filter(|there| *there < blocks.end);
-        let (mut from, end) = (blocks.start, there.unwrap_or(blocks.end));
-        while from < end {
-            let changes = self.resync.changed(plan.stages.common(), BlockAddress(from), 1).await?;
-            match (changes.runs.first(), changes.next) {
-                (Some(first), _) if first.address.0 < end => {
-                    return Ok(Some((first.address.0, if first.is_mapped { 0 } else { first.count })));
-                }
-                (None, Some(next)) => from = next.0,
-                _ => break,
-            }
-        }
-        Ok(there.map(|first| (first, 0)))
-    }
-
-    /// Returns the next range to copy in one step, and its changes in the snapshot views. In a hole, which may span
-    /// terabytes, the range is large if no view has anything else to copy.
-    async fn chunk(
-        &self,
-        blocks: Range<u64>,
-        hole_blocks: u64,
-        plan: &Plan,
-    ) -> Result<(Range<u64>, StageChanges), ResyncError> {
-        let (first, stages) = (blocks.start, &plan.stages);
-        let up_to = |count: u64| blocks.end.min(first.saturating_add(count));
-        let end = up_to(hole_blocks.min(HOLE_BLOCKS)).min(plan.there.next_from(first).unwrap_or(u64::MAX));
-        if let Some(holes) = self.holes(first..end, stages).await? {
-            return Ok(holes);
-        }
-        let end = up_to(CHUNK_BLOCKS);
-        if stages.head() == 0 {
-            return Ok((first..end, StageChanges::default()));
-        }
-        let (history, until) = self.resync.history(stages, first, end - first).await?;
-        Ok((first..until, stages.stage_changes(&history)))
-    }
-
-    /// Returns the leading range in which all changes in the snapshot views are holes, and those holes. `None` unless
-    /// the range is larger than a chunk.
-    async fn holes(
-        &self,
-        mut blocks: Range<u64>,
-        stages: &Stages,
-    ) -> Result<Option<(Range<u64>, StageChanges)>, ResyncError> {
-        let (local, volume, first) =
-            (&self.resync.local, self.resync.volume.id(), BlockAddress(blocks.start));
-        let is_wide = |blocks: &Range<u64>| blocks.end - blocks.start > CHUNK_BLOCKS;
-        let (mut stage_changes, mut view) = (StageChanges::default(), stages.head().checked_sub(1));
-        while let Some((asked, at)) =
-            view.and_then(|view| Some((view, stages.at(view)?))).filter(|_| is_wide(&blocks))
-        {
-            let changes = match local.changed_between(volume, stages.common(), at, first, 1).await {
-                Ok(changes) => changes,
-                // The plan is rebuilt when the changed snapshot list is noticed.
-                Err(StoreError::NoSuchSnapshot { .. }) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            };
-            let Some(run) = changes.runs.first().filter(|run| run.address == first) else {
-                let next = changes.runs.first().map(|run| run.address).or(changes.next);
-                blocks.end = next.map_or(blocks.end, |next| blocks.end.min(next.0));
-                break;
-            };
-            if run.is_mapped {
-                return Ok(None);
-            }
-            let stage = stages.of(run.version).min(asked);
-            blocks.end = blocks.end.min(run.end().0);
-            stage_changes.add(stage, *run);
-            view = stage.checked_sub(1).filter(|_| !mutant::is(Mutant::HistoryUnderHoleSkipped));
-        }
-        Ok(is_wide(&blocks).then_some((blocks, stage_changes)))
     }
 
     /// Copies what differs in `chunk`, stage by stage, and returns the address reached. `here` has the source's changes

@@ -112,6 +112,16 @@ impl StageChanges {
         self.0.values().filter_map(|report| report.next_from(block)).min()
     }
 
+    /// The block before which all changes from `first` on are holes, at most `max_runs` in each stage.
+    pub(super) fn holes_until(&self, first: u64, max_runs: usize) -> u64 {
+        let until = |report: &Report| {
+            let mut runs = report.within(&(first..u64::MAX)).iter().enumerate();
+            runs.find(|(index, run)| run.is_mapped || *index >= max_runs)
+                .map(|(_, run)| run.address.0.max(first))
+        };
+        self.0.values().filter_map(until).min().unwrap_or(u64::MAX)
+    }
+
     /// Number of changed blocks, summed over all stages.
     pub(super) fn count(&self) -> u64 {
         self.0.values().flat_map(|report| &report.0).map(|run| run.count).sum()
@@ -131,6 +141,12 @@ impl Report {
     fn next_from(&self, block: u64) -> Option<u64> {
         let index = self.0.partition_point(|run| run.end().0 <= block);
         self.0.get(index).map(|run| run.address.0.max(block))
+    }
+
+    /// The runs that overlap `blocks`.
+    fn within(&self, blocks: &Range<u64>) -> &[ChangedRun] {
+        let later = &self.0[self.0.partition_point(|run| run.end().0 <= blocks.start)..];
+        &later[..later.partition_point(|run| run.address.0 < blocks.end)]
     }
 
     /// Maximum number of writes needed to copy these changes in `chunk`: one per hole and one per data block.
@@ -166,7 +182,14 @@ impl Report {
         history_sent: &HistorySent,
     ) -> Vec<Range<u64>> {
         let mut wanted: Vec<Range<u64>> = Vec::new();
-        for block in chunk.clone() {
+        // All blocks between two edges are alike.
+        let runs = self.within(chunk).iter().chain(there.within(chunk)).map(|run| run.address.0..run.end().0);
+        let edges = runs.chain(history_sent.0.iter().cloned()).flat_map(|blocks| [blocks.start, blocks.end]);
+        let mut edges =
+            Vec::from_iter(edges.filter(|edge| chunk.contains(edge)).chain([chunk.start, chunk.end]));
+        edges.sort_unstable();
+        edges.dedup();
+        for (block, end) in edges.iter().copied().zip(edges.iter().copied().skip(1)) {
             let (source, target) = (self.at(block), there.at(block));
             let shows_other = |source: &ChangedRun| {
                 target.is_none_or(|target| {
@@ -187,8 +210,8 @@ impl Report {
             };
             match wanted.last_mut() {
                 _ if !differs => {}
-                Some(last) if last.end == block => last.end += 1,
-                _ => wanted.push(block..block + 1),
+                Some(last) if last.end == block => last.end = end,
+                _ => wanted.push(block..end),
             }
         }
         wanted

@@ -41,6 +41,7 @@ use std::time::Duration;
 
 pub use node::{Node, NodeServices};
 pub use replica::{ForceRefused, ReplicaReport, ReplicaState};
+pub use stalls::should_give_way;
 pub use store::{Permit, ServedStore};
 
 use gemel_base::runtime::LocalBoxFuture;

@@ -5,6 +5,21 @@ use std::time::Duration;
 
 use super::Timeouts;
 use gemel_base::runtime::Instant;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::Redundancy;
+
+/// Whether a node whose writes make no progress should report its store as stuck, while its peer is well. That lets the peer take
+/// over, but also ends the reads of the volumes that the peer lacks.
+#[must_use]
+pub fn should_give_way(state: &ControlState, own: &NodeName) -> bool {
+    let served = || {
+        state
+            .live_volumes()
+            .filter(|record| record.redundancy == Redundancy::Mirrored && record.primary == *own)
+    };
+    served().next().is_none() || served().any(|record| record.in_sync.iter().any(|node| node != own))
+}
 
 /// How often the peer's store was stuck recently.
 #[derive(Default)]

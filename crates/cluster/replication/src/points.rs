@@ -72,7 +72,7 @@ impl<S: Site> Replicator<S> {
         };
         let is_stuck = self.site.state(|state| state.replication(id).and_then(is_stuck)) == Some(true);
         let threshold = if is_stuck { Pressure::Short } else { Pressure::Critical };
-        let pressure = self.site.pressure(id).await;
+        let pressure = self.site.pressure(id, Some(threshold)).await;
         if pressure == Pressure::Critical
             && let Some(copy) = self.site.state(|state| awaited_copy(state, id))
         {
@@ -94,6 +94,11 @@ impl<S: Site> Replicator<S> {
         }
         Ok(volume.snapshots().await?.len() < before.len())
     }
+}
+
+/// When the oldest of these cuts was taken. The remote has received it, unless it is the first.
+pub(super) fn oldest_cut_ms(snapshots: &[Snapshot]) -> Option<u64> {
+    snapshots.iter().find(|(_, snapshot)| is_own(CUT, snapshot)).map(|(_, snapshot)| snapshot.taken_unix_ms)
 }
 
 /// The cuts that are neither a base nor being sent.

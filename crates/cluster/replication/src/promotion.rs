@@ -15,6 +15,7 @@ use gemel_cluster::state::replication::{
 };
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
+use gemel_volume::Absence;
 use gemel_volume::snapshot::SnapshotKind;
 
 impl<S: Site> Replicator<S> {
@@ -47,8 +48,12 @@ impl<S: Site> Replicator<S> {
             return Ok(());
         }
         let volume = self.site.volume(id)?;
+        let mut snapshots = points::settled_snapshots(&volume).await?;
+        let (replicated_unix_ms, max_pause_ms) =
+            (points::oldest_cut_ms(&snapshots), own.objective_seconds.saturating_mul(1000));
+        volume.begin_gap(Absence { replicated_unix_ms, max_pause_ms }).await?;
         // Even an unchanged cut is no substitute: it is deleted later, and the remote may not have it.
-        let newest = points::settled_snapshots(&volume).await?.pop();
+        let newest = snapshots.pop();
         let (version, snapshot) = match newest.filter(|_| mutant::is(Mutant::ContentsNotSaved)) {
             Some(newest) => newest,
             None => {

@@ -282,7 +282,7 @@ impl<S: Site> Replicator<S> {
     async fn cut(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
         // The space of snapshots that were just deleted counts as free only after a merge.
         let mut retries = 0..3;
-        while self.site.pressure(record.id).await == Pressure::Critical {
+        while self.site.pressure(record.id, None).await == Pressure::Critical {
             retries
                 .next()
                 .ok_or_else(|| refused(message!("replication-source-full", volume = record.name)))?;

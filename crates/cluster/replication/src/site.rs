@@ -58,7 +58,8 @@ pub trait Site: 'static {
     /// Makes [`Self::room`] reflect all space that has been freed. This reads the pool's whole map.
     async fn recount(&self);
     /// How short of space a volume is. While this is asked regularly, a write that lacks space waits for a few seconds.
-    async fn pressure(&self, id: VolumeId) -> Pressure;
+    /// From the level `acted_on`, the answer rests on counts that are certain.
+    async fn pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure;
     /// The number of ways to reach a remote. Each leads to one of its nodes.
     fn routes(&self, remote: &RemoteName) -> usize;
     /// Opens a link, whose other end is passed to [`crate::Replicator::serve`].
@@ -77,6 +78,8 @@ pub trait SiteVolume {
     async fn drop_snapshot(&self, snapshot: &Snapshot) -> Result<(), Failure>;
     /// See [`gemel_volume::Volume::roll_back`].
     async fn roll_back(&self, to: Version, before: SnapshotRecord) -> Result<(), Failure>;
+    /// See [`gemel_volume::VolumeControl::begin_gap`].
+    async fn begin_gap(&self, absence: gemel_volume::Absence) -> Result<(), Failure>;
     /// See [`gemel_volume::Volume::ranges`].
     async fn ranges(
         &self,

@@ -202,7 +202,11 @@ async fn run_force(client: &mut Client, output: Output, verb: ForceVerb) -> Resu
 
 async fn run_disk(client: &mut Client, output: Output, verb: DiskVerb) -> Result<(), CliError> {
     let (disk, path, force, node) = match verb {
-        DiskVerb::Replace { disk, path, force, node } => (disk, path, force, node),
+        DiskVerb::Replace { path: Some(path), .. } if path.is_empty() => {
+            return Err(CliError::Usage("the path of the new disk is empty".to_owned()));
+        }
+        // A request without a path cancels the replacement.
+        DiskVerb::Replace { disk, path, force, node, .. } => (disk, path.unwrap_or_default(), force, node),
         DiskVerb::Add { path, force, node } => (String::new(), path, force, node),
         DiskVerb::List => {
             return output.list(&client.list_disks(ListDisksRequest {}).await?.get_ref().disks, show::disks);

@@ -10,6 +10,8 @@ pub fn find<'a>(disks: &'a [Disk], wanted: &str, node: Option<&str>) -> Result<&
     let found: Vec<&Disk> = disks.iter().filter(is_it).collect();
     match found.as_slice() {
         [disk] => Ok(disk),
+        // A disk that is to replace a working one has the same slot, and follows it.
+        [old, new] if old.slot.is_some() && (&old.node, old.slot) == (&new.node, new.slot) => Ok(old),
         [] => Err(CliError::Usage(format!("disk {wanted} not found: see `gemel disk list`"))),
         [first, ..] if found.iter().all(|disk| disk.node == first.node) => {
             Err(CliError::Usage(format!("{wanted} matches several disks: specify the disk by its ID")))

@@ -177,6 +177,23 @@ fn disk_buttons(page: &Page, pool: &Pool, disk: &Disk) -> Markup {
         let remove = page.button("change_spare", "console-remove-spare");
         return html! { (remove.hidden("node", &pool.node).hidden("path", &disk.path)) };
     }
+    // A disk that is to replace a working one has the same slot, and is listed second.
+    if pool
+        .disks
+        .iter()
+        .find(|old| old.slot == disk.slot)
+        .is_some_and(|old| old.id != disk.id && disk.slot.is_some())
+    {
+        let cancel = dialog(
+            page,
+            pool,
+            "replace_disk",
+            "console-cancel-replacement-title",
+            "console-cancel-replacement",
+        );
+        let name = if disk.path.is_empty() { &disk.id } else { &disk.path };
+        return html! { (cancel.about(name).hidden("disk", &disk.id)) };
+    }
     let is_out_of_service = matches!(disk.state(), DiskState::Failed | DiskState::Missing);
     // The slot is what the page and the enclosure's list show.
     let slot = disk.slot.map_or_else(|| disk.id.clone(), |slot| slot.to_string());

@@ -133,6 +133,7 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "promote_by_label" => message!("console-done-promote-by-label", label = given("label")),
         "accept_replication" => message!("console-done-accept", volume),
         "fail_disk" => message!("console-done-fail-disk", disk = given("disk")),
+        "replace_disk" if given("path").is_empty() => message!("console-done-cancel-replacement"),
         "replace_disk" => message!("console-done-replace-disk", path),
         "change_spare" if is_set("keep") => message!("console-done-add-spare", path),
         "change_spare" => message!("console-done-remove-spare", path),

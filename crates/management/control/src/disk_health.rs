@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::control::Control;
+use super::control::disks::is_failed_successor;
 use gemel_message::{Message, message};
 use gemel_node::disk_health::behaviour::DiskBehaviour;
 use gemel_node::disk_health::{POLL_INTERVAL, smart};
@@ -72,8 +73,11 @@ fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&
         Some(Health::Failing(reason)) => Some((disk, reason)),
         _ => None,
     };
-    let (spares, members): (Vec<_>, Vec<_>) =
-        pool.disks.iter().partition(|disk| disk.state == DiskState::Spare);
+    let (spares, members): (Vec<_>, Vec<_>) = pool
+        .disks
+        .iter()
+        .filter(|disk| !is_failed_successor(pool, disk))
+        .partition(|disk| disk.state == DiskState::Spare);
     let is_whole = members.iter().all(|disk| disk.state == DiskState::Ok) && !pool.offline;
     // The pool chooses the spare, so all spares must be healthy.
     let has_spare = !spares.is_empty() && spares.into_iter().all(|spare| failing(spare).is_none());

@@ -8,6 +8,7 @@ mod check_config;
 mod features;
 pub mod gateway;
 mod joining;
+mod pool_restart;
 pub mod services;
 pub mod start;
 

@@ -98,7 +98,7 @@ enum Task {
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
         confirm: String,
     },
-    /// Accept an older copy of this node's pool, such as disks restored from a snapshot, or half of its disks. Later writes are lost.
+    /// Accept an older copy of this node's pool, such as disks restored from a snapshot, half of its disks, a disk that has left it, or the pool of a pair on a single node. Later writes are lost.
     AcceptPool {
         /// CLUSTER/NODE, as named in the configuration.
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
@@ -226,6 +226,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let (engine, requests) = EngineHandle::channel();
     let (control_handle, decisions) = ControlHandle::channel();
     let late = DeferredRoutes::default();
+    let had_state = state.control()?.is_some();
     let quorum = start_quorum(&config, &state, &late)?;
     let control = Control::open(
         &config,
@@ -277,6 +278,9 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         () = stop.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
     };
     if let Err(error) = started {
+        if !had_state && error.id() == "pool-belongs-to-pair" {
+            gemel_node::pairing::undo_single_start(&state)?;
+        }
         // A stale pool is refused if it holds a volume's only copy, but the saved control state may be outdated on
         // that.
         if let Some((handle, _)) = quorum.as_ref().filter(|_| had_only_copy)
@@ -322,6 +326,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         () = ended => return Err("the data service has exited; see the log for the reason".into()),
         pool = renewal => Some(Some(pool)),
         () = control.monitor.watch() => Some(None),
+        () = crate::pool_restart::wait_until_due(&control, &config, &events, is_resuming) => Some(None),
         () = control.operation.restart_wanted() => Some(None),
     };
     if renewal.is_none() {

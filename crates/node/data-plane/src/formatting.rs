@@ -3,6 +3,7 @@
 //! Guarantees: existing data is destroyed only with `--force`. In a pair it is easy to assume that the other node has
 //! everything. So the administrator must also confirm the node's name, and must confirm explicitly if the node holds
 //! the only complete copy of a volume.
+#![expect(clippy::disallowed_methods, reason = "the service is stopped")]
 
 use std::fs::File;
 use std::io;
@@ -32,7 +33,15 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
     let state = StateDirectory::open(&config.state_dir)?;
     let saved = state.control()?;
     let known = saved.as_deref().map(ControlState::decode).transpose();
-    let volumes = known.ok().flatten().map_or(0, |known| known.volumes().count());
+    let known = known.ok().flatten();
+    let volumes = known.as_ref().map_or(0, |known| known.volumes().count());
+    let in_pair =
+        || quorum::saved_state(&config.state_dir.join(quorum::NODE_DIRECTORY), &config.node).ok().flatten();
+    if let Some(known) =
+        known.map(std::sync::Arc::new).or_else(|| config.pair.as_ref().and_then(|_| in_pair()))
+    {
+        gemel_source::check_unused(&known, &[&config.pool.disks[..], &config.pool.fast_disks].concat())?;
+    }
     if volumes > 0 && !force {
         return Err(format!(
             "{} lists {volumes} volumes, and formatting destroys their data; delete them first, or use --force",

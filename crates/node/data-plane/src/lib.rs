@@ -2,6 +2,7 @@
 //!
 //! This is the only crate in the programs that combines store, mirror, volumes and SCSI, so their generic code is
 //! compiled once.
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod clock;
 pub mod data;

@@ -2,6 +2,7 @@
 //!
 //! It is logged at startup. It excludes shared ranges of offloaded copies, and what sessions use beyond `iscsi.memory`
 //! when all are busy at once (128 KiB each, and 1 KiB per queued command).
+#![expect(clippy::disallowed_methods, reason = "it reads only files that the kernel keeps in memory")]
 
 use std::fs::read_to_string;
 use std::path::Path;

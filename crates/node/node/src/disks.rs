@@ -30,7 +30,7 @@ pub enum DiskChange {
     Replace {
         /// The disk to replace. Defaults to the one that is out of service.
         disk: Option<String>,
-        /// Path of the new disk.
+        /// Path of the new disk. If it is empty, the replacement whose new disk is `disk` is cancelled.
         path: PathBuf,
         /// Proceed even if the new disk contains data.
         force: bool,

@@ -214,6 +214,10 @@ pub enum Request {
     Compress(Reply<()>),
     /// Report what the pool lacks to have this many bytes free, beyond what compression is about to free.
     Shortage(u64, Reply<u64>),
+    /// Report by how much the counts of used space may be too high. `None` until a recount, which this starts, has ended.
+    Overcount(Reply<Option<u64>>),
+    /// Record that a volume has been in use elsewhere. The versions are the origins of its clones.
+    BeginGap(VolumeId, gemel_volume::Absence, Vec<Version>, Reply<()>),
     /// Report the rollbacks in progress, and pass them the cursors that this state has saved.
     Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
     /// A request for several volumes together.

@@ -87,6 +87,8 @@ pub struct PoolOutlook {
     pub damage: Vec<VolumeDamage>,
     /// The volumes whose map a resync would repair.
     pub damaged_maps: Vec<VolumeId>,
+    /// Whether an administrator has taken the pool offline.
+    pub is_stopped_on_request: bool,
 }
 
 impl PoolOutlook {

@@ -2,6 +2,8 @@
 
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::migration::Phase;
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 
 /// Volume names as a phrase for a message, such as "volumes a, b".
@@ -17,9 +19,21 @@ pub fn list(names: &[String]) -> Message {
 /// A message that lists the volumes whose only up-to-date copy is on `node`, if there are any.
 #[must_use]
 pub fn only_on(state: &ControlState, node: &NodeName) -> Option<Message> {
-    let volumes = state.volumes().filter(|record| record.in_sync.iter().eq([node]));
+    let volumes = state
+        .volumes()
+        .filter(|record| record.in_sync.iter().eq([node]) || furthest_copy(state, record) == Some(node));
     let names: Vec<String> = volumes.map(|record| record.name.to_string()).collect();
     (!names.is_empty()).then(|| message!("node-holds-only-copy", node, volumes = list(&names)))
+}
+
+/// The node that has copied more of the source of a volume's migration than the other. Both count as in sync meanwhile, but the
+/// source may fail.
+#[must_use]
+pub fn furthest_copy<'s>(state: &'s ControlState, record: &VolumeRecord) -> Option<&'s NodeName> {
+    let migration = state.migrations().get(&record.id).filter(|own| own.phase == Phase::Copying)?;
+    let (nodes, copied) =
+        (|| state.nodes().map(|(node, _)| node), |node: &NodeName| migration.position(record, node).block);
+    nodes().find(|node| nodes().any(|other| copied(other) < copied(node)))
 }
 
 /// Maximum number of volumes that a message names.

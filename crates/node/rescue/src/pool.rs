@@ -28,15 +28,16 @@ impl Pool {
     pub(crate) fn open(found: Vec<FoundDisk>, buffers: &BufferPool) -> Option<Self> {
         let record = slots::newest_record(&found)?;
         let disks = slots::assign(&record, found);
-        let disk_in = |slot: Slot| disks.iter().find(|disk| disk.used && disk.slot == slot.0)?.disk.clone();
-        let runtime = Rc::new(InlineRuntime);
-        let mut current = record.clone();
-        for disk in disks.iter().filter(|disk| disk.used && disk.state == DiskState::Stale) {
-            current.disks[usize::from(disk.slot)].member = false;
+        let (mut array, mut opened) = open_store(&record, &disks, false, buffers);
+        // The checkpoint and the log are read from one disk of each slot.
+        let has_all =
+            |opened: &Opened| opened.as_ref().is_ok_and(|(store, _)| !store.salvage().is_log_broken);
+        if !has_all(&opened) && disks.windows(2).any(|pair| pair[1].used && pair[0].slot == pair[1].slot) {
+            let other = open_store(&record, &disks, true, buffers);
+            if has_all(&other.1) || opened.is_err() {
+                (array, opened) = other;
+            }
         }
-        let array = Array::open_read_only(current, disk_in, runtime.clone(), buffers.clone());
-        let options = StoreOptions::default().with_map_memory(MAP_CACHE_BYTES);
-        let opened = complete(Store::open(array.clone(), runtime, options, event::discard()));
         let gaps = gaps(&record, &disks, &array);
         let mut warnings = disk_warnings(&record, &disks);
         let store = match opened {
@@ -70,6 +71,47 @@ impl Pool {
             None => format!("pool {pool} (cluster and node not recorded)"),
         }
     }
+}
+
+type Opened = Result<(Store, RecoveryReport), PoolError>;
+
+/// Opens the store on the best disk of each slot, or on the `second` best where there is one. The others are its fallbacks.
+fn open_store(
+    record: &PoolRecord,
+    disks: &[SlotDisk],
+    second: bool,
+    buffers: &BufferPool,
+) -> (Array, Opened) {
+    let used = |slot: Slot| {
+        let mut used = Vec::from_iter(disks.iter().filter(|disk| disk.used && disk.slot == slot.0));
+        if second && used.len() > 1 {
+            used.swap(0, 1);
+        }
+        used
+    };
+    let (runtime, mut current) = (Rc::new(InlineRuntime), record.clone());
+    for slot in
+        record.all_slots().iter().filter(|slot| used(*slot).first().is_some_and(|disk| !disk.is_member))
+    {
+        current.disks[slot.index()].member = false;
+    }
+    let array = Array::open_read_only(
+        current,
+        |slot| used(slot).first()?.disk.clone(),
+        runtime.clone(),
+        buffers.clone(),
+    );
+    for slot in record.all_slots().iter() {
+        used(slot)
+            .iter()
+            .skip(1)
+            .rev()
+            .filter_map(|other| other.disk.clone())
+            .for_each(|disk| array.add_former_disk(slot, disk));
+    }
+    let options = StoreOptions::default().with_map_memory(MAP_CACHE_BYTES);
+    let opened = complete(Store::open(array.clone(), runtime, options, event::discard()));
+    (array, opened)
 }
 
 /// Describes the slots that may lack part of the log, if parity does not cover them. The end of the log then looks the

@@ -1,7 +1,8 @@
 //! Chooses a disk for each slot of a pool.
 //!
 //! Unlike the service, rescue also uses a stale or truncated disk if the slot has no better one. That is safe because
-//! the store verifies every block, and it saves data that parity alone cannot.
+//! the store verifies every block, and it saves data that parity alone cannot. During a replacement, it uses both
+//! the old disk and the new one.
 
 use std::cmp::Reverse;
 use std::rc::Rc;
@@ -24,10 +25,12 @@ pub(crate) struct SlotDisk {
     pub(crate) slot: u8,
     pub(crate) fast: bool,
     pub(crate) state: DiskState,
-    /// Whether it is read. Each slot has at most one such disk.
+    /// Whether it is read. A slot's second disk is read where parity is not enough.
     pub(crate) used: bool,
     pub(crate) path: Option<String>,
     pub(crate) encrypted: bool,
+    #[serde(skip)]
+    pub(crate) is_member: bool,
     #[serde(skip)]
     pub(crate) disk: Option<Rc<dyn Disk>>,
 }
@@ -39,7 +42,7 @@ pub(crate) enum DiskState {
     Current,
     /// Another disk with the same superblock, which may still have more or less of the log.
     Duplicate,
-    /// It joined the pool, and its rebuild did not finish.
+    /// It joined the pool or was to replace a member, and its rebuild did not finish.
     Rebuilding,
     /// It is shorter than the pool needs.
     Truncated,
@@ -50,11 +53,13 @@ pub(crate) enum DiskState {
 
 /// The pool's newest record. A disk that was being added has the current generation, and must not win with it.
 pub(crate) fn newest_record(disks: &[FoundDisk]) -> Option<PoolRecord> {
-    let records = disks.iter().map(|found| &found.superblock.record);
-    records.max_by_key(|record| (record.generation, Reverse(record.disks.len()))).cloned()
+    let rank = |found: &&Superblock| {
+        (!found.is_of_successor(), found.record.generation, Reverse(found.record.disks.len()))
+    };
+    disks.iter().map(|found| &found.superblock).max_by_key(rank).map(|found| found.record.clone())
 }
 
-/// All disks and empty slots, by slot. The used disk of a slot comes first.
+/// All disks and empty slots, by slot. The best disk of a slot comes first.
 pub(crate) fn assign(record: &PoolRecord, mut disks: Vec<FoundDisk>) -> Vec<SlotDisk> {
     disks.sort_by_key(|found| (state_of(found, record), Reverse(found.superblock.record.generation)));
     let is_fast = |slot| record.layout.tier_of_slot(slot) == Tier::Fast;
@@ -62,14 +67,17 @@ pub(crate) fn assign(record: &PoolRecord, mut disks: Vec<FoundDisk>) -> Vec<Slot
     for found in disks {
         let (slot, state, properties) =
             (found.superblock.slot, state_of(&found, record), found.disk.properties());
-        let is_taken = all.iter().any(|other| other.slot == slot.0);
+        let best = all.iter().find(|other| other.slot == slot.0).map(|best| best.state);
+        let is_taken = best.is_some();
+        let adds_nothing = best == Some(DiskState::Current) && state != DiskState::Rebuilding;
         all.push(SlotDisk {
             slot: slot.0,
             fast: is_fast(slot),
             state: if is_taken && state == DiskState::Current { DiskState::Duplicate } else { state },
-            used: !is_taken && record.all_slots().contains(slot),
+            used: !adds_nothing && record.all_slots().contains(slot),
             path: Some(properties.path.clone()),
             encrypted: properties.is_encrypted,
+            is_member: state != DiskState::Stale && !found.superblock.is_of_successor(),
             disk: Some(found.disk),
         });
     }
@@ -83,6 +91,7 @@ pub(crate) fn assign(record: &PoolRecord, mut disks: Vec<FoundDisk>) -> Vec<Slot
                 used: false,
                 path: None,
                 encrypted: false,
+                is_member: false,
                 disk: None,
             });
         }
@@ -93,9 +102,11 @@ pub(crate) fn assign(record: &PoolRecord, mut disks: Vec<FoundDisk>) -> Vec<Slot
 
 fn state_of(FoundDisk { disk, superblock }: &FoundDisk, record: &PoolRecord) -> DiskState {
     let slot = superblock.slot;
-    let own = superblock.record.disks[slot.index()].uuid;
+    let own = superblock.disk();
     let is_member = record.disks.get(slot.index()).is_some_and(|known| known.uuid == own && known.member);
-    if !is_member || record.outdates(superblock) {
+    if record.successor.is_some_and(|successor| successor.uuid == own && successor.failure.is_none()) {
+        DiskState::Rebuilding
+    } else if !is_member || record.outdates(superblock) {
         DiskState::Stale
     } else if disk.properties().size_bytes < record.needed_bytes(record.layout.tier_of_slot(slot)) {
         DiskState::Truncated

@@ -14,7 +14,8 @@ use crate::Description;
 use crate::disk::{Fault, check_geometry};
 use crate::watcher::was_written;
 use gemel_base::buffer::AlignedBuf;
-use gemel_cluster::state::migration::SourceIdentity;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::migration::{MigrationSettings, SourceIdentity};
 use gemel_message::{Message, message};
 
 pub(crate) struct SourceFile {
@@ -149,6 +150,38 @@ impl SourceFile {
         };
         blocking(run).await.map_err(Fault::Lost)?
     }
+}
+
+/// Refuses to give a pool any of `paths` that is, or overlaps, the source of a migration in progress. This may block.
+pub fn check_unused(state: &ControlState, paths: &[PathBuf]) -> Result<(), Message> {
+    for (id, migration) in state.migrations().iter().filter(|(_, migration)| migration.is_active()) {
+        let taken = paths.iter().find(|path| is_source(path, &migration.settings));
+        if let Some((path, record)) = taken.zip(state.volume_by_id(*id)) {
+            return Err(message!("disk-is-migration-source", path = path.display(), volume = record.name));
+        }
+    }
+    Ok(())
+}
+
+fn is_source(path: &Path, source: &MigrationSettings) -> bool {
+    let with_backing = |path: &Path| {
+        let backing = path.metadata().ok().and_then(|own| attribute(&own, "loop/backing_file"));
+        Vec::from_iter(backing.map(PathBuf::from).into_iter().chain([path.to_owned()]))
+    };
+    let Ok(own) = path.metadata() else { return false };
+    let theirs = Some(Path::new(&source.address)).filter(|address| address.is_absolute()).map(with_backing);
+    let overlaps = |theirs: Metadata| with_backing(path).iter().any(|own| contains(own, &theirs, 0));
+    // The same logical unit may be attached here, under any name. A partition's identifier begins with that of its disk.
+    let is_same_device = |identifier: String| {
+        let is_part = |part: &str, whole: &str| {
+            part.strip_prefix(whole).is_some_and(|rest| rest.is_empty() || rest.starts_with('+'))
+        };
+        let identifier =
+            identifier.strip_prefix("mpath-3").map_or(identifier.clone(), |number| format!("naa.{number}"));
+        is_part(&identifier, &source.identity.identifier) || is_part(&source.identity.identifier, &identifier)
+    };
+    theirs.iter().flatten().filter_map(|theirs| theirs.metadata().ok()).any(overlaps)
+        || device_identifier(&own).is_some_and(is_same_device)
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Message> {

@@ -29,6 +29,7 @@ use gemel_message::{Message, message};
 use gemel_store_api::source::{ForeignDisk, SourceError, SourceFuture};
 
 pub use address::{Address, LunAddress};
+pub use file::check_unused;
 use watcher::{Reply, Request, Watcher};
 
 gemel_message::catalog!("source");

@@ -1,37 +1,29 @@
-//! Column writes, row reads and flushes across the member disks. They tolerate the failures that parity covers.
+//! The open array: its shape, its state, and the store's root.
 
 use std::cell::Cell;
 use std::rc::Rc;
-
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::join_all;
-use futures::stream::FuturesUnordered;
-
-use crate::mutant::{self, Mutant};
 use gemel_base::block_key::BlockKey;
-use gemel_base::buffer::{AlignedBuf, BufferPool};
+use gemel_base::buffer::BufferPool;
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
-use gemel_base::units::BLOCK_SIZE;
-use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
 use gemel_message::{Message, ToMessage, message};
 
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot};
 use super::layout::{Layout, Tier};
 use super::membership::{Membership, OpenDisk};
-
 use super::replacement::Replacement;
 pub use super::status::{DiskState, DiskStatus};
-use super::superblock::{Cause, EXPANSION_FORMAT, FORMAT_VERSION, LogKey, PoolRecord, Uuid};
+use super::superblock::{Cause, FORMAT_VERSION, LogKey, PoolRecord, Uuid};
 
 /// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
 pub struct Array {
     shared: Rc<Shared>,
+    /// Which of a slot's other disks it reads, if it is one of the [`Self::fallbacks`].
+    fallback: Option<u8>,
 }
 
 struct Shared {
@@ -97,7 +89,7 @@ impl Array {
             loop {
                 runtime.sleep(WATCHDOG_PERIOD).await;
                 let Some(shared) = watchdog.upgrade() else { return };
-                Array { shared }.watch_disks();
+                Array { shared, fallback: None }.watch_disks();
             }
         }));
         let keeper = Rc::downgrade(&array.shared);
@@ -106,7 +98,9 @@ impl Array {
             loop {
                 let change = changed.wait();
                 let Some(shared) = keeper.upgrade() else { return };
-                if !(Array { shared }).use_spare().await {
+                let array = Array { shared, fallback: None };
+                if !array.promote_early().await && !array.use_spare().await {
+                    drop(array);
                     change.await;
                 }
             }
@@ -133,7 +127,16 @@ impl Array {
             allowed_format: Cell::new(FORMAT_VERSION),
             is_read_only,
         };
-        Self { shared: Rc::new(shared) }
+        Self { shared: Rc::new(shared), fallback: None }
+    }
+
+    pub(super) fn with_fallback(&self, index: u8) -> Self {
+        Self { shared: self.shared.clone(), fallback: Some(index) }
+    }
+
+    #[inline]
+    pub(super) fn fallback(&self) -> Option<u8> {
+        self.fallback
     }
 
     /// Whether it was opened by [`Array::open_read_only`].
@@ -161,11 +164,6 @@ impl Array {
     /// Sets how long writes wait for an unresponsive disk before it is failed. The default is [`STALL_LIMIT`].
     pub fn set_stall_limit(&self, limit: Duration) {
         self.shared.stall_limit.set(limit);
-    }
-
-    pub(super) async fn write_rows(&self, slot: Slot, segment: SegmentIndex, row: u32, data: Bytes) {
-        let (offset, length) = (self.offset(segment, row), data.len());
-        self.write_column(slot, (offset, length), move || vec![data.clone()]).await;
     }
 
     /// The array's geometry.
@@ -316,6 +314,10 @@ impl Array {
         self.membership().with_record(|record| record.root.clone())
     }
 
+    pub(super) fn note_failed_read(&self) {
+        self.shared.failed_reads.update(|count| count + 1);
+    }
+
     /// The number of reads that a disk has failed or left unanswered.
     #[must_use]
     pub fn failed_reads(&self) -> u64 {
@@ -362,219 +364,6 @@ impl Array {
         self.shared.membership.settled().await
     }
 
-    /// Writes the `length` bytes that `pieces` produces to one disk, if it is in use. An error fails the disk.
-    pub(super) async fn write_column(
-        &self,
-        slot: Slot,
-        (offset, length): (u64, usize),
-        pieces: impl Fn() -> Vec<Bytes> + Clone + Send + 'static,
-    ) {
-        let mut space_waits = None;
-        loop {
-            let Some(disk) = self.shared.membership.disk(slot) else { return };
-            add(&self.shared.counters.writes, 1);
-            add(&self.shared.counters.written_bytes, length as u64);
-            let writing = disk.write_prepared(offset, length, Box::new(pieces.clone()));
-            match self.membership().watched(slot, Operation::Write, writing).await {
-                Some(Err(error))
-                    if error.kind == DiskErrorKind::NoSpace && !mutant::is(Mutant::NoSpaceFailsDisk) =>
-                {
-                    // A full file system is not a disk failure. Once there is space, write the same bytes to the same
-                    // rows, which have not been acknowledged.
-                    self.membership().await_space(slot, offset, &mut space_waits).await;
-                    if self.is_offline() {
-                        return;
-                    }
-                }
-                Some(Err(error)) => return self.membership().disk_error(slot, &error),
-                Some(Ok(())) => return add(&self.membership().watch(slot).written, 1),
-                None => return,
-            }
-        }
-    }
-
-    /// Makes durable all writes that completed before this call. Completes only when every disk has either flushed or
-    /// been durably excluded.
-    pub async fn flush(&self) -> Result<(), ArrayError> {
-        self.flush_where(|_| true).await
-    }
-
-    /// Like [`Array::flush`], but leaves out the disks that have had no write since their last flush.
-    pub async fn flush_written(&self) -> Result<(), ArrayError> {
-        let watch = |slot| self.membership().watch(slot);
-        // In the earlier formats, every stripe is on every disk.
-        let has_all = self.format_version() < EXPANSION_FORMAT;
-        self.flush_where(|slot| has_all || watch(slot).flushed.get() != Some(watch(slot).written.get())).await
-    }
-
-    async fn flush_where(&self, is_needed: impl Fn(Slot) -> bool) -> Result<(), ArrayError> {
-        let mut groups: Vec<(Option<u64>, MemberSet)> = Vec::new();
-        for slot in self.live().iter() {
-            let Some(disk) = self.shared.membership.disk(slot) else { continue };
-            let group = disk.properties().flush_group;
-            match groups.iter_mut().find(|(known, _)| group.is_some() && *known == group) {
-                Some((_, slots)) => *slots = slots.with(slot),
-                None => groups.push((group, MemberSet::EMPTY.with(slot))),
-            }
-        }
-        groups.retain(|(_, slots)| slots.iter().any(&is_needed));
-        if mutant::is(Mutant::FlushOneDisk) {
-            groups.truncate(1);
-        }
-        join_all(groups.into_iter().map(|(_, slots)| self.flush_device(slots))).await;
-        self.shared.membership.settled().await
-    }
-
-    /// Flushes the device that backs `slots`. If the flush fails, all of these disks fail.
-    async fn flush_device(&self, slots: MemberSet) {
-        let Some(first) = slots.iter().next() else { return };
-        let Some(disk) = self.shared.membership.disk(first) else { return };
-        add(&self.shared.counters.flushes, 1);
-        let watches = || slots.iter().map(|slot| self.membership().watch(slot));
-        let covered: smallvec::SmallVec<[u64; 2]> = watches().map(|watch| watch.written.get()).collect();
-        let mut flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
-        if mutant::is(Mutant::RetryFailedFlush) && matches!(flushed, Some(Err(_))) {
-            flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
-        }
-        // If the disk was failed in the meantime, the commit that excludes it flushes the others.
-        match flushed {
-            Some(Err(error)) => slots.iter().for_each(|slot| self.membership().disk_error(slot, &error)),
-            Some(Ok(())) => watches().zip(covered).for_each(|(watch, covered)| {
-                let covered =
-                    if mutant::is(Mutant::FlushCoversLaterWrites) { watch.written.get() } else { covered };
-                watch.flushed.set(watch.flushed.get().max(Some(covered)));
-            }),
-            None => {}
-        }
-    }
-
-    /// Reads `count` rows of one column.
-    pub async fn read_rows(
-        &self,
-        segment: SegmentIndex,
-        slot: Slot,
-        row: u32,
-        count: u32,
-    ) -> Result<AlignedBuf, ArrayError> {
-        let (offset, length) = (self.offset(segment, row), count as usize * BLOCK_SIZE);
-        self.read_with((segment, slot), |disk| disk.read(offset, self.buffers().get(length))).await
-    }
-
-    /// Like [`Array::read_rows`], and runs `inspect` on the thread that did the I/O.
-    pub async fn read_rows_inspected(
-        &self,
-        column: (SegmentIndex, Slot),
-        rows: (u32, u32),
-        inspect: Inspect,
-    ) -> Result<(AlignedBuf, bool), ArrayError> {
-        let (offset, length) = (self.offset(column.0, rows.0), rows.1 as usize * BLOCK_SIZE);
-        self.read_with(column, |disk| disk.read_inspected(offset, self.buffers().get(length), inspect)).await
-    }
-
-    /// The same for several runs of rows, each as its first row and its count. They arrive in one buffer.
-    pub async fn read_rows_gathered(
-        &self,
-        column: (SegmentIndex, Slot),
-        runs: impl Iterator<Item = (u32, u32)>,
-        inspect: Inspect,
-    ) -> Result<(AlignedBuf, bool), ArrayError> {
-        let start = self.offset(column.0, 0);
-        let range = |(row, count)| (start + u64::from(row) * BLOCK_SIZE as u64, count as usize * BLOCK_SIZE);
-        let ranges = runs.map(range).collect();
-        self.read_with(column, |disk| disk.read_gathered(ranges, self.buffers().clone(), inspect)).await
-    }
-
-    /// Reads rows with the operation that `start` issues to the disk that has them.
-    async fn read_with<T>(
-        &self,
-        (segment, slot): (SegmentIndex, Slot),
-        start: impl FnOnce(&dyn Disk) -> DiskFuture<T>,
-    ) -> Result<T, ArrayError> {
-        if self.is_offline() {
-            return Err(ArrayError::Offline);
-        }
-        if self.tier_of_slot(slot) != self.tier_of(segment) {
-            return Err(ArrayError::Unreadable);
-        }
-        let Some(disk) = self.shared.membership.disk(slot).filter(|_| !self.lacks(slot, segment)) else {
-            return self.read_predecessor(slot, segment, start).await;
-        };
-        add(&self.shared.counters.reads, 1);
-        match self.membership().watched(slot, Operation::Read, start(&*disk)).await {
-            Some(Ok(read)) => return Ok(read),
-            Some(Err(error)) => {
-                self.note_read_error(slot);
-                if matches!(error.kind, DiskErrorKind::Gone | DiskErrorKind::Short) {
-                    self.membership().disk_error(slot, &error);
-                }
-            }
-            None => {}
-        }
-        add(&self.shared.failed_reads, 1);
-        Err(ArrayError::Unreadable)
-    }
-
-    /// Whether more disks are completely unreadable than parity covers. Media damage is local; a disk that is
-    /// unreadable everywhere will either recover or be failed. Until then, no data may be declared lost.
-    pub async fn is_silent(&self) -> bool {
-        let geometry = self.geometry();
-        let is_readable = async |slot| {
-            let segments = self.segment_count(self.tier_of_slot(slot));
-            for part in 0..PROBES {
-                let (position, row) = (segments / PROBES * part, geometry.rows / PROBES * part);
-                if self.membership().can_read_block(slot, geometry.offset(SegmentIndex(position), row)).await
-                {
-                    return Some(slot);
-                }
-            }
-            None
-        };
-        // Do not wait for a hung disk if the others are enough.
-        let mut readable = MemberSet::EMPTY;
-        let mut answers: FuturesUnordered<_> =
-            self.membership().fully_rebuilt().iter().map(is_readable).collect();
-        while self.membership().with_record(|record| record.shortfall(readable).is_some()) {
-            match answers.next().await {
-                Some(answer) => readable = answer.into_iter().fold(readable, MemberSet::with),
-                None => return true,
-            }
-        }
-        false
-    }
-
-    /// Writes back rows that were reconstructed and verified. Does nothing if the disk is not in use or is read-only.
-    pub async fn repair_rows(&self, segment: SegmentIndex, slot: Slot, row: u32, data: Bytes) {
-        if !self.is_read_only() && self.shared.membership.disk(slot).is_some() && !self.lacks(slot, segment) {
-            add(&self.membership().watch(slot).repairs, (data.len() / BLOCK_SIZE) as u64);
-            self.write_rows(slot, segment, row, data).await;
-        }
-    }
-
-    /// Counts a corrupt block against its disk, unless that disk is out of service or has yet to receive the segment.
-    pub fn note_corrupt_block(&self, segment: SegmentIndex, slot: Slot) {
-        if self.live().contains(slot) && !self.lacks(slot, segment) {
-            self.note_read_error(slot);
-        }
-    }
-
-    /// Counts a read that returned corrupt data.
-    pub fn note_read_error(&self, slot: Slot) {
-        add(&self.membership().watch(slot).read_errors, 1);
-    }
-
-    /// Discards a segment on all disks of its tier.
-    pub async fn discard_segment(&self, segment: SegmentIndex) {
-        let offset = self.offset(segment, 0);
-        let length = u64::from(self.geometry().rows) * BLOCK_SIZE as u64;
-        let discards =
-            self.live().intersection(self.slots(self.tier_of(segment))).iter().filter_map(|slot| {
-                let disk = self.shared.membership.disk(slot)?;
-                Some(self.membership().watched(slot, Operation::Discard, disk.discard(offset, length)))
-            });
-        // A discard is advisory, so its result is ignored.
-        join_all(discards).await;
-    }
-
     /// The pool of buffers that reads come from.
     #[must_use]
     pub fn buffers(&self) -> &BufferPool {
@@ -582,13 +371,7 @@ impl Array {
     }
 }
 
-fn add(counter: &Cell<u64>, amount: u64) {
-    counter.set(counter.get() + amount);
-}
-
 /// How long writes wait for an unresponsive disk before it is failed. Longer than a hard disk's error recovery (7 s or
 /// more), and shorter than the 30 s after which hosts abort a command.
 pub const STALL_LIMIT: Duration = Duration::from_secs(20);
 const WATCHDOG_PERIOD: Duration = Duration::from_millis(250);
-/// The number of locations probed to decide whether a disk is readable at all.
-const PROBES: u32 = 8;

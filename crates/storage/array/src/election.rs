@@ -16,7 +16,7 @@ use super::layout::Tier;
 use super::membership::OpenDisk;
 use super::redundancy::Parity;
 use super::superblock::{
-    COPY_OFFSETS, Cause, PoolRecord, SUPERBLOCK_BYTES, Superblock, SuperblockError, Uuid,
+    COPY_OFFSETS, Cause, PoolRecord, SUPERBLOCK_BYTES, Successor, Superblock, SuperblockError, Uuid,
 };
 
 /// The findings from opening an array.
@@ -132,20 +132,45 @@ impl Array {
         Self::open_accepting((disks, false), runtime, buffers, events).await
     }
 
-    /// Like [`Array::open`]. With `accepts_half`, it also opens instead of failing with [`OpenError::LoneHalf`].
+    /// Like [`Array::open`]. If it `accepts_older` data, it also opens instead of failing with [`OpenError::LoneHalf`], and takes
+    /// a disk that was excluded or is being rebuilt as a full member if the pool cannot open without it.
     pub async fn open_accepting(
-        (disks, accepts_half): (Vec<Rc<dyn Disk>>, bool),
+        (disks, accepts_older): (Vec<Rc<dyn Disk>>, bool),
         runtime: RuntimeHandle,
         buffers: BufferPool,
         events: EventSink,
     ) -> Result<(Self, OpenReport), OpenError> {
         let mut report = OpenReport::default();
-        let (record, by_slot) = elect(disks, &mut report).await?;
-        match check_enough(&record, &by_slot, &mut report) {
-            Err(OpenError::LoneHalf) if accepts_half => {}
+        let mut elected = elect(disks, &mut report).await?;
+        let reinstated = elected.reinstatable().filter(|_| accepts_older);
+        let reinstated = reinstated.map(|disk| elected.reinstate(disk, &mut report));
+        match check_enough(&elected.record, &elected.by_slot, &mut report) {
+            Err(OpenError::LoneHalf) if accepts_older => {}
             checked => checked?,
         }
-        let array = Self::new(record, by_slot, runtime, buffers, events);
+        let Elected { record, by_slot, successor, mut former } = elected;
+        let array = Self::new(record.clone(), by_slot, runtime, buffers, events);
+        let membership = array.membership();
+        membership.reinstated.set(reinstated);
+        match (record.active_successor(), successor) {
+            (Some(own), Some(disk)) => membership.open_successor(own, disk),
+            (Some(own), None) => {
+                let reason = message!("array-disk-absent");
+                membership.report_failed_successor(
+                    own.progress.slot,
+                    &own.uuid.to_string(),
+                    Cause::Absent,
+                    reason,
+                );
+            }
+            (None, _) => {}
+        }
+        let is_degraded = record.all_slots() != membership.fully_rebuilt();
+        former.retain(|(_, found)| is_degraded && record.all_slots().contains(found.slot));
+        former.sort_by_key(|(_, found)| found.record.generation);
+        for (open, found) in former {
+            array.add_former_disk(found.slot, open.disk);
+        }
         for (slot, path) in report.stale.iter().filter(|(slot, _)| report.missing.contains(slot)) {
             array.membership().explain(*slot, Cause::Failed, message!("array-older-copy-at", path));
         }
@@ -155,17 +180,115 @@ impl Array {
 
 /// Whether `disks` include every member of a pool, or have a problem that more disks would not solve. Writes nothing.
 pub async fn is_complete(disks: &[Rc<dyn Disk>]) -> bool {
+    presence(disks).await >= Presence::Members
+}
+
+/// How much of a pool is among some disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Presence {
+    /// A member is absent.
+    Incomplete,
+    /// Every member is there, but the successor is absent.
+    Members,
+    /// The successor is there too. But a slot is empty or being rebuilt, so a former disk would be of use.
+    Degraded,
+    /// More disks would not help.
+    All,
+}
+
+/// What `disks` have of their pool. Writes nothing.
+pub async fn presence(disks: &[Rc<dyn Disk>]) -> Presence {
     match elect(disks.to_vec(), &mut OpenReport::default()).await {
-        Ok((record, by_slot)) => record.members().iter().all(|slot| by_slot[slot.index()].is_some()),
-        Err(error) => !matches!(error, OpenError::NoPool(_)),
+        Err(OpenError::NoPool(_)) => Presence::Incomplete,
+        Err(_) => Presence::All,
+        Ok(Elected { record, by_slot, successor, .. }) => {
+            if record.members().iter().any(|slot| by_slot[slot.index()].is_none()) {
+                Presence::Incomplete
+            } else if record.active_successor().is_some() && successor.is_none() {
+                Presence::Members
+            } else if record.members().difference(record.rebuilding()) != record.all_slots() {
+                Presence::Degraded
+            } else {
+                Presence::All
+            }
+        }
+    }
+}
+
+/// The path of an incomplete disk with which [`Array::open_accepting`] could open a pool that has too few members. Writes nothing.
+pub async fn reinstatable(disks: &[Rc<dyn Disk>]) -> Option<String> {
+    let elected = elect(disks.to_vec(), &mut OpenReport::default()).await.ok()?;
+    let open = match elected.reinstatable()? {
+        Incomplete::Rebuilding(slot) => elected.by_slot[slot.index()].as_ref()?,
+        Incomplete::Former(index) => &elected.former[index].0,
+    };
+    Some(open.disk.properties().path.clone())
+}
+
+/// The newest record of a pool, and its disks.
+struct Elected {
+    record: PoolRecord,
+    by_slot: Vec<Option<OpenDisk>>,
+    successor: Option<OpenDisk>,
+    /// The disks that have left their slots, and the outdated copies of members.
+    former: Vec<(OpenDisk, Superblock)>,
+}
+
+/// A disk that lacks some of its slot's data.
+#[derive(Clone, Copy)]
+enum Incomplete {
+    /// It may have held the slot before, or a former disk may have the rest.
+    Rebuilding(Slot),
+    /// It was excluded. This is its index in [`Elected::former`].
+    Former(usize),
+}
+
+impl Elected {
+    /// A disk with which the pool could open, if it cannot otherwise.
+    fn reinstatable(&self) -> Option<Incomplete> {
+        let record = &self.record;
+        let present = record.members().iter().filter(|slot| self.by_slot[slot.index()].is_some());
+        let whole = present.fold(MemberSet::EMPTY, MemberSet::with).difference(record.rebuilding());
+        record.shortfall(whole)?;
+        let is_enough = |slot: &Slot| {
+            self.by_slot[slot.index()].is_some() && record.shortfall(whole.with(*slot)).is_none()
+        };
+        if let Some(slot) = record.rebuilding().iter().find(is_enough) {
+            return Some(Incomplete::Rebuilding(slot));
+        }
+        let former = record.exclusions().find_map(|exclusion| {
+            let slot = exclusion.slot;
+            self.former.iter().position(|(open, found)| {
+                (found.slot, found.disk()) == (slot, record.disks[slot.index()].uuid)
+                    && found.record.generation >= exclusion.generation
+                    && found.record.members().difference(found.record.rebuilding()).contains(slot)
+                    && open.disk.properties().size_bytes >= found.needed_bytes()
+                    && record.shortfall(whole.with(slot)).is_none()
+            })
+        });
+        former.map(Incomplete::Former)
+    }
+
+    /// Makes that disk a full member, and returns its slot. The store's checksums find what it lacks.
+    fn reinstate(&mut self, disk: Incomplete, report: &mut OpenReport) -> Slot {
+        let (open, found) = match disk {
+            Incomplete::Former(index) => self.former.remove(index),
+            Incomplete::Rebuilding(slot) => {
+                self.record.set_rebuild(slot, None);
+                return slot;
+            }
+        };
+        report.unused.retain(|(path, _)| *path != open.disk.properties().path);
+        self.record.disks[found.slot.index()].member = true;
+        self.record.forget_exclusion(found.slot);
+        self.record.confirmed_generation = found.record.generation;
+        self.by_slot[found.slot.index()] = Some(open);
+        found.slot
     }
 }
 
 /// Determines which pool `disks` belong to, and assigns them to its slots.
-async fn elect(
-    disks: Vec<Rc<dyn Disk>>,
-    report: &mut OpenReport,
-) -> Result<(PoolRecord, Vec<Option<OpenDisk>>), OpenError> {
+async fn elect(disks: Vec<Rc<dyn Disk>>, report: &mut OpenReport) -> Result<Elected, OpenError> {
     let mut found: Vec<(OpenDisk, Superblock)> = Vec::new();
     for disk in disks {
         let superblock = match read_superblock(&disk).await {
@@ -199,7 +322,7 @@ async fn elect(
         // Disks that are being added have the pool's current generation, and must not win with it.
         let slots = superblock.record.disks.len();
         let slots = if mutant::is(Mutant::AddedDiskWinsTie) { usize::MAX - slots } else { slots };
-        (in_pool(superblock.record.pool), generation, Reverse(slots))
+        (in_pool(superblock.record.pool), !superblock.is_of_successor(), generation, Reverse(slots))
     };
     let Some((_, newest)) = found.iter().max_by_key(rank) else {
         return Err(OpenError::NoPool(std::mem::take(&mut report.unused)));
@@ -208,8 +331,7 @@ async fn elect(
     if mutant::is(Mutant::UseStaleDisk) {
         record.disks.iter_mut().for_each(|disk| disk.member = true);
     }
-    let by_slot = assign_slots(found, &record, report)?;
-    Ok((record, by_slot))
+    assign_slots(found, record, report)
 }
 
 /// Leaves out the disks whose superblock has another log key than most disks of its pool. A disk may have misdirected a
@@ -240,11 +362,11 @@ pub async fn find_lost(
 ) -> Result<Option<(Uuid, Vec<Uuid>)>, OpenError> {
     let mut report = OpenReport::default();
     let all = [places, others].concat();
-    let (record, by_slot) = elect(all.clone(), &mut report).await?;
+    let Elected { record, by_slot, successor, .. } = elect(all.clone(), &mut report).await?;
     let is_short = matches!(check_enough(&record, &by_slot, &mut report), Err(OpenError::TooFew { .. }));
     let needed = record.needed_bytes(Tier::Capacity);
     let is_used = |disk: &Rc<dyn Disk>| {
-        let mut used = by_slot.iter().flatten();
+        let mut used = by_slot.iter().flatten().chain(&successor);
         used.any(|known| known.disk.properties().path == disk.properties().path)
     };
     for disk in &all {
@@ -269,10 +391,11 @@ pub async fn find_lost(
 /// Assigns each disk to its slot according to the newest record.
 fn assign_slots(
     found: Vec<(OpenDisk, Superblock)>,
-    record: &PoolRecord,
+    record: PoolRecord,
     report: &mut OpenReport,
-) -> Result<Vec<Option<OpenDisk>>, OpenError> {
+) -> Result<Elected, OpenError> {
     let mut by_slot: Vec<Option<OpenDisk>> = vec![None; record.disks.len()];
+    let (mut successor, mut former) = (None, Vec::new());
     for (found, superblock) in found {
         let disk = &found.disk;
         let path = disk.properties().path.clone();
@@ -280,11 +403,18 @@ fn assign_slots(
         if superblock.record.pool != record.pool {
             return Err(OpenError::OtherPool { path, found: superblock.record.pool, expected: record.pool });
         }
-        let own = superblock.record.disks[slot.index()].uuid;
+        let own = superblock.disk();
+        let is_successor = record.active_successor().is_some_and(|Successor { uuid, progress, .. }| {
+            // Until the copy begins, it has nothing that an older image of it could lack.
+            let is_current = superblock.record.generation >= record.confirmed_generation
+                || progress.before_generation == u64::MAX;
+            uuid == own && is_current && disk.properties().size_bytes >= superblock.needed_bytes()
+        });
         match record.disks.get(slot.index()) {
             Some(known) if known.uuid == own && known.member && record.outdates(&superblock) => {
                 report.unused.push((path.clone(), message!("array-older-copy")));
                 report.stale.push((slot, path));
+                former.push((found, superblock));
             }
             Some(known) if known.uuid == own && known.member => {
                 if let Some(other) = &by_slot[slot.index()] {
@@ -296,10 +426,14 @@ fn assign_slots(
                 }
                 by_slot[slot.index()] = Some(found);
             }
-            _ => report.unused.push((path, message!("array-disk-excluded"))),
+            _ if is_successor && successor.is_none() => successor = Some(found),
+            _ => {
+                report.unused.push((path, message!("array-disk-excluded")));
+                former.push((found, superblock));
+            }
         }
     }
-    Ok(by_slot)
+    Ok(Elected { record, by_slot, successor, former })
 }
 
 /// Refuses to open an array that lacks more disks than parity covers.

@@ -36,7 +36,7 @@ pub struct NewDisks {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{}", self.to_message())]
 pub enum ExpandError {
-    /// A disk is missing or being rebuilt, or one is leaving and the expansion is for a second parity or the fast tier.
+    /// A disk is missing, being rebuilt or being replaced, or one is leaving and the expansion is for a second parity or the fast tier.
     Degraded,
     /// The tier would have too few or too many disks.
     DiskCount(Tier, usize),
@@ -103,7 +103,7 @@ impl Array {
         unused_bytes: u64,
     ) -> Result<PoolRecord, ExpandError> {
         let is_blocked = self.leaving() != MemberSet::EMPTY && (adds_parity || tier == Tier::Fast);
-        if !self.is_whole() || self.is_offline() || is_blocked {
+        if !self.is_whole() || self.is_replacing() || self.is_offline() || is_blocked {
             return Err(ExpandError::Degraded);
         }
         self.remeasure();

@@ -137,6 +137,8 @@ impl Array {
         };
         let mut record = PoolRecord {
             removal: Default::default(),
+            is_paired: false,
+            successor: None,
             pool,
             log_key,
             format: options.format.max(if fast.is_empty() { MIN_FORMAT } else { EXPANSION_FORMAT }),

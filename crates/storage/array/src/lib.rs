@@ -21,25 +21,33 @@ pub mod removal;
 pub mod replacement;
 pub mod superblock;
 
+mod commit;
 mod election;
+mod fallback;
 mod format;
 mod galois;
 mod hard_disks;
 mod hints;
+mod io;
+mod labels;
 mod membership;
 mod next_failure;
 mod planned;
+mod read_errors;
 mod read_only;
 mod rebuilds;
 mod record;
+pub mod row_locks;
 mod slow;
 mod status;
 mod stripes;
+mod successor;
 mod watch;
 
 pub use disks::{Array, ArrayError, DiskState, DiskStatus};
 pub use election::{
-    OpenError, OpenReport, find_lost, is_complete, pool_of, read_superblock, refuse_unless_blank,
+    OpenError, OpenReport, Presence, find_lost, is_complete, pool_of, presence, read_superblock,
+    refuse_unless_blank, reinstatable,
 };
 pub use expansion::{ExpandError, NewDisks};
 pub use format::FormatOptions;

@@ -1,4 +1,4 @@
-//! The array's current membership, and the commit of superblock generations.
+//! The array's current membership.
 //!
 //! A disk that fails is first *failing*: it gets no more I/O, and no write that it missed may be acknowledged. It is
 //! *excluded* once a generation without it is durable on all other members. If more disks fail than parity covers,
@@ -9,8 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{Either, join_all, select};
+use futures::future::{Either, select};
 
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
@@ -23,21 +22,26 @@ use gemel_message::{Message, ToMessage, message};
 
 use super::disks::ArrayError;
 use super::geometry::{MAX_SLOTS, MemberSet, Slot};
-use super::superblock::{
-    Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Superblock, Uuid, copy_offset,
-};
+use super::successor::OpenSuccessor;
+use super::superblock::{Cause, DiskRecord, PoolRecord, RebuildRecord, Uuid};
 use super::watch::IoTracker;
 
 /// The membership state, shared by the array's operations.
 pub(super) struct Membership {
-    disks: RefCell<Vec<Option<OpenDisk>>>,
-    state: RefCell<State>,
+    pub(super) disks: RefCell<Vec<Option<OpenDisk>>>,
+    /// The successor, while it gets every write.
+    pub(super) successor: RefCell<Option<Rc<OpenSuccessor>>>,
+    /// Disks that have left a slot and can still be read, the latest last ([`crate::fallback`]).
+    pub(super) former: RefCell<Vec<(Slot, Rc<dyn Disk>)>>,
+    /// An excluded disk that an administrator has accepted as a member at this opening.
+    pub(super) reinstated: Cell<Option<Slot>>,
+    pub(super) state: RefCell<State>,
     // Serializes commits: a generation is written to every disk before the next is built.
-    committing: futures::lock::Mutex<()>,
+    pub(super) committing: futures::lock::Mutex<()>,
     offline: Cell<bool>,
     /// Notified at every change of state.
     changed: Signal,
-    runtime: RuntimeHandle,
+    pub(super) runtime: RuntimeHandle,
     events: EventSink,
     /// Per slot: the number of writes that wait for space in the disk's file system.
     space_waits: Vec<Cell<u32>>,
@@ -52,7 +56,7 @@ pub(super) struct OpenDisk {
     /// Which of the two copies is the newest valid one: 0 or 1.
     pub(super) newest_copy: Rc<Cell<u64>>,
     /// Whether that copy is known to be durable. A killed process may have left it in the disk's cache.
-    is_flushed: Rc<Cell<bool>>,
+    pub(super) is_flushed: Rc<Cell<bool>>,
     /// The handle that it was opened with. Others may hold it weakly, for example to change its key.
     _opened: Rc<dyn Disk>,
 }
@@ -64,15 +68,17 @@ impl OpenDisk {
     }
 }
 
-struct State {
-    record: PoolRecord,
+pub(super) struct State {
+    pub(super) record: PoolRecord,
     /// The highest generation attempted. The number of a failed attempt is never reused.
-    attempted: u64,
-    failing: MemberSet,
+    pub(super) attempted: u64,
+    pub(super) failing: MemberSet,
     /// The newest generation that is durable on every member.
-    confirmed: u64,
+    pub(super) confirmed: u64,
     /// Per slot: why the disk was excluded.
-    reasons: Vec<Option<(Cause, Message)>>,
+    pub(super) reasons: Vec<Option<(Cause, Message)>>,
+    /// Why the last successor has failed.
+    pub(super) successor_reason: Option<(Cause, Message)>,
 }
 
 impl Membership {
@@ -96,14 +102,29 @@ impl Membership {
             }
         }
         // A missing disk may hold a generation that the others never saw. That number must not be reused.
-        let attempted = record.generation + if failing == MemberSet::EMPTY { 0 } else { UNSEEN_GENERATIONS };
+        let has_seen_all = failing == MemberSet::EMPTY && record.active_successor().is_none();
+        let attempted = record.generation + if has_seen_all { 0 } else { UNSEEN_GENERATIONS };
         let confirmed = record.confirmed_generation;
-        let state = RefCell::new(State { record, attempted, failing, confirmed, reasons });
-        let (committing, offline, changed) = Default::default();
+        let state =
+            RefCell::new(State { record, attempted, failing, confirmed, reasons, successor_reason: None });
+        let (committing, offline, changed, successor, former, reinstated) = Default::default();
         let space_waits = vec![Cell::new(0); MAX_SLOTS];
         let watches = (0..MAX_SLOTS).map(|_| IoTracker::default()).collect();
         let disks = RefCell::new(disks);
-        Self { disks, state, committing, offline, changed, runtime, events, space_waits, watches }
+        Self {
+            disks,
+            successor,
+            former,
+            reinstated,
+            state,
+            committing,
+            offline,
+            changed,
+            runtime,
+            events,
+            space_waits,
+            watches,
+        }
     }
 
     /// Members that can be read and written now.
@@ -174,7 +195,7 @@ impl Membership {
         self.disks.borrow()[slot.index()].as_ref().map(|member| member.disk.clone())
     }
 
-    fn open_disk(&self, slot: Slot) -> Option<OpenDisk> {
+    pub(super) fn open_disk(&self, slot: Slot) -> Option<OpenDisk> {
         self.disks.borrow()[slot.index()].clone()
     }
 
@@ -183,7 +204,7 @@ impl Membership {
         &self.watches[slot.index()]
     }
 
-    /// Awaits an operation on the disk in `slot`. Returns `None` if the disk fails or the array goes offline first.
+    /// Awaits an operation on the disk in `slot`. Returns `None` if the disk fails or is replaced, or the array goes offline first.
     pub(super) async fn watched<T>(
         &self,
         slot: Slot,
@@ -191,14 +212,14 @@ impl Membership {
         mut operation: DiskFuture<T>,
     ) -> Option<Result<T, DiskError>> {
         let watch = self.watch(slot);
-        let outstanding = watch.begin(kind, self.runtime.now());
+        let (outstanding, occupant) = (watch.begin(kind, self.runtime.now()), watch.occupant.get());
         let result = loop {
             let left = watch.left.wait();
-            if !self.is_live(slot) || self.is_offline() {
+            if !self.is_live(slot) || self.is_offline() || watch.occupant.get() != occupant {
                 break None;
             }
             if let Either::Left((result, _)) = select(&mut operation, left).await {
-                break Some(result);
+                break (watch.occupant.get() == occupant).then_some(result);
             }
         };
         outstanding.end(self.runtime.now());
@@ -236,8 +257,9 @@ impl Membership {
         }
     }
 
-    /// Closes an excluded disk, so that it can be opened again.
+    /// Closes the disks that have left a slot, so that they can be opened again.
     pub(super) fn let_go(&self, slot: Slot) {
+        self.former.borrow_mut().retain(|(own, _)| *own != slot);
         if !self.state.borrow().record.members().contains(slot) {
             self.disks.borrow_mut()[slot.index()] = None;
         }
@@ -257,17 +279,9 @@ impl Membership {
         joined: impl FnOnce(),
     ) -> Result<(), ArrayError> {
         {
-            // Another disk may fail while this one waits for the lock.
-            let _one_at_a_time = loop {
-                self.settled().await?;
-                let lock = self.committing.lock().await;
-                if self.failing() == MemberSet::EMPTY || mutant::is(Mutant::AcknowledgeBeforeExclusion) {
-                    break lock;
-                }
-            };
+            let _one_at_a_time = self.lock_when_settled().await?;
             let (mut record, excluded) = self.next_record(None);
-            let is_empty =
-                record.all_slots().difference(record.members()).contains(slot) && record.may_rebuild(slot);
+            let is_empty = record.vacant_slots().contains(slot) && record.may_rebuild(slot);
             if !is_empty || excluded != MemberSet::EMPTY || self.is_offline() {
                 return Err(ArrayError::Offline);
             }
@@ -277,6 +291,7 @@ impl Membership {
                 Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch }),
             );
             record.forget_exclusion(slot);
+            record.successor.take_if(|failed| failed.progress.slot == slot);
             self.write_superblocks(self.live(), &record).await;
             if self.is_offline() {
                 return Err(ArrayError::Offline);
@@ -312,7 +327,9 @@ impl Membership {
         self.commit_change(|_| {}).await?;
         {
             let _one_at_a_time = self.committing.lock().await;
-            let is_whole = || self.fully_rebuilt() == self.with_record(PoolRecord::all_slots);
+            let is_whole = || {
+                self.fully_rebuilt() == self.with_record(PoolRecord::all_slots) && self.successor().is_none()
+            };
             let mut announced = self.record();
             announced.generation = self.state.borrow().confirmed;
             change(&mut announced);
@@ -361,6 +378,11 @@ impl Membership {
             if is_it && record.rebuilding().contains(slot) {
                 record.set_rebuild(slot, rebuild);
             }
+            if let Some((own, progress)) =
+                record.successor.as_mut().filter(|own| own.uuid == disk).zip(rebuild)
+            {
+                own.progress = progress;
+            }
         })
         .await
     }
@@ -387,6 +409,10 @@ impl Membership {
             state.record.shortfall(whole).is_none()
         };
         let path = self.path(slot);
+        // A disk that is gone or hangs has nothing to give.
+        if let Some(disk) = self.any_disk(slot).filter(|_| cause == Cause::Failed) {
+            self.former.borrow_mut().push((slot, disk));
+        }
         if tolerated {
             (self.events)(Event {
                 severity: Severity::Warning,
@@ -443,122 +469,6 @@ impl Membership {
 
     pub(super) fn path(&self, slot: Slot) -> String {
         self.any_disk(slot).map_or_else(|| "?".to_owned(), |disk| disk.properties().path.clone())
-    }
-
-    /// Returns when no member is failing: every exclusion is durable. A write that a failing disk missed may be
-    /// acknowledged only after this.
-    pub(super) async fn settled(&self) -> Result<(), ArrayError> {
-        while !mutant::is(Mutant::AcknowledgeBeforeExclusion) && self.failing() != MemberSet::EMPTY {
-            self.commit_change(|_| {}).await?;
-        }
-        if self.is_offline() { Err(ArrayError::Offline) } else { Ok(()) }
-    }
-
-    /// Commits a change, and then a generation which records that every member has it. From then on a copy of a member
-    /// from before the change is recognized as stale.
-    pub(super) async fn commit_confirmed(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
-        self.commit_change(change).await?;
-        self.commit_change(|_| {}).await
-    }
-
-    /// Commits a new generation to every live member. It applies `change` and excludes the members that are failing by
-    /// then.
-    pub(super) async fn commit_change(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
-        let _one_at_a_time = self.committing.lock().await;
-        loop {
-            if self.is_offline() {
-                return Err(ArrayError::Offline);
-            }
-            let (record, excluded) = self.next_record(Some(&change));
-            let complete = self.write_superblocks(record.members(), &record).await;
-            if complete && !self.is_offline() {
-                let mut state = self.state.borrow_mut();
-                state.confirmed = record.generation;
-                state.record = record;
-                state.failing = state.failing.difference(excluded);
-                drop(state);
-                self.changed.notify();
-                return Ok(());
-            }
-        }
-    }
-
-    /// The next record, with `change` applied, and the members that it newly excludes.
-    fn next_record(&self, change: Option<&dyn Fn(&mut PoolRecord)>) -> (PoolRecord, MemberSet) {
-        let mut state = self.state.borrow_mut();
-        state.attempted += 1;
-        let excluded = state.failing;
-        let mut record = state.record.clone();
-        record.generation = state.attempted;
-        record.confirmed_generation = state.confirmed;
-        for slot in excluded.iter() {
-            let (cause, reason) =
-                state.reasons[slot.index()].clone().unwrap_or((Cause::Failed, Message::default()));
-            // A disk that was still being rebuilt lacks older data too, not only later writes.
-            let cause = if record.rebuilding().contains(slot) { Cause::Failed } else { cause };
-            record.exclude(Exclusion {
-                slot,
-                cause,
-                generation: state.confirmed,
-                reason: reason.to_string(),
-            });
-        }
-        if let Some(change) = change {
-            change(&mut record);
-        }
-        (record, excluded)
-    }
-
-    /// Makes `record` durable on `targets`, and fails any disk that returns an error. Returns whether all succeeded.
-    async fn write_superblocks(&self, targets: MemberSet, record: &PoolRecord) -> bool {
-        let write = async |slot| {
-            let written = self.write_superblock(slot, record).await;
-            // Fail it immediately, without waiting for the other disks: a failed flush may have dropped log writes, and
-            // the log's own next flush would succeed.
-            written.unwrap_or_else(|error| {
-                self.disk_error(slot, &error);
-                false
-            })
-        };
-        join_all(targets.iter().map(write)).await.into_iter().all(|is_written| is_written)
-    }
-
-    /// Overwrites the older copy on the disk, whatever the generation, so the newest copy survives until this one is
-    /// complete. Returns false if the disk was failed in the meantime.
-    async fn write_superblock(&self, slot: Slot, record: &PoolRecord) -> Result<bool, DiskError> {
-        let Some(member) = self.open_disk(slot) else { return Ok(true) };
-        if !member.is_flushed.get() && !mutant::is(Mutant::SuperblockOverUnflushed) {
-            let Some(flushed) = self.watched(slot, Operation::Flush, member.disk.flush()).await else {
-                return Ok(false);
-            };
-            flushed?;
-            member.is_flushed.set(true);
-        }
-        let bytes: Bytes = Superblock { slot, record: record.clone() }.encode().freeze();
-        let copy = match member.newest_copy.get() {
-            _ if mutant::is(Mutant::SuperblockByGeneration) => record.generation % 2,
-            newest if mutant::is(Mutant::SuperblockOverNewest) => newest,
-            newest => 1 - newest,
-        };
-        let mut space_waits = None;
-        loop {
-            let writing = member.disk.write(copy_offset(copy), vec![bytes.clone()]);
-            match self.watched(slot, Operation::Write, writing).await {
-                Some(Err(error)) if error.kind == DiskErrorKind::NoSpace && !self.is_offline() => {
-                    self.await_space(slot, copy_offset(copy), &mut space_waits).await;
-                }
-                Some(written) => break written?,
-                None => return Ok(false),
-            }
-        }
-        if !mutant::is(Mutant::SuperblockNotFlushed) {
-            match self.watched(slot, Operation::Flush, member.disk.flush()).await {
-                Some(flushed) => flushed?,
-                None => return Ok(false),
-            }
-        }
-        member.newest_copy.set(copy);
-        Ok(true)
     }
 }
 

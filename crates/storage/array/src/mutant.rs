@@ -195,10 +195,10 @@ pub const FOUND_BY_SCENARIOS: &[Mutant] = &[
     Mutant::NarrowStripeOverOldHeader,
 ];
 
-/// Later mutants, which the list above cannot take because it is part of the frozen library. The store's unit tests find them.
+/// Later mutants, which the list above cannot take because it is part of the frozen library. The store's tests find them.
 pub mod own {
     gemel_base::mutant::seeded_bugs! {
-        /// A plausible bug in double parity.
+        /// A plausible bug in double parity, or in the replacement of a disk.
         pub enum Mutant {
             /// A tier counts as having double parity before all its segments are converted.
             SecondParityClaimedTooEarly,
@@ -206,6 +206,22 @@ pub mod own {
             EitherHalfOpens,
             /// A superblock leaves out the second of two rebuilds.
             SecondRebuildForgotten,
+            /// A write that a successor has missed is acknowledged before its failure is recorded.
+            SuccessorFailureNotRecorded,
+            /// A flush leaves out the successor.
+            SuccessorNotFlushed,
+            /// Recovery repairs the end of the log only on the members.
+            TailNotCopiedToSuccessor,
+            /// What parity cannot give is lost, although a disk that has left still has it.
+            FormerDiskNotRead,
         }
     }
+
+    /// Those that the scenarios of the store's simulator find, instead of its unit tests.
+    pub const FOUND_BY_SCENARIOS: [Mutant; 4] = [
+        Mutant::SuccessorFailureNotRecorded,
+        Mutant::SuccessorNotFlushed,
+        Mutant::TailNotCopiedToSuccessor,
+        Mutant::FormerDiskNotRead,
+    ];
 }

@@ -52,7 +52,12 @@ impl Array {
     /// Compares the pool with what the node expects.
     #[must_use]
     pub fn verify(&self, expected: &Expected) -> Verdict {
-        verify(&self.membership().record(), expected)
+        match (verify(&self.membership().record(), expected), self.membership().reinstated.get()) {
+            (Verdict::Own, Some(slot)) => {
+                Verdict::Stale(message!("array-disk-reinstated", path = self.membership().path(slot)))
+            }
+            (verdict, _) => verdict,
+        }
     }
 
     /// The node that uses the pool.
@@ -72,6 +77,20 @@ impl Array {
             return Ok(());
         }
         self.membership().commit_confirmed(|record| record.owner = merged(&record.owner)).await
+    }
+
+    /// Whether the pool belongs to a node of a pair.
+    #[must_use]
+    pub fn is_paired(&self) -> bool {
+        self.membership().with_record(|record| record.is_paired)
+    }
+
+    /// Records that durably.
+    pub async fn set_paired(&self, is_paired: bool) -> Result<(), ArrayError> {
+        if self.is_paired() == is_paired {
+            return Ok(());
+        }
+        self.membership().commit_confirmed(|record| record.is_paired = is_paired).await
     }
 
     /// A generation that is durable on every member. The pool never opens at an older one afterwards.
@@ -133,6 +152,8 @@ mod tests {
     fn pool(owner: Option<Owner>) -> PoolRecord {
         PoolRecord {
             removal: Default::default(),
+            is_paired: false,
+            successor: None,
             pool: POOL,
             log_key: LogKey([0; 16]),
             format: MIN_FORMAT,

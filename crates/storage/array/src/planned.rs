@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::disks::Array;
 use super::geometry::{Location, Slot};
 use gemel_base::read_plan::{PortableRead, TIMEOUT};
+use gemel_disk::Operation;
 
 impl Array {
     /// A read of the rows from `first` on, if their disk has them and keeps up. A transfer that times out is followed by
@@ -25,9 +26,7 @@ impl Array {
 
     /// Counts such a read that has succeeded.
     pub fn note_portable_read(&self, slot: Slot, elapsed: Duration) {
-        let watch = self.membership().watch(slot);
         self.counters().reads.update(|reads| reads + 1);
-        watch.operations.update(|operations| operations + 1);
-        watch.busy.update(|busy| busy + elapsed);
+        self.membership().watch(slot).count(Operation::Read, elapsed);
     }
 }

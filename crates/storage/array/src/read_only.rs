@@ -34,6 +34,7 @@ impl Array {
         for (known, disk) in record.disks.iter_mut().zip(&disks) {
             known.member = disk.is_some();
         }
+        record.successor = None;
         let membership = Membership::new(record, disks, runtime.clone(), event::discard());
         // Reads go around a lagging disk, and no watchdog revises that here.
         outdated.iter().for_each(|slot| membership.watch(slot).is_lagging.set(true));

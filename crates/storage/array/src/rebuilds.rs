@@ -1,4 +1,6 @@
 //! The disks that are being rebuilt, and the segments that are still unproven on each ([`crate::replacement`]).
+//!
+//! A successor is filled in the same way. Its slot's member is complete meanwhile.
 
 use bytes::Bytes;
 
@@ -13,18 +15,32 @@ impl Array {
         self.rebuilds().next().map(|(rebuild, _)| rebuild)
     }
 
-    /// All disks that are being rebuilt: their committed progress and their identities.
+    /// All disks that are being rebuilt, and then the successor: their committed progress and their identities.
     pub fn rebuilds(&self) -> impl Iterator<Item = (RebuildRecord, Uuid)> + use<'_> {
         let identity = |slot: Slot| self.membership().with_record(|record| record.disks[slot.index()].uuid);
         let all = self.membership().with_record(PoolRecord::rebuilds);
+        let successor = self.membership().with_record(PoolRecord::active_successor);
+        let successor = successor.filter(|_| self.membership().successor().is_some());
         all.filter(|rebuild| self.live().contains(rebuild.slot))
             .map(move |rebuild| (rebuild, identity(rebuild.slot)))
+            .chain(successor.map(|successor| (successor.progress, successor.uuid)))
     }
 
-    /// Their slots.
+    /// The slots whose members are being rebuilt.
     #[must_use]
     pub fn rebuilding(&self) -> MemberSet {
         self.membership().rebuilding()
+    }
+
+    /// Whether a working disk is being replaced.
+    #[must_use]
+    pub fn is_replacing(&self) -> bool {
+        self.membership().successor().is_some()
+    }
+
+    /// The slots of all [`Self::rebuilds`].
+    fn being_filled(&self) -> MemberSet {
+        self.membership().successor().iter().fold(self.rebuilding(), |slots, open| slots.with(open.slot))
     }
 
     /// Whether a segment's column is unproven on a disk that is being rebuilt.
@@ -38,7 +54,7 @@ impl Array {
     pub fn unproven_on(&self, segment: SegmentIndex) -> MemberSet {
         // The marks of a disk that has failed remain until another takes its slot.
         let marked = self.replacement().unproven.borrow().get(segment.index()).copied();
-        marked.map_or(MemberSet::EMPTY, |marked| marked.intersection(self.rebuilding()))
+        marked.map_or(MemberSet::EMPTY, |marked| marked.intersection(self.being_filled()))
     }
 
     /// The first segment at or after `from` that is unproven on any of `slots`.
@@ -71,14 +87,16 @@ impl Array {
         self.replacement().unproven.replace(unproven);
     }
 
-    /// Marks a segment as proven on all disks: its columns were rebuilt, or the segment was freed.
+    /// Marks a segment that was freed as proven on all disks, and forgets its bad blocks.
     pub fn proven(&self, segment: SegmentIndex) {
         self.proven_on(self.geometry().all_slots(), segment);
+        self.live()
+            .iter()
+            .for_each(|slot| self.membership().watch(slot).read_errors.forget(segment, 0..u32::MAX));
     }
 
-    /// The same on some disks.
+    /// Marks a segment as proven on disks that have got their columns.
     pub fn proven_on(&self, slots: MemberSet, segment: SegmentIndex) {
-        self.replacement().release_predecessor(slots, segment);
         if let Some(on) = self.replacement().unproven.borrow_mut().get_mut(segment.index()) {
             *on = on.difference(slots);
         }
@@ -92,7 +110,16 @@ impl Array {
         row: u32,
         data: Bytes,
     ) -> bool {
-        self.write_rows(slot, segment, row, data).await;
+        let place = (self.offset(segment, row), data.len());
+        match self.membership().successor().filter(|open| open.slot == slot) {
+            Some(successor) if successor.uuid == disk => {
+                self.membership().write_on(&successor, place.0, vec![data]).await
+            }
+            None if self.membership().with_record(|record| record.disks[slot.index()].uuid == disk) => {
+                self.write_member(slot, place, move || vec![data.clone()]).await;
+            }
+            _ => {}
+        }
         self.rebuilds().any(|(_, rebuilding)| rebuilding == disk)
     }
 
@@ -101,14 +128,17 @@ impl Array {
         self.membership().commit_rebuild((rebuild.slot, disk), Some(rebuild)).await
     }
 
-    /// Commits that `disk` in `slot` is fully rebuilt. The array then tolerates another failure.
+    /// Commits that `disk` has all data of `slot`. The array then tolerates another failure, or lets the replaced disk go.
     pub async fn finish_rebuild(&self, slot: Slot, disk: Uuid) -> Result<(), ArrayError> {
-        self.membership().commit_rebuild((slot, disk), None).await?;
-        let rebuilding = self.membership().with_record(PoolRecord::rebuilding);
-        if !rebuilding.contains(slot) {
-            self.replacement().forget_predecessor(slot);
+        // A successor may have taken its slot early.
+        if !self.membership().promote(disk, true).await? {
+            self.membership().commit_rebuild((slot, disk), None).await?;
         }
-        if rebuilding == MemberSet::EMPTY {
+        let complete = self.membership().fully_rebuilt();
+        for own in complete.iter().filter(|own| *own == slot || complete == self.all_slots()) {
+            self.membership().let_go(own);
+        }
+        if self.membership().with_record(PoolRecord::rebuilding) == MemberSet::EMPTY && !self.is_replacing() {
             self.replacement().unproven.take();
         }
         Ok(())
@@ -117,12 +147,12 @@ impl Array {
     /// Whether a column cannot be read because its disk is missing or has not been rebuilt that far.
     #[must_use]
     pub fn lacks_column(&self, slot: Slot, segment: SegmentIndex) -> bool {
-        let is_missing = !self.membership().is_live(slot) || self.lacks(slot, segment);
-        is_missing && self.replacement().predecessor(slot, segment).is_none()
+        (!self.membership().is_live(slot) || self.lacks(slot, segment))
+            && !self.is_fallback_for(slot, segment)
     }
 
-    /// Whether a live disk still lacks a segment, which must then be read from the other disks.
+    /// Whether a live member still lacks a segment, which must then be read from the other disks.
     pub(super) fn lacks(&self, slot: Slot, segment: SegmentIndex) -> bool {
-        self.unproven_on(segment).contains(slot)
+        self.unproven_on(segment).contains(slot) && self.rebuilding().contains(slot)
     }
 }

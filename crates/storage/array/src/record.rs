@@ -39,6 +39,21 @@ pub struct PoolRecord {
     pub exclusions: [Option<Exclusion>; 2],
     /// The node that uses the pool. None until a node has opened it.
     pub owner: Option<Owner>,
+    /// Whether that node belongs to a pair. Its copy of a volume may then be outdated.
+    pub is_paired: bool,
+    /// The disk that is to replace a working member.
+    pub successor: Option<Successor>,
+}
+
+/// A disk that takes a member's slot once it has all of its data. It is no member until then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Successor {
+    /// Identity of the disk.
+    pub uuid: Uuid,
+    /// The slot, and the segments that the disk has.
+    pub progress: RebuildRecord,
+    /// Why the replacement has ended, if the disk has missed a write.
+    pub failure: Option<Cause>,
 }
 
 /// A disk that was excluded.
@@ -135,6 +150,18 @@ impl PoolRecord {
         found.record.generation < confirmed && !is_joining && !mutant::is(Mutant::OlderCopyUsed)
     }
 
+    /// The successor, unless it has failed.
+    #[must_use]
+    pub fn active_successor(&self) -> Option<Successor> {
+        self.successor.filter(|successor| successor.failure.is_none())
+    }
+
+    /// The slots that have neither a member nor a successor.
+    pub(crate) fn vacant_slots(&self) -> MemberSet {
+        let empty = self.all_slots().difference(self.members());
+        self.active_successor().map_or(empty, |successor| empty.without(successor.progress.slot))
+    }
+
     /// Whether the rebuild of `slot` can begin. A second one can join the first only in a tier with double parity.
     pub(crate) fn may_rebuild(&self, slot: Slot) -> bool {
         let tier = self.slots(self.layout.tier_of_slot(slot));
@@ -162,6 +189,7 @@ impl PoolRecord {
     pub(crate) fn exclude(&mut self, exclusion: Exclusion) {
         self.disks[exclusion.slot.index()].member = false;
         self.set_rebuild(exclusion.slot, None);
+        self.successor.take_if(|own| own.progress.slot == exclusion.slot && own.failure.is_some());
         self.exclusions[1] = self.exclusions[0].replace(exclusion);
     }
 

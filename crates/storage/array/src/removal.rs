@@ -65,7 +65,9 @@ impl PoolRecord {
         let min = if is_double { Parity::min_disks(Tier::Capacity) } else { all.width().min(2) };
         if self.format < KEYED_FORMAT {
             return Err(message!("array-shrink-old-format"));
-        } else if self.members().union(leaving).difference(self.rebuilding()) != self.all_slots() {
+        } else if self.members().union(leaving).difference(self.rebuilding()) != self.all_slots()
+            || self.active_successor().is_some()
+        {
             return Err(message!("array-shrink-degraded"));
         } else if self.removal.leaving != MemberSet::EMPTY
             || self.layout.is_unprotected
@@ -140,8 +142,10 @@ impl Array {
                 Removal { leaving: MemberSet::EMPTY, removed: record.removal.removed.union(slots) };
             record.layout.fast = record.layout.fast.difference(slots);
             record.parity = record.parity.without(slots);
+            record.successor.take_if(|own| slots.contains(own.progress.slot));
         };
         self.membership().commit_confirmed(change).await?;
+        self.membership().successor.borrow_mut().take_if(|open| slots.contains(open.slot));
         for slot in slots.iter() {
             self.membership().watch(slot).left.notify();
             self.membership().let_go(slot);

@@ -4,26 +4,23 @@
 //! that segment (`store/rebuild`). An unproven column is neither read nor used to reconstruct another. While any
 //! segment is unproven, the disk counts as missing. A tier with double parity rebuilds two disks at a time.
 //!
-//! A disk can be *retired* while it still works. Its complete segments are then still read until they are rebuilt on
-//! its replacement. This protects against unreadable or corrupt blocks on other disks while there is no redundancy.
+//! A disk that still works is replaced without losing redundancy (`successor`). One that has failed is still read where parity is
+//! not enough (`fallback`).
 //!
 //! `store` knows which segments are in use and what they hold, and sets the rebuild rate.
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Duration;
-
-use futures::future::{Either, select};
 
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::event::{Event, Severity};
-use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties};
+use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
-use super::disks::{Array, ArrayError};
+use super::disks::Array;
 use super::election::{OpenError, read_superblock, refuse_unless_blank};
-use super::geometry::{MemberSet, SegmentIndex, Slot};
+use super::geometry::{MemberSet, Slot};
 use super::layout::Tier;
 use super::membership::{Membership, OpenDisk};
 use super::superblock::{Cause, PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
@@ -34,14 +31,6 @@ pub(super) struct Replacement {
     /// Per segment: the disks on which it is unproven. Empty if no disk is being rebuilt.
     pub(super) unproven: RefCell<Vec<MemberSet>>,
     spares: RefCell<Vec<Spare>>,
-    predecessor: RefCell<Option<Predecessor>>,
-}
-
-/// A retired disk, and the segments that are complete on it.
-struct Predecessor {
-    slot: Slot,
-    disk: Rc<dyn Disk>,
-    has: Vec<bool>,
 }
 
 /// A disk that is ready to replace a failed one.
@@ -95,34 +84,12 @@ impl ToMessage for ReplaceError {
     }
 }
 
-impl Replacement {
-    /// The disk retired from `slot`, if it has a complete segment that its replacement lacks.
-    pub(super) fn predecessor(&self, slot: Slot, segment: SegmentIndex) -> Option<Rc<dyn Disk>> {
-        let known = self.predecessor.borrow();
-        let is_it =
-            |known: &&Predecessor| known.slot == slot && known.has.get(segment.index()) == Some(&true);
-        known.as_ref().filter(is_it).map(|known| known.disk.clone())
-    }
-
-    /// Stops reading a segment from a disk that was retired from one of `slots`.
-    pub(super) fn release_predecessor(&self, slots: MemberSet, segment: SegmentIndex) {
-        let mut predecessor = self.predecessor.borrow_mut();
-        let predecessor = predecessor.as_mut().filter(|known| slots.contains(known.slot));
-        if let Some(has) = predecessor.and_then(|known| known.has.get_mut(segment.index())) {
-            *has = false;
-        }
-    }
-
-    pub(super) fn forget_predecessor(&self, slot: Slot) {
-        self.predecessor.borrow_mut().take_if(|known| known.slot == slot);
-    }
-}
-
 impl Array {
     /// Adds a disk to an empty slot, with `uuid` as its identity. On completion the disk is in use but lacks older
     /// data, which the store rebuilds.
     ///
-    /// Unless `overwrite_foreign` is set, the disk must be blank or a former member of this pool.
+    /// Unless `overwrite_foreign` is set, the disk must be blank or a former member of this pool. In its own former slot, its
+    /// segments stay readable until they are rebuilt.
     pub async fn replace(
         &self,
         slot: Slot,
@@ -131,7 +98,7 @@ impl Array {
         overwrite_foreign: bool,
     ) -> Result<(), ReplaceError> {
         let membership = self.membership();
-        if !self.all_slots().contains(slot) || membership.record().members().contains(slot) {
+        if !membership.record().vacant_slots().contains(slot) {
             return Err(ReplaceError::InUse(slot));
         }
         if !membership.record().may_rebuild(slot) {
@@ -166,12 +133,13 @@ impl Array {
         let Some(exclusion) = record.exclusions().find(|exclusion| exclusion.slot == slot) else {
             return Ok(false);
         };
-        let uuid = found.record.disks[slot.index()].uuid;
+        let uuid = found.disk();
         let is_same_disk = found.record.pool == record.pool
             && record.disks.get(slot.index()).is_some_and(|known| known.uuid == uuid)
             && found.record.generation >= exclusion.generation
             && disk.properties().size_bytes >= found.needed_bytes();
-        if !is_same_disk || exclusion.cause == Cause::Failed || found.record.rebuilding().contains(slot) {
+        let is_complete = !found.record.rebuilding().contains(slot) && !found.is_of_successor();
+        if !is_same_disk || exclusion.cause == Cause::Failed || !is_complete {
             return Ok(false);
         }
         if !record.may_rebuild(slot) {
@@ -219,59 +187,32 @@ impl Array {
         })
     }
 
-    /// Closes an excluded disk, so that it can be opened again.
+    /// Closes the disks that have left a slot, so that they can be opened again.
     pub fn let_go(&self, slot: Slot) {
-        self.replacement().forget_predecessor(slot);
         self.membership().let_go(slot);
     }
 
-    /// Takes a working disk out of service, as [`Array::fail`] does, so that a spare replaces it. `has` selects the
-    /// segments that are complete on it. They are read from it until they are rebuilt.
-    ///
-    /// # Errors
-    /// As [`Array::fail`], and if there is no spare. Nothing has changed in either case.
-    pub async fn retire(
-        &self,
-        slot: Slot,
-        reason: Message,
-        has: impl Fn(SegmentIndex) -> bool,
-    ) -> Result<(), ArrayError> {
-        let Some(disk) = self.membership().disk(slot).filter(|_| self.has_spare_for(slot)) else {
-            return Err(ArrayError::Offline);
-        };
-        // Only one retired disk is read at a time, and it must be replaced at once.
-        if !self.can_run_without(slot) || self.rebuilding().without(slot) != MemberSet::EMPTY {
-            return Err(ArrayError::Offline);
+    /// Like [`Self::begin_replacement`] with a spare: the one at `path`, or else any. Returns false if there is none.
+    pub async fn replace_with_spare(&self, slot: Slot, path: Option<&str>) -> Result<bool, ReplaceError> {
+        let Some(spare) = self.take_spare(slot, path) else { return Ok(false) };
+        let begun =
+            self.begin_replacement(slot, spare.disk.clone(), spare.uuid, spare.overwrite_foreign).await;
+        if matches!(begun, Err(ReplaceError::Rebuilding)) {
+            self.replacement().spares.borrow_mut().push(spare);
+            self.changed().notify();
         }
-        let has = (0..self.geometry().segment_count).map(|segment| has(SegmentIndex(segment))).collect();
-        *self.replacement().predecessor.borrow_mut() = Some(Predecessor { slot, disk, has });
-        self.fail(slot, reason).await
+        begun.map(|()| true)
     }
 
-    /// Whether a segment is read from the disk that was retired from `slot`.
-    #[must_use]
-    pub fn has_predecessor(&self, slot: Slot, segment: SegmentIndex) -> bool {
-        self.replacement().predecessor(slot, segment).is_some()
-    }
-
-    /// Reads rows from the disk that was retired from `slot`, because its replacement lacks them.
-    pub(super) async fn read_predecessor<T>(
-        &self,
-        slot: Slot,
-        segment: SegmentIndex,
-        start: impl FnOnce(&dyn Disk) -> DiskFuture<T>,
-    ) -> Result<T, ArrayError> {
-        let disk = self.replacement().predecessor(slot, segment).ok_or(ArrayError::Unreadable)?;
-        match select(start(&*disk), self.runtime().sleep(RETIRED_READ_TIMEOUT)).await {
-            Either::Left((Ok(read), _)) => Ok(read),
-            Either::Left((Err(error), _)) if matches!(error.kind, DiskErrorKind::Io(_)) => {
-                Err(ArrayError::Unreadable)
-            }
-            // It was removed or hangs. Do not wait for it again.
-            _ => {
-                self.replacement().forget_predecessor(slot);
-                Err(ArrayError::Unreadable)
-            }
+    fn take_spare(&self, slot: Slot, path: Option<&str>) -> Option<Spare> {
+        let mut spares = self.replacement().spares.borrow_mut();
+        let last = spares.iter().rposition(|spare| match path {
+            Some(path) => spare.disk.properties().path == path,
+            None => spare.tier == self.tier_of_slot(slot),
+        });
+        match mutant::is(Mutant::SpareTwice) {
+            true => spares.first().cloned(),
+            false => last.map(|last| spares.remove(last)),
         }
     }
 
@@ -340,20 +281,12 @@ impl Array {
     /// Puts a spare into an empty slot. Returns whether it attempted to.
     pub(super) async fn use_spare(&self) -> bool {
         let record = self.membership().record();
-        let empty = self.all_slots().difference(record.members()).difference(self.leaving());
+        let empty = record.vacant_slots().difference(self.leaving());
         let slot = empty.iter().find(|slot| self.has_spare_for(*slot) && record.may_rebuild(*slot));
         let Some(slot) = slot.filter(|_| !self.is_offline()) else {
             return false;
         };
-        let spare = {
-            let mut spares = self.replacement().spares.borrow_mut();
-            let last = spares.iter().rposition(|spare| spare.tier == self.tier_of_slot(slot));
-            match mutant::is(Mutant::SpareTwice) {
-                true => spares.first().cloned(),
-                false => last.map(|last| spares.remove(last)),
-            }
-        };
-        let Some(spare) = spare else { return false };
+        let Some(spare) = self.take_spare(slot, None) else { return false };
         let path = spare.disk.properties().path.clone();
         match self.replace(slot, spare.disk, spare.uuid, spare.overwrite_foreign).await {
             Ok(()) => self.membership().emit(
@@ -377,9 +310,6 @@ impl Membership {
     }
 }
 
-/// Timeout for a read from a retired disk.
-const RETIRED_READ_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Writes a superblock of generation 0 to a disk that is about to join. It identifies the disk's pool but never wins an
 /// election. Any previous superblock is erased.
 async fn prepare(
@@ -388,7 +318,7 @@ async fn prepare(
     uuid: Uuid,
     mut record: PoolRecord,
 ) -> Result<(), DiskError> {
-    record.generation = 0;
+    (record.generation, record.successor) = (0, None);
     record.disks[slot.index()].uuid = uuid;
     record.disks[slot.index()].member = true;
     record.rebuilding().iter().for_each(|other| record.set_rebuild(other, None));

@@ -97,9 +97,17 @@ impl Array {
     #[must_use]
     pub fn stalled_for(&self) -> Duration {
         let now = self.runtime().now();
+        let successor = self.membership().successor();
         let watches = self.live().iter().map(|slot| self.membership().watch(slot));
+        let watches = watches.chain(successor.iter().map(|open| &open.watch));
         let awaited = watches.filter(|watch| watch.is_writing() || !watch.is_lagging.get());
         awaited.map(|watch| watch.unresponsive_for(now)).max().unwrap_or_default()
+    }
+
+    /// The number of writes that the disks have completed.
+    #[must_use]
+    pub fn completed_writes(&self) -> u64 {
+        self.all_slots().iter().map(|slot| self.membership().watch(slot).written.get()).sum()
     }
 
     /// The disks that have been unresponsive for several seconds, and for how long.
@@ -121,6 +129,21 @@ impl Array {
             }
         }
         self.live().iter().for_each(|slot| self.check_stall(slot));
+        self.check_successor_stall();
+    }
+
+    /// The pool does not need a successor, so hosts wait only briefly for one that stalls alone.
+    fn check_successor_stall(&self) {
+        let Some(successor) = self.membership().successor() else { return };
+        let now = self.runtime().now();
+        let silence = successor.watch.unresponsive_for(now);
+        let works = |slot| self.membership().watch(slot).unresponsive_for(now) < silence / 2;
+        if silence >= STALL_REPORT_DELAY && self.live().iter().all(works)
+            || silence >= self.stall_limit() && self.stalled_disks().len() < self.live().width()
+        {
+            let reason = message!("array-disk-timed-out", seconds = silence.as_secs());
+            self.membership().fail_successor(successor.uuid, Cause::Stalled, reason);
+        }
     }
 
     /// Whether a disk is far behind all others. Long queues on every disk mean high load, which reconstruction would

@@ -1,6 +1,6 @@
 //! The state of each slot, for reports.
 
-use gemel_message::Message;
+use gemel_message::{Message, message};
 use std::time::Duration;
 
 use super::disks::Array;
@@ -72,11 +72,49 @@ impl Array {
                 path: disk.map(|disk| disk.properties().path.clone()),
                 state,
                 reason,
-                read_errors: watch.read_errors.get(),
+                read_errors: watch.read_errors.count(),
                 repairs: watch.repairs.get(),
                 operations: (watch.operations.get(), watch.busy.get()),
             }
         };
         self.all_slots().iter().map(describe).collect()
+    }
+
+    /// The state of the disk that is to replace a working one. After its failure, it is listed until the replacement is cancelled
+    /// or repeated.
+    #[must_use]
+    pub fn successor_status(&self) -> Option<DiskStatus> {
+        let membership = self.membership();
+        let successor = membership.with_record(|record| record.successor)?;
+        let open = membership.successor().filter(|open| open.uuid == successor.uuid);
+        let disk = open.as_ref().map(|open| open.open.disk.properties());
+        let known = membership.state.borrow().successor_reason.clone();
+        let (cause, reason) =
+            known.map_or((successor.failure, None), |(cause, reason)| (Some(cause), Some(reason)));
+        Some(DiskStatus {
+            slot: successor.progress.slot,
+            uuid: successor.uuid,
+            path: disk.map(|disk| disk.path.clone()),
+            state: match (disk, cause) {
+                (Some(_), _) => DiskState::Rebuilding,
+                (None, Some(Cause::Absent)) => DiskState::Missing,
+                (None, _) => DiskState::Failed,
+            },
+            reason: reason.or_else(|| (cause == Some(Cause::Absent)).then(|| message!("array-disk-absent"))),
+            read_errors: 0,
+            repairs: 0,
+            operations: open
+                .as_ref()
+                .map(|open| (open.watch.operations.get(), open.watch.busy.get()))
+                .unwrap_or_default(),
+            size_bytes: disk.map_or(0, |disk| disk.size_bytes),
+            is_encrypted: disk.is_some_and(|disk| disk.is_encrypted),
+        })
+    }
+
+    /// The number of reads that the disk in `slot` has completed, and their total duration.
+    #[must_use]
+    pub fn reads_of(&self, slot: Slot) -> (u64, Duration) {
+        self.membership().watch(slot).reads.get()
     }
 }

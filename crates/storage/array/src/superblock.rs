@@ -14,7 +14,9 @@ use gemel_message::{Message, ToMessage, message};
 use super::geometry::{Geometry, MAX_ROWS, MAX_SLOTS, Slot};
 use super::layout::{LAYOUT_BYTES, Layout};
 use super::owner::Owner;
-pub use super::record::{Cause, DiskRecord, Exclusion, MAX_REASON_BYTES, PoolRecord, RebuildRecord};
+pub use super::record::{
+    Cause, DiskRecord, Exclusion, MAX_REASON_BYTES, PoolRecord, RebuildRecord, Successor,
+};
 use super::redundancy::Parity;
 use crate::mutant::own;
 use crate::removal::Removal;
@@ -124,6 +126,27 @@ impl ToMessage for SuperblockError {
 }
 
 impl Superblock {
+    /// The superblock of the record's successor. It names that disk in the slot, but not as a member, so a release that
+    /// knows no successors does not use it.
+    pub(crate) fn of_successor(mut record: PoolRecord, successor: Successor) -> Self {
+        let slot = successor.progress.slot;
+        record.disks[slot.index()] = DiskRecord { uuid: successor.uuid, member: false };
+        record.successor = Some(successor);
+        Self { slot, record }
+    }
+
+    /// The identity of the disk that has this superblock.
+    #[must_use]
+    pub fn disk(&self) -> Uuid {
+        self.record.disks[self.slot.index()].uuid
+    }
+
+    /// Whether it was written to a successor. Its record then does not describe the pool.
+    #[must_use]
+    pub fn is_of_successor(&self) -> bool {
+        self.record.successor.is_some_and(|successor| successor.uuid == self.disk())
+    }
+
     /// The minimum size of the disk in this slot.
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
@@ -162,6 +185,8 @@ impl Superblock {
         put_rebuild(&mut bytes, record.rebuilds[1].filter(|_| !own::is(own::Mutant::SecondRebuildForgotten)));
         record.parity.encode(&mut bytes);
         record.removal.encode(&mut bytes);
+        bytes.put_u8(u8::from(record.is_paired));
+        put_successor(&mut bytes, record.successor);
         bytes.resize(SUPERBLOCK_BYTES, 0);
         sign(&mut bytes);
         AlignedBuf::copy_of(&bytes)
@@ -230,6 +255,8 @@ impl Superblock {
             disks,
             parity: Parity::decode(reader)?,
             removal: Removal::decode(reader)?,
+            is_paired: reader.u8()? == 1,
+            successor: read_successor(reader)?,
             rebuilds: [rebuild, None],
             root,
             confirmed_generation,
@@ -247,7 +274,11 @@ impl Superblock {
             && record.removal.fits(&record)
             && record.parity.fits(&record)
             && rebuild.is_none_or(is_member)
-            && second_rebuild.is_none_or(may_join);
+            && second_rebuild.is_none_or(may_join)
+            && record
+                .successor
+                .map(|own| own.progress.slot)
+                .is_none_or(|slot| slot.index() < disk_count && record.all_slots().contains(slot));
         record.rebuilds[1] = second_rebuild;
         Ok(is_sound.then_some(Self { slot, record }))
     }
@@ -274,6 +305,32 @@ fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildRecord>, CutSho
     Ok(is_rebuilding.then_some(rebuild))
 }
 
+fn put_successor(bytes: &mut Vec<u8>, successor: Option<Successor>) {
+    let Some(Successor { uuid, progress, failure }) = successor else { return bytes.put_u8(0) };
+    bytes.put_u8(1 + failure.map_or(0, |cause| cause as u8));
+    bytes.put(&uuid.0);
+    bytes.put_u8(progress.slot.0);
+    bytes.put_u64(progress.before_generation);
+    bytes.put_u32(progress.cursor);
+}
+
+fn read_successor(reader: &mut Reader<'_>) -> Result<Option<Successor>, CutShort> {
+    let Some(failure) = reader.u8()?.checked_sub(1).map(cause_of) else { return Ok(None) };
+    let uuid = Uuid(reader.array()?);
+    let (slot, before_generation, cursor) = (Slot(reader.u8()?), reader.u64()?, reader.u32()?);
+    let progress = RebuildRecord { slot, before_generation, cursor, has_through_batch: 0 };
+    Ok(Some(Successor { uuid, progress, failure }))
+}
+
+fn cause_of(byte: u8) -> Option<Cause> {
+    match byte {
+        0 => None,
+        2 => Some(Cause::Stalled),
+        3 => Some(Cause::Absent),
+        _ => Some(Cause::Failed),
+    }
+}
+
 fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
     let Some(exclusion) = exclusion else { return bytes.put_u8(0) };
     bytes.put_u8(exclusion.cause as u8);
@@ -283,12 +340,7 @@ fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
 }
 
 fn read_exclusion(reader: &mut Reader<'_>) -> Result<Option<Exclusion>, CutShort> {
-    let cause = match reader.u8()? {
-        0 => return Ok(None),
-        2 => Cause::Stalled,
-        3 => Cause::Absent,
-        _ => Cause::Failed,
-    };
+    let Some(cause) = cause_of(reader.u8()?) else { return Ok(None) };
     Ok(Some(Exclusion {
         cause,
         slot: Slot(reader.u8()?),
@@ -345,8 +397,9 @@ fn damaged(_: CutShort) -> SuperblockError {
 const MAGIC: &[u8; 8] = b"gemelSB\n";
 const CHECKSUM_OFFSET: usize = 12;
 const _: () = {
-    let (fixed, disk, rebuild, exclusion, owner) = (86, 17, 22, 10 + 256, 21 + 2 * 256);
-    let members = MAX_SLOTS * disk + 2 * (rebuild + exclusion);
+    let (fixed, disk, rebuild, exclusion, owner) = (87, 17, 22, 10 + 256, 21 + 2 * 256);
+    let successor = 30;
+    let members = MAX_SLOTS * disk + 2 * (rebuild + exclusion) + successor;
     assert!(fixed + members + owner + LAYOUT_BYTES + Removal::BYTES + MAX_ROOT_BYTES <= SUPERBLOCK_BYTES);
 };
 const _: () = assert!(COPY_OFFSETS[1] + SUPERBLOCK_BYTES as u64 <= Geometry::RESERVED_BYTES);
@@ -384,6 +437,12 @@ mod tests {
             confirmed_generation: 16,
             exclusions: [Some(exclusion), None],
             owner: Some(owner),
+            is_paired: true,
+            successor: Some(Successor {
+                uuid: Uuid([6; 16]),
+                progress: RebuildRecord { slot: Slot(0), has_through_batch: 0, ..rebuild },
+                failure: Some(Cause::Absent),
+            }),
         };
         Superblock { slot: Slot(3), record }
     }

@@ -12,6 +12,8 @@ use gemel_base::runtime::Instant;
 use gemel_base::signal::Signal;
 use gemel_disk::Operation;
 
+use super::read_errors::ReadErrors;
+
 /// The I/O state of the disk in a slot.
 #[derive(Default)]
 pub(super) struct IoTracker {
@@ -23,10 +25,14 @@ pub(super) struct IoTracker {
     progress: Cell<Instant>,
     /// The latest start time of any completed operation.
     newest_done: Cell<Instant>,
-    pub(super) read_errors: Cell<u64>,
+    /// Changes when a successor takes the slot. Operations that began before then say nothing about its disk.
+    pub(super) occupant: Cell<u32>,
+    pub(super) read_errors: ReadErrors,
     pub(super) repairs: Cell<u64>,
     pub(super) operations: Cell<u64>,
     pub(super) busy: Cell<Duration>,
+    /// The share of reads in these two.
+    pub(super) reads: Cell<(u64, Duration)>,
     /// Notified when any disk fails.
     pub(super) left: Signal,
     /// Writes and flushes that are outstanding.
@@ -49,7 +55,7 @@ pub(super) struct Outstanding<'a> {
     watch: &'a IoTracker,
     number: u64,
     began: Instant,
-    is_writing: bool,
+    operation: Operation,
 }
 
 impl IoTracker {
@@ -63,9 +69,17 @@ impl IoTracker {
         if operation != Operation::Discard {
             outstanding.push_back((number, now));
         }
-        let is_writing = matches!(operation, Operation::Write | Operation::Flush);
-        self.writing.set(self.writing.get() + u32::from(is_writing));
-        Outstanding { watch: self, number, began: now, is_writing }
+        self.writing.set(self.writing.get() + u32::from(is_writing(operation)));
+        Outstanding { watch: self, number, began: now, operation }
+    }
+
+    /// Counts a completed operation.
+    pub(super) fn count(&self, operation: Operation, elapsed: Duration) {
+        self.operations.update(|operations| operations + 1);
+        self.busy.update(|busy| busy + elapsed);
+        if operation == Operation::Read {
+            self.reads.update(|(reads, busy)| (reads + 1, busy + elapsed));
+        }
     }
 
     /// Whether a write or a flush waits for the disk.
@@ -99,7 +113,8 @@ impl IoTracker {
 
     /// Resets the counters, so that a new disk does not inherit the errors of the previous one in its slot.
     pub(super) fn reset_counts(&self) {
-        self.read_errors.set(0);
+        self.read_errors.clear();
+        self.reads.take();
         self.flushed.set(None);
         self.repairs.set(0);
         self.operations.set(0);
@@ -117,8 +132,7 @@ impl Outstanding<'_> {
         let watch = self.watch;
         watch.progress.set(now);
         watch.newest_done.set(watch.newest_done.get().max(self.began));
-        watch.operations.set(watch.operations.get() + 1);
-        watch.busy.set(watch.busy.get() + now.since(self.began));
+        watch.count(self.operation, now.since(self.began));
     }
 }
 
@@ -130,8 +144,12 @@ impl Drop for Outstanding<'_> {
         } else if let Ok(index) = outstanding.binary_search_by_key(&self.number, |(number, _)| *number) {
             outstanding.remove(index);
         }
-        self.watch.writing.set(self.watch.writing.get() - u32::from(self.is_writing));
+        self.watch.writing.set(self.watch.writing.get() - u32::from(is_writing(self.operation)));
     }
+}
+
+fn is_writing(operation: Operation) -> bool {
+    matches!(operation, Operation::Write | Operation::Flush)
 }
 
 /// How long a healthy disk may take for one operation while it completes others, such as the flush of a full cache.

@@ -8,6 +8,9 @@
 //! - No task waits for another, and none rests for longer than [`MAX_REST`].
 //! - A rest ends as soon as the task's share becomes [`Share::ALL`].
 
+pub mod pacing;
+pub mod stall;
+
 #[cfg(test)]
 mod tests;
 

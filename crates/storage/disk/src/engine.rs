@@ -6,7 +6,6 @@
 
 use std::fmt;
 use std::future::Future;
-use std::io::{Seek, SeekFrom};
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::pin;
 use std::rc::Rc;
@@ -325,11 +324,10 @@ impl Disk for OpenDisk {
     }
 
     fn grown(&self) -> Option<Rc<dyn Disk>> {
-        let (mut file, known) = (&self.disk.file.file, self.properties());
-        // This gives the size of files and devices alike. All I/O has explicit offsets.
-        let size_bytes = file.seek(SeekFrom::End(0)).ok()? / BLOCK_SIZE as u64 * BLOCK_SIZE as u64;
+        let known = self.properties();
+        let (size_bytes, is_file) = super::file::cached_size(&self.disk.file.file).ok()?;
+        let size_bytes = size_bytes / BLOCK_SIZE as u64 * BLOCK_SIZE as u64;
         // The new part of a file may be unwritten, so that only the file's own flush covers it.
-        let is_file = file.metadata().ok()?.is_file();
         let flush_group = known.flush_group.filter(|_| !is_file);
         let properties = Arc::new(DiskProperties { size_bytes, flush_group, ..known.clone() });
         let disk = SharedDisk { file: self.disk.file.clone(), properties };

@@ -178,6 +178,19 @@ fn has_shared_flushes(file: &File) -> io::Result<bool> {
     Ok(magic == libc::EXT4_SUPER_MAGIC || (magic == libc::XFS_SUPER_MAGIC && !is_realtime(file)?))
 }
 
+/// The size of a file or a device, and whether it is a file. A remote file system answers from its cache, so this does not block.
+pub(super) fn cached_size(mut file: &std::fs::File) -> std::io::Result<(u64, bool)> {
+    use rustix::fs::{AtFlags, FileType, StatxFlags, statx};
+    use std::io::Seek;
+    let found =
+        statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE | StatxFlags::SIZE)?;
+    match FileType::from_raw_mode(found.stx_mode.into()) {
+        FileType::RegularFile => Ok((found.stx_size, true)),
+        // All I/O has explicit offsets.
+        _ => Ok((file.seek(std::io::SeekFrom::End(0))?, false)),
+    }
+}
+
 /// Whether io_uring may block the thread that submits a transfer. It tries files that can be polled on that thread, and
 /// FUSE then waits for its server.
 pub(super) fn may_block_submission(file: &File) -> bool {

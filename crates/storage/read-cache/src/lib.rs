@@ -6,6 +6,7 @@
 //! Eviction is S3-FIFO. New entries go to a small queue, and move on to the main queue only if they are read again, so a
 //! scan displaces only the small one. Large reads are admitted only the second time.
 
+pub mod heat;
 mod history;
 
 use std::cell::Cell;

@@ -229,7 +229,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 
     /// Whether nothing was written between two points.
-    async fn are_equal(&self, older: Version, newer: Version) -> bool {
+    pub(super) async fn are_equal(&self, older: Version, newer: Version) -> bool {
         let (store, id) = (&self.shared.services.store, self.shared.id);
         let mut next = Some(BlockAddress(0));
         while let Some(from) = next {

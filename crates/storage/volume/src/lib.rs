@@ -15,6 +15,7 @@
 //!
 //! [`DeviceError::Gone`]: device::DeviceError::Gone
 
+mod absence;
 mod blocks;
 mod copying;
 pub mod cuts;
@@ -46,6 +47,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 
+pub use self::absence::Absence;
 pub use self::copying::{HOLE_BLOCKS, QuiescedBlocks};
 pub use self::gate::Freeze;
 pub use self::group::{
@@ -108,6 +110,7 @@ impl<S: BlockStore + 'static> Volume<S> {
                 snapshot_lock: Rc::default(),
                 last_change: Cell::new(Version { epoch, sequence: next_sequence.saturating_sub(1) }),
                 last_point: Cell::new(None),
+                first_point_ms: Cell::new(None),
                 is_window_closed: Cell::new(false),
                 cuts: cuts::Membership::default(),
                 group_rollback: Cell::default(),
@@ -257,6 +260,8 @@ struct Shared<S> {
     last_change: Cell<Version>,
     /// The newest recovery point, cached on first use, with the current start of the retention window.
     last_point: Cell<Option<RecoveryPoint>>,
+    /// The time of the first recovery point since the volume was opened.
+    first_point_ms: Cell<Option<u64>>,
     /// All recovery points were dropped: the next one starts a new window.
     is_window_closed: Cell<bool>,
     cuts: cuts::Membership,

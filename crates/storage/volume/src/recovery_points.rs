@@ -7,7 +7,8 @@
 //! clock was set back.
 //!
 //! No recovery point can be taken during a rollback. When the rollback ends, a point that *begins a gap* is taken and
-//! dated at the start of the rollback. It records that the time from there to the next point is not recoverable.
+//! dated at the start of the rollback. It records that the time from there to the next point is not recoverable. The time that a
+//! volume has spent at another site is a gap too.
 //!
 //! The node's control plane decides when a point is due, and which points must be kept because they are origins of
 //! clones.
@@ -327,6 +328,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let version = if times.begins_gap() { Version::default() } else { self.latest_version() };
         let last = Some(RecoveryPoint { version, times: RecoveryPointTimes { kept_since_unix_ms, ..times } });
         shared.last_point.set(last);
+        shared.first_point_ms.update(|first| first.or(Some(times.taken_unix_ms)));
         Box::pin(async move {
             let appended = durable.await;
             shared.cuts.is_unsettled.set(appended.is_err());
@@ -350,7 +352,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 
     /// The newest recovery point, with the start of the window. Reads the snapshot list unless the result is cached.
-    fn last_point(&self, cloned: &[Version]) -> Result<Option<RecoveryPoint>, StoreError> {
+    pub(super) fn last_point(&self, cloned: &[Version]) -> Result<Option<RecoveryPoint>, StoreError> {
         let shared = &self.shared;
         if let Some(known) = shared.last_point.get() {
             return Ok(Some(known));

@@ -365,14 +365,21 @@ impl DataPlane {
     /// Publishes the store's health, and releases the lease if the store is gone.
     pub(super) fn publish_health(&self) {
         let is_ending = self.is_leaving.get() || self.store.is_offline();
+        let (member, index) = (&self.incarnation().member, self.incarnation().index);
+        let gives_way = || {
+            member.is_linked_to(1 - index)
+                && member.peer_stores[1 - index].get() == StoreHealth::Well
+                && gemel_pair::should_give_way(&member.state(), &name(index))
+        };
         let health = if is_ending || !self.lost.borrow().is_empty() {
             StoreHealth::Gone
-        } else if self.store.array().stalled_for() >= STALL_TIMEOUT {
+        } else if self.store.array().stalled_for() >= STALL_TIMEOUT
+            || self.store.poll_write_stall() && gives_way()
+        {
             StoreHealth::Stuck
         } else {
             StoreHealth::Well
         };
-        let member = &self.incarnation().member;
         let before = member.store.replace(health);
         if is_ending && !self.has_released_lease.replace(true) {
             member.give_back();

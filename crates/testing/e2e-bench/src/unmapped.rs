@@ -15,33 +15,40 @@ use gemel_harness::cluster::holds_within;
 pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(8), run };
 const NAME: &str = "unmapped";
 
-const VOLUME_BYTES: u64 = 256 << 30;
+/// The volume that is rolled back too, and one of the size of a datastore.
+const VOLUMES: [(&str, u64); 2] = [(NAME, 256 << 30), ("unmapped-large", 8 << 40)];
 /// Sectors per UNMAP: the maximum that a volume accepts.
 const SECTORS: u32 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Prints a line for the resync, and one for the rollback.
+/// Prints a line for each resync, and one for the rollback.
 fn run(_: &mut Suite, folder: &Path) -> Result<()> {
     let cluster = pair::start_large(folder);
-    let portal = pair::volume(&cluster, NAME, VOLUME_BYTES, true);
-    let before = format!("{NAME}@before");
-    cluster.administer("a", &["snapshot", "create", &before]);
-    cluster.stop("b");
-    unmap(&portal)?;
-    cluster.administer("a", &["snapshot", "create", &format!("{NAME}@after")]);
-    cluster.spawn("b");
-    time("the offline node is resynced", || cluster.volume("a", NAME, "state") == "in-sync")?;
-    cluster.administer("a", &["snapshot", "rollback", &before, "--confirm", NAME, "--force"]);
-    // Snapshots are refused until the rollback is complete.
-    time("the rollback is complete", || cluster.gemel("a", &["snapshot", "create", NAME]).status.success())
+    for (name, bytes) in VOLUMES {
+        let (portal, before) = (pair::volume(&cluster, name, bytes, true), format!("{name}@before"));
+        cluster.administer("a", &["snapshot", "create", &before]);
+        cluster.stop("b");
+        unmap(&portal)?;
+        cluster.administer("a", &["snapshot", "create", &format!("{name}@after")]);
+        cluster.spawn("b");
+        time(bytes, "the offline node is resynced", || cluster.volume("a", name, "state") == "in-sync")?;
+        if name == NAME {
+            cluster.administer("a", &["snapshot", "rollback", &before, "--confirm", name, "--force"]);
+            // Snapshots are refused until the rollback is complete.
+            time(bytes, "the rollback is complete", || {
+                cluster.gemel("a", &["snapshot", "create", name]).status.success()
+            })?;
+        }
+    }
+    Ok(())
 }
 
-fn time(what: &str, is_done: impl FnMut() -> bool) -> Result<()> {
+fn time(bytes: u64, what: &str, is_done: impl FnMut() -> bool) -> Result<()> {
     let start = Instant::now();
     if !holds_within(TIMEOUT, is_done) {
         return Err(format!("timed out waiting until {what}").into());
     }
-    println!("{NAME}: {} GiB were unmapped; {what} after {:.1?}", VOLUME_BYTES >> 30, start.elapsed());
+    println!("{NAME}: {} GiB were unmapped; {what} after {:.1?}", bytes >> 30, start.elapsed());
     Ok(())
 }
 

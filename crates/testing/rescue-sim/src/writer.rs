@@ -187,6 +187,13 @@ impl Writer {
         self.media.iter().map(|medium| Image::of(medium)).collect()
     }
 
+    /// Begins to replace a working disk, at the lowest priority.
+    pub fn begin_replacement(&mut self, slot: u8) {
+        let disk = new_disk(self.node, &mut self.media, &self.world);
+        self.store.set_rebuild_priority(gemel_store_api::pool::RebuildPriority::Low);
+        self.run(self.store.array().begin_replacement(Slot(slot), disk, Uuid([9; 16]), false)).unwrap();
+    }
+
     /// The disks as a crash would leave them, after a later batch has proven the last write.
     #[must_use]
     pub fn images(&self) -> Vec<Image> {

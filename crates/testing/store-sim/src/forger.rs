@@ -111,6 +111,8 @@ fn invisible_difference(random: &Random) -> Vec<u8> {
 fn superblock(array: &Array, random: &Random) -> Vec<u8> {
     let record = PoolRecord {
         removal: Default::default(),
+        is_paired: false,
+        successor: None,
         pool: array.pool(),
         log_key: guess_key(random),
         format: DENSE_FORMAT,

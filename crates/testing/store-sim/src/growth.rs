@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{PoolUnderTest, SEGMENT_BYTES, VOLUMES, executor_sleep, trace};
+use super::{PoolUnderTest, SEGMENT_BYTES, VOLUMES, accidents, executor_sleep, trace};
 use gemel_array::MemberSet;
 use gemel_array::{ExpandError, NewDisks, Parity, Tier};
 use gemel_base::runtime::Runtime;
@@ -38,7 +38,7 @@ impl PoolUnderTest {
             if random.below(3) == 0 {
                 self.expand(random, world, store).await?;
             } else if self.plan.shrinks && random.coin() {
-                self.shrink(random, store).await;
+                self.shrink(random, world, store).await?;
             }
             check_removed(store)?;
         }
@@ -98,7 +98,10 @@ impl PoolUnderTest {
             after if after < before => {
                 Err(format!("an expansion reduced the capacity from {before} to {after}"))
             }
-            _ => check_redundancy(store),
+            _ => {
+                check_redundancy(store)?;
+                self.second_accident(random, world, store, accidents::EXPANSION).await
+            }
         }
     }
 
@@ -109,7 +112,7 @@ impl PoolUnderTest {
         count
     }
 
-    async fn shrink(&self, random: &Random, store: &Store) {
+    async fn shrink(&self, random: &Random, world: &Rc<World>, store: &Store) -> Result<(), String> {
         let array = store.array();
         let capacity = array.slots(Tier::Capacity).iter().filter(|_| random.below(4) == 0);
         let slots = capacity.fold(
@@ -122,7 +125,11 @@ impl PoolUnderTest {
             let begun = store.shrink(slots).await;
             trace(|| format!("shrinking by {slots:?}: {begun:?}"));
             self.has_shrunk.update(|before| before || begun.is_ok());
+            if begun.is_ok() {
+                return self.second_accident(random, world, store, accidents::SHRINK).await;
+            }
         }
+        Ok(())
     }
 
     /// Whether `medium` was offered to the pool and has no slot.

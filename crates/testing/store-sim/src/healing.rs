@@ -1,6 +1,6 @@
 //! Disk failures, replacements, rebuilds, spares and scrubs, with power cuts at any point.
 //!
-//! Faults stay within the guarantee: a second disk fails while one is missing or rebuilding only with double parity. The exception is a
+//! Apart from those in `accidents`, faults stay within the guarantee: a second disk fails while one is missing or rebuilding only with double parity. The exception is a
 //! disk that disappears temporarily; the pool then goes offline and resumes when all disks are back. Hosts must see no
 //! other error, and at the end every row must have correct parity on all disks, including new ones (`scrub`).
 
@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::faults::is_all_double;
-use super::{PoolUnderTest, Theme, executor_sleep, trace};
+use super::{PoolUnderTest, RemoveDisk, Theme, executor_sleep, trace};
 use gemel_array::superblock::Uuid;
 use gemel_array::{DiskState, Geometry, SegmentIndex, Slot, Tier};
 use gemel_disk::{DiskErrorKind, Operation};
@@ -30,9 +30,9 @@ pub(super) struct SpareDisks {
     /// The names of stale disks, which must never be used as if they were current.
     stale: RefCell<BTreeSet<String>>,
     /// One disk has corrupt blocks that no scrub has repaired yet, so no disk may be removed.
-    is_corrupt: Cell<bool>,
+    pub(super) is_corrupt: Cell<bool>,
     /// The names of the disks that were pulled in this incarnation. The pool may not have noticed yet.
-    pulled: RefCell<BTreeSet<String>>,
+    pub(super) pulled: RefCell<BTreeSet<String>>,
     made: Cell<u64>,
     identities: Cell<u128>,
 }
@@ -141,9 +141,9 @@ impl PoolUnderTest {
         }
         let victim = any_slot(store, random);
         let medium = self.media()[victim.index()].clone();
-        // A faulty disk counts as the one allowed fault, even if no write has hit it yet.
-        let is_broken = self.media().iter().any(|medium| medium.has_faults());
-        match array.rebuild() {
+        // A faulty disk counts as the one allowed fault, even if no operation has hit it yet.
+        let is_broken = self.has_hidden_fault();
+        match array.rebuild().filter(|rebuild| array.rebuilding().contains(rebuild.slot)) {
             None if random.below(3) == 0 => {
                 if is_broken {
                     return Ok(());
@@ -152,13 +152,12 @@ impl PoolUnderTest {
                 self.rot(&medium, random);
                 self.scrub_all(store).await
             }
+            None if self.plan.retires && !array.is_replacing() && random.below(3) > 0 => {
+                self.replace_working_disk(random, world, store, victim).await
+            }
+            None if random.below(4) == 0 => self.fail_by_mistake(random, world, store, victim).await,
             None if random.coin() => {
-                if self.plan.retires && !array.spares().is_empty() {
-                    let retired = store.retire_disk(victim, "disk is unhealthy").await;
-                    self.note(|report| report.retirements += u64::from(retired.is_ok()));
-                } else {
-                    let _ = array.fail(victim, "failed by the test").await;
-                }
+                let _ = array.remove_disk(victim, "failed by the test").await;
                 Ok(())
             }
             None if random.coin() => {
@@ -215,12 +214,12 @@ impl PoolUnderTest {
         Ok(())
     }
 
-    fn pull(&self, medium: &SimulatedMedium, random: &Random) {
+    pub(super) fn pull(&self, medium: &SimulatedMedium, random: &Random) {
         self.spare_disks.pulled.borrow_mut().insert(medium.name().to_owned());
         medium.disappear(random.coin());
     }
 
-    fn rot(&self, medium: &SimulatedMedium, random: &Random) {
+    pub(super) fn rot(&self, medium: &SimulatedMedium, random: &Random) {
         for _ in 0..1 + random.below(40) {
             let first = self.first_byte() + Geometry::RESERVED_BYTES;
             let at = first + random.below((medium.size_bytes() - first) / 512) * 512;
@@ -230,7 +229,7 @@ impl PoolUnderTest {
     }
 
     /// A blank disk that fits `place`.
-    fn new_medium(&self, place: Slot, random: &Random) -> Rc<SimulatedMedium> {
+    pub(super) fn new_medium(&self, place: Slot, random: &Random) -> Rc<SimulatedMedium> {
         let number = self.spare_disks.made.get() + 1;
         self.spare_disks.made.set(number);
         let size = self.media()[place.index()].size_bytes() + random.below(2) * 8192;
@@ -240,7 +239,7 @@ impl PoolUnderTest {
     }
 
     /// Puts a new disk, or the disk that left, into a slot.
-    async fn replace(
+    pub(super) async fn replace(
         &self,
         random: &Random,
         world: &Rc<World>,
@@ -252,16 +251,18 @@ impl PoolUnderTest {
         self.spare_disks.pulled.borrow_mut().remove(old.name());
         let may_return = !self.spare_disks.stale.borrow().contains(old.name()) && !old.has_faults();
         if may_return && !store.array().awaited_slots().is_empty() && random.below(4) > 0 {
-            store.array().let_go(place);
-            if store.readmit_disk(self.open_on(&old, world).await).await.is_ok_and(|is_back| is_back) {
+            store.array().let_go_of(old.name());
+            let disk = self.open_on(&old, world).await;
+            if store.readmit_disk(disk.clone()).await.is_ok_and(|is_back| is_back) {
                 self.note(|report| report.readmissions += 1);
                 return self.find_slots(store);
             }
+            store.array().keep_if_former(&disk).await;
         }
         let medium = if random.below(3) == 0 {
             old.clear_faults();
             self.spare_disks.stale.borrow_mut().remove(old.name());
-            store.array().let_go(place);
+            store.array().let_go_of(old.name());
             old.clone()
         } else {
             self.new_medium(place, random)
@@ -270,6 +271,7 @@ impl PoolUnderTest {
         let uuid = self.spare_disks.identity();
         // This is refused if a spare took the slot first, and fails if the pool goes offline.
         let disk = self.open_on(&medium, world).await;
+        store.array().keep_if_former(&disk).await;
         let _ = store.array().replace(place, disk, uuid, false).await;
         self.find_slots(store)
     }
@@ -328,7 +330,7 @@ impl PoolUnderTest {
             self.scrub_all(store).await?;
         }
         for _ in 0..20_000 {
-            if store.array().is_whole() {
+            if store.array().is_whole() && !store.array().is_replacing() {
                 self.find_slots(store)?;
                 self.note(|report| report.rebuilt_segments += store.statistics().rebuilt_segments.get());
                 return self.scrub_all(store).await;
@@ -362,9 +364,9 @@ async fn scrub_store(store: &Store) -> Option<ScrubReport> {
     Some(report)
 }
 
-const EIO: Effect = Effect::Fail(DiskErrorKind::Io(libc::EIO));
+pub(super) const EIO: Effect = Effect::Fail(DiskErrorKind::Io(libc::EIO));
 
-fn any_slot(store: &Store, random: &Random) -> Slot {
+pub(super) fn any_slot(store: &Store, random: &Random) -> Slot {
     let slots = Vec::from_iter(store.array().all_slots().iter());
     slots[random.index(slots.len())]
 }

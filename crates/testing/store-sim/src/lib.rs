@@ -6,6 +6,7 @@
 //! guarantee of its parity (only one disk is affected, or two), no client may see an error. Beyond it, errors are allowed but wrong
 //! data is not. docs/internals/simulator.md lists the oracles.
 
+mod accidents;
 mod audit;
 mod checks;
 mod client;
@@ -22,6 +23,7 @@ mod media;
 mod opening;
 mod oracle;
 mod plan;
+mod removal;
 mod report;
 mod rollback;
 mod scrub;
@@ -31,16 +33,19 @@ mod snapshot_client;
 mod snapshot_oracle;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{Either, LocalBoxFuture, select};
 
+pub use self::accidents::ACCIDENTS;
 pub use self::audit::Audit;
 pub use self::encryption::open_encrypted;
 pub use self::features::{
     ENCRYPTED_SEEDS, Feature, GROWING_SEEDS, IMPOSSIBLE_PAIRS, TREE_SEEDS, feature_names,
 };
+pub use self::removal::RemoveDisk;
 pub use self::report::Report;
 pub use plan::{Theme, options_in_a_pair};
 
@@ -77,7 +82,7 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     run_features(seed, theme, &Feature::of(seed)).map(|(report, _)| report)
 }
 
-/// Runs one seed with these features. Also returns the [names](feature_names) of what it has exercised.
+/// Runs one seed with these features. Also returns the [names](feature_names) of what it has exercised, and its [`ACCIDENTS`].
 ///
 /// # Errors
 /// A description of the failure, with the seed.
@@ -105,6 +110,7 @@ pub fn run_features(
     trace(|| format!("{report:?}"));
     let mut exercised = features::exercised(&pool.plan, &report);
     exercised.extend(pool.has_shrunk.get().then_some(features::SHRINK));
+    exercised.extend(pool.accidents.take());
     Ok((report, exercised))
 }
 
@@ -120,6 +126,8 @@ struct PoolUnderTest {
     reached: Cell<Option<Geometry>>,
     first_capacity_bytes: Cell<u64>,
     has_shrunk: Cell<bool>,
+    /// Those of [`ACCIDENTS`] that it has had.
+    accidents: RefCell<BTreeSet<&'static str>>,
     /// Whether all data had double parity when the pool was last opened.
     is_double: Cell<bool>,
     site: Rc<SharedState>,
@@ -144,6 +152,7 @@ impl PoolUnderTest {
         Self {
             first_capacity_bytes: Cell::default(),
             has_shrunk: Cell::default(),
+            accidents: RefCell::default(),
             plan,
             media,
             spare_disks,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
+use super::deletion::RETIRED_LABEL;
 use super::format::INTEGRITY_FORMAT;
 use super::naming::{MAX_DESCRIPTION_CHARS, MAX_LABELS, is_label, is_line};
 use super::replication::Replication;
@@ -144,23 +145,30 @@ impl Entry {
         labels + self.name.as_str().len() + self.description.len() + self.machine.len()
     }
 
-    /// Only the labels and the description that a volume lacks, and has room for.
+    /// Only the labels and the description that a volume lacks, and has room for. The mark of a retired volume stays if both have it.
     #[must_use]
     pub fn additions_to(&self, record: &VolumeRecord) -> Self {
         let new = self.labels.clone().into_iter().filter(|(key, _)| !record.labels.contains_key(key));
-        let labels = new.take(MAX_LABELS.saturating_sub(record.labels.len())).collect();
+        let retired = record
+            .labels
+            .clone()
+            .into_iter()
+            .filter(|(key, _)| key == RETIRED_LABEL && self.labels.contains_key(key));
+        let labels = new.take(MAX_LABELS.saturating_sub(record.labels.len())).chain(retired).collect();
         let description =
             if record.description.is_empty() { self.description.clone() } else { String::new() };
         Self { labels, description, ..self.clone() }
     }
 
     /// The commands that give a volume `name`, and the source's labels and description. Its other labels stay, as far as they fit.
+    /// It is retired only if the source is.
     #[must_use]
     pub fn commands(&self, record: &VolumeRecord, name: &VolumeName) -> [Command; 2] {
         let own = record.labels.keys().filter(|key| !self.labels.contains_key(*key));
         let surplus =
             own.skip(MAX_LABELS.saturating_sub(self.labels.len())).map(|key| (key.clone(), String::new()));
-        let labels = self.labels.clone().into_iter().chain(surplus).collect();
+        let revived = record.labels.get_key_value(RETIRED_LABEL).map(|(key, _)| (key.clone(), String::new()));
+        let labels = revived.into_iter().chain(self.labels.clone()).chain(surplus).collect();
         let description = Some(self.description.clone()).filter(|text| !text.is_empty());
         [
             CatalogCommand::Name(record.id, name.clone()).into(),

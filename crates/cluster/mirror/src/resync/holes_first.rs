@@ -10,12 +10,12 @@ use std::ops::Range;
 
 use futures::FutureExt;
 
+use super::steps::MAX_HOLE_BLOCKS;
 use super::{CHUNK_BLOCKS, MAX_COPIES, ResyncError, Run};
 use crate::stages::Stages;
 use gemel_base::runtime::yield_now;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_store_api::{BlockWrite, Changes, LocalStore, SnapshotStore, StoreError};
-use gemel_volume::HOLE_BLOCKS;
 
 impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
     /// Sends the holes that each part has got since its common point, and waits until the replica has them.
@@ -29,8 +29,8 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
                 let Some(changes) = self.first_stage_changes(*common, address).await? else { continue };
                 for hole in changes.runs.iter().filter(|run| !run.is_mapped) {
                     let end = hole.end().0.min(blocks.end);
-                    for first in (hole.address.0.max(address.0)..end).step_by(HOLE_BLOCKS as usize) {
-                        self.send_hole(first..end.min(first + HOLE_BLOCKS), *common).await?;
+                    for first in (hole.address.0.max(address.0)..end).step_by(MAX_HOLE_BLOCKS as usize) {
+                        self.send_hole(first..end.min(first + MAX_HOLE_BLOCKS), *common).await?;
                         self.drain(MAX_COPIES, BlockAddress(0)).await?;
                     }
                 }

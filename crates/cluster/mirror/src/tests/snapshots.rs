@@ -352,6 +352,25 @@ pub(super) fn wide_holes_are_copied_in_few_steps_and_hide_no_history() {
 }
 
 #[test]
+fn many_holes_and_those_of_the_replica_are_copied_in_few_steps() {
+    for has_snapshot in [false, true] {
+        let pair = Pair::new(1, Requirement::Local);
+        [&pair.here, &pair.there].iter().for_each(|store| store.remember_all_holes());
+        pair.append_on_both(9, &[block(5, 1), block(7000, 1), block(WIDE - 1, 1)]);
+        pair.append_there(10, BlockWrite::Hole { address: BlockAddress(0), count: WIDE });
+        let volume = pair.volume();
+        (0..100).for_each(|part| pair.run(volume.unmap(part * 100, 100)).unwrap());
+        if has_snapshot {
+            pair.snapshot(&volume, "unmapped");
+        }
+        pair.resync(&volume, kept);
+        pair.assert_equally_mapped();
+        let appends = pair.there.append_count();
+        assert!(appends < 40, "{appends}, where chunks would be {}", WIDE / resync::CHUNK_BLOCKS);
+    }
+}
+
+#[test]
 fn what_is_written_in_a_wide_hole_while_it_is_copied_stays() {
     for seed in 0..20 {
         let pair = Pair::new(seed, Requirement::Local);

@@ -97,7 +97,6 @@ impl Array {
         fn proven(&self, segment: SegmentIndex);
         fn lacks_column(&self, slot: Slot, segment: SegmentIndex) -> bool;
         fn let_go(&self, slot: Slot);
-        fn has_predecessor(&self, slot: Slot, segment: SegmentIndex) -> bool;
         fn has_spare_for(&self, slot: Slot) -> bool;
         fn tier_of_spare(&self, path: &str) -> Option<Tier>;
         fn remove_spare(&self, path: &str) -> bool;
@@ -159,13 +158,21 @@ impl Array {
         self.0.fail_regardless(slot, message_of(reason)).await
     }
 
+    /// Today's array reads any disk that has failed where parity is not enough, so it needs no list of segments.
     pub async fn retire(
         &self,
         slot: Slot,
         reason: &str,
-        has: impl Fn(SegmentIndex) -> bool,
+        _has: impl Fn(SegmentIndex) -> bool,
     ) -> Result<(), ArrayError> {
-        self.0.retire(slot, message_of(reason), has).await
+        if !self.has_spare_for(slot) || self.0.rebuilding().without(slot) != MemberSet::EMPTY {
+            return Err(ArrayError::Offline);
+        }
+        self.fail(slot, reason).await
+    }
+
+    pub fn has_predecessor(&self, slot: Slot, segment: SegmentIndex) -> bool {
+        self.lacks_column(slot, segment) && self.0.former_disks().iter().any(|(own, _)| *own == slot)
     }
 
     pub fn plan_expansion(

@@ -86,6 +86,8 @@ impl PoolRecord {
         let record = self.clone();
         current::PoolRecord {
             removal: Default::default(),
+            is_paired: false,
+            successor: None,
             pool: record.pool,
             log_key: record.log_key,
             format: record.format,

@@ -20,7 +20,7 @@ use crate::array::{Array, ArrayError, ExpandError, NewDisks, ReplaceError, Segme
 use crate::base::event::EventSink;
 use crate::base::runtime::RuntimeHandle;
 use crate::base::units::{BlockAddress, Version, VolumeId};
-use crate::convert::{convert, message_of};
+use crate::convert::convert;
 use crate::disk::{Disk, DiskProperties};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
@@ -184,7 +184,7 @@ impl Store {
     }
 
     pub async fn retire_disk(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.0.retire_disk(slot, message_of(reason)).await
+        Array(self.0.array().clone()).retire(slot, reason, |_| true).await
     }
 
     pub async fn readmit_disk(&self, disk: Rc<dyn Disk>) -> Result<bool, ReplaceError> {

@@ -249,7 +249,14 @@ impl ManagementService {
                 _ => silent = Some(node),
             }
         }
-        disks.sort_by(|one, other| (&one.node, &one.path).cmp(&(&other.node, &other.path)));
+        // The new disk of a replacement stays behind the old one.
+        let listed = disks.clone();
+        disks.sort_by_cached_key(|disk| {
+            let is_in_slot = |old: &&messages::Disk| {
+                old.slot.is_some() && (&old.node, old.slot) == (&disk.node, disk.slot)
+            };
+            (disk.node.clone(), listed.iter().find(is_in_slot).unwrap_or(disk).path.clone())
+        });
         Ok((messages::ListDisksResponse { disks }, silent))
     }
 

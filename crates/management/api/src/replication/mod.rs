@@ -235,8 +235,8 @@ impl Site for NodeSite {
         self.control.data_plane.recount_space().await;
     }
 
-    async fn pressure(&self, id: VolumeId) -> Pressure {
-        self.control.remotes.space_pressure(id).await
+    async fn pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure {
+        self.control.remotes.space_pressure(id, acted_on).await
     }
 
     fn routes(&self, remote: &RemoteName) -> usize {

@@ -9,7 +9,7 @@ pub enum DiskVerb {
     List,
     /// Mark a disk as failed and take it out of service.
     ///
-    /// If the pool cannot run without the disk, this requires --confirm and takes the pool offline.
+    /// If the pool cannot run without the disk, this requires --confirm and takes the pool offline. It also requires --confirm while another disk is failing.
     #[command(visible_alias = "remove")]
     Fail {
         /// Disk ID, path or slot, as shown by `gemel disk list`.
@@ -23,12 +23,16 @@ pub enum DiskVerb {
     },
     /// Replace a failed or working disk with a new one.
     ///
-    /// The old disk's data is rebuilt onto the new disk. A working disk is still read until the rebuild completes.
+    /// The old disk's data is rebuilt onto the new disk. A working disk stays in service until that is complete.
     Replace {
         /// Disk to replace: its ID, path or slot, as shown by `gemel disk list`.
         disk: String,
-        /// Path of the new disk on the node; may be the same as the old path.
-        path: String,
+        /// Path of the new disk or of a spare on the node; may be the same as the path of a failed disk.
+        #[arg(required_unless_present = "cancel")]
+        path: Option<String>,
+        /// Cancel the replacement of a working disk, and keep that disk.
+        #[arg(long, conflicts_with_all = ["path", "force"])]
+        cancel: bool,
         /// Use the new disk even if it contains data (destroys that data).
         #[arg(long)]
         force: bool,

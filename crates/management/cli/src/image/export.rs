@@ -1,6 +1,7 @@
 //! `gemel volume export` and `gemel snapshot diff`.
 
 use std::io::{self, BufWriter, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::format::{self, Compression, Signature};
 use super::interruption::Interruption;
 use super::pieces::Pieces;
 use super::progress::Progress;
+use super::salvage::{Salvage, merged};
 use super::sink::Sink;
 use super::temporary::TemporarySnapshot;
 use super::{DiffArguments, ImageFormat, base, local};
@@ -50,6 +52,9 @@ pub struct ExportArguments {
     /// Do not record a checksum of the --since snapshot. The export is faster, but an import cannot verify its base.
     #[arg(long, requires = "since")]
     no_base_check: bool,
+    /// Go on past unreadable data. The image has zeros there, and the ranges are listed.
+    #[arg(long, conflicts_with = "since")]
+    skip_unreadable: bool,
     /// Overwrite an existing file.
     #[arg(long)]
     force: bool,
@@ -66,7 +71,18 @@ struct Exported {
     size_bytes: u64,
     sector_bytes: u32,
     data_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreadable: Option<Vec<UnreadableRange>>,
 }
+
+#[derive(Serialize)]
+struct UnreadableRange {
+    offset: u64,
+    length: u64,
+}
+
+/// The bytes of data in an image, and the ranges that were skipped.
+type Written = (u64, Vec<Range<u64>>);
 
 /// Runs `gemel volume export`.
 pub async fn export(client: &mut Client, output: Output, arguments: ExportArguments) -> Result<(), CliError> {
@@ -92,9 +108,20 @@ pub async fn export(client: &mut Client, output: Output, arguments: ExportArgume
             (Some(temporary), name)
         }
     };
-    let source =
-        Source { client: client.clone(), volume, snapshot, size_bytes, sector, file: arguments.file.clone() };
-    let data_bytes = source.clone().write_and_clean_up(temporary, (sink, format), arguments.clone()).await?;
+    let (file, may_skip) = (arguments.file.clone(), arguments.skip_unreadable);
+    let source = Source { client: client.clone(), volume, snapshot, size_bytes, sector, file, may_skip };
+    let (data_bytes, unreadable) =
+        source.clone().write_and_clean_up(temporary, (sink, format), arguments.clone()).await?;
+    let unreadable = Vec::from_iter(
+        unreadable
+            .into_iter()
+            .map(|bytes| UnreadableRange { offset: bytes.start, length: bytes.end - bytes.start }),
+    );
+    for UnreadableRange { offset, length } in &unreadable {
+        terminal::notice(&format!(
+            "warning: {length} bytes at offset {offset} are unreadable, and are zeros in the image"
+        ));
+    }
     if format != ImageFormat::Qcow2 && arguments.since.is_none() && sector != Sector::logical(512) {
         let name = if sector.bytes == 512 { "512n" } else { "4096" };
         terminal::notice(&format!(
@@ -114,6 +141,7 @@ pub async fn export(client: &mut Client, output: Output, arguments: ExportArgume
         size_bytes,
         sector_bytes: sector.bytes,
         data_bytes,
+        unreadable: may_skip.then_some(unreadable),
     };
     output.one(&made, |made| {
         format!(
@@ -183,6 +211,7 @@ struct Source {
     size_bytes: u64,
     sector: Sector,
     file: PathBuf,
+    may_skip: bool,
 }
 
 impl Source {
@@ -192,7 +221,7 @@ impl Source {
         temporary: Option<TemporarySnapshot>,
         (sink, format): (Sink, ImageFormat),
         arguments: ExportArguments,
-    ) -> Result<u64, CliError> {
+    ) -> Result<Written, CliError> {
         let (interruption, staging) = (Interruption::catch(), sink.staging_directory());
         let writing =
             interruption.clone().run_blocking(async move || self.write(sink, format, &arguments).await);
@@ -222,31 +251,31 @@ impl Source {
         Ok(base)
     }
 
-    /// Writes the image, and returns the bytes of data written.
+    /// Writes the image.
     async fn write(
         &self,
         mut sink: Sink,
         format: ImageFormat,
         arguments: &ExportArguments,
-    ) -> Result<u64, CliError> {
+    ) -> Result<Written, CliError> {
         let since = arguments.since.as_deref().unwrap_or_default();
         let base = match since.is_empty() || arguments.no_base_check {
             true => None,
             false => self.base(since).await?,
         };
-        let data_bytes = match format {
+        let written = match format {
             ImageFormat::Qcow2 => {
                 let backing = (!since.is_empty()).then(|| self.backing(since, base, arguments));
                 self.write_qcow2(&mut sink, since, backing).await?
             }
             _ if since.is_empty() => self.write_disk(&mut sink, format).await?,
-            _ => self.write_changes(&mut sink, since, base).await?,
+            _ => (self.write_changes(&mut sink, since, base).await?, Vec::new()),
         };
         sink.finish().map_err(|error| self.failed(error))?;
-        Ok(data_bytes)
+        Ok(written)
     }
 
-    async fn write_disk(&self, sink: &mut Sink, format: ImageFormat) -> Result<u64, CliError> {
+    async fn write_disk(&self, sink: &mut Sink, format: ImageFormat) -> Result<Written, CliError> {
         let mut progress = Progress::new("exporting:", self.size_bytes);
         let mut pieces = self.pieces("", 4096, false);
         while let Some(piece) = pieces.next().await? {
@@ -260,7 +289,7 @@ impl Source {
             progress.at(piece.offset, piece.length);
         }
         sink.end_at(self.size_bytes).map_err(|error| self.failed(error))?;
-        Ok(progress.done())
+        Ok((progress.done(), pieces.unreadable))
     }
 
     async fn write_changes(
@@ -287,7 +316,7 @@ impl Source {
         sink: &mut Sink,
         since: &str,
         backing: Option<Backing>,
-    ) -> Result<u64, CliError> {
+    ) -> Result<Written, CliError> {
         let failed = |error| self.failed(error);
         let (mut mapped, mut zeros) = (Clusters::none(self.size_bytes), Clusters::none(self.size_bytes));
         let mut ranges = self.pieces(since, CLUSTER_BYTES, true);
@@ -315,6 +344,10 @@ impl Source {
                     writer.write_all(&self.cluster(missing).await?).map_err(failed)?;
                     next = layout.mapped().next(missing + 1);
                 }
+                // The first pass has skipped it, and lists it.
+                if next != Some(cluster) && self.may_skip {
+                    continue;
+                }
                 if next != Some(cluster) {
                     return Err(CliError::Local(format!(
                         "the contents of {}@{} changed during the export: try again",
@@ -332,11 +365,15 @@ impl Source {
             next = layout.mapped().next(missing + 1);
         }
         writer.flush().map_err(failed)?;
-        Ok(progress.done())
+        Ok((progress.done(), merged([ranges.unreadable, pieces.unreadable].concat())))
     }
 
     /// Reads one cluster of the snapshot.
     async fn cluster(&self, cluster: u64) -> Result<Vec<u8>, CliError> {
+        if self.may_skip {
+            // Only an unreadable cluster is missing from a whole snapshot.
+            return Ok(vec![0; CLUSTER_BYTES as usize]);
+        }
         let mut request = self.request("", CLUSTER_BYTES, false);
         (request.from, request.end) = (cluster * CLUSTER_BYTES, (cluster + 1) * CLUSTER_BYTES);
         let mut data =
@@ -345,8 +382,13 @@ impl Source {
         Ok(data)
     }
 
-    fn pieces(&self, since: &str, granularity: u64, ranges_only: bool) -> Pieces {
-        Pieces::new(&self.client, self.request(since, granularity, ranges_only))
+    fn pieces(&self, since: &str, granularity: u64, ranges_only: bool) -> Salvage {
+        Salvage::new(
+            &self.client,
+            self.request(since, granularity, ranges_only),
+            self.size_bytes,
+            self.may_skip,
+        )
     }
 
     fn request(&self, since: &str, granularity: u64, ranges_only: bool) -> ReadVolumeRequest {

@@ -22,6 +22,7 @@ mod qcow2;
 mod qemu;
 mod raw;
 mod resume;
+mod salvage;
 mod short;
 mod sink;
 mod source;

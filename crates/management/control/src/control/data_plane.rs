@@ -154,6 +154,13 @@ impl DataPlane {
         self.outlook.lock().clone()
     }
 
+    /// Whether the pool is offline, other than on an administrator's request.
+    pub async fn has_pool_failed(&self) -> bool {
+        self.ask(Request::FreeSpace).await.is_ok_and(|room| room.is_none())
+            && self.report().await.is_ok_and(|report| report.pool.offline)
+            && self.ask_outlook().await.is_ok_and(|outlook| !outlook.is_stopped_on_request)
+    }
+
     /// Records that the shutdown has begun. From then on the data plane does not respond.
     pub fn begin_stop(&self) {
         self.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -165,6 +172,7 @@ impl DataPlane {
     }
 
     /// Whether the used space has reached the error threshold, or the pool is nearly full, and compression cannot change that.
+    /// That is an estimate, on which nothing may be deleted.
     pub(super) async fn is_pool_short_of_space(&self) -> bool {
         self.excess_bytes().await > 0
     }
@@ -175,6 +183,26 @@ impl DataPlane {
         let (_, percent) = self.core.state().settings().space_thresholds_percent();
         let least_free = (room.capacity_bytes / 100 * u64::from(100 - percent)).max(nearly_full_bytes(room));
         if room.free_bytes > least_free { 0 } else { self.shortage_bytes(least_free + 1).await }
+    }
+
+    /// The part of `excess` that is certain. Space counts as used for a while after it was overwritten or deleted, so the pool
+    /// counts again before anything gives way. Zero until that has ended.
+    pub(super) async fn certain<F: Future<Output = u64>>(&self, excess: impl Fn() -> F) -> u64 {
+        if excess().await == 0 {
+            return 0;
+        }
+        let Some(overcount_bytes) = self.overcount_bytes().await else { return 0 };
+        excess().await.saturating_sub(overcount_bytes)
+    }
+
+    /// The part of [`Self::excess_bytes`] that is certain.
+    pub(super) async fn certain_excess_bytes(&self) -> u64 {
+        self.certain(|| self.excess_bytes()).await
+    }
+
+    /// By how much the counts of used space may be too high. `None` until a recount, which this starts, has ended.
+    pub(super) async fn overcount_bytes(&self) -> Option<u64> {
+        self.ask(Request::Overcount).await.ok().flatten()
     }
 
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.

@@ -9,7 +9,7 @@
 
 mod core;
 mod data_plane;
-mod disks;
+pub(crate) mod disks;
 mod follow;
 pub mod groups;
 mod hosts;

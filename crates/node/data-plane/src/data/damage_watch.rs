@@ -13,11 +13,11 @@ use futures::lock::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::blocking;
 use super::disk_registry::DiskRegistry;
 use super::scrubber::Scrubber;
 use gemel_base::units::VolumeId;
 use gemel_node::damage::{AffectedData, VolumeDamage};
-use gemel_peer::authority::write_secret;
 use gemel_store::Store;
 use gemel_store::damage::{DamageRecord, Unreadable};
 use gemel_store_api::{LocalStore, SnapshotStore, recovery_point_of};
@@ -46,11 +46,13 @@ struct Saved {
 }
 
 impl DamageWatch {
-    pub(super) fn load(store: Store, registry: Rc<DiskRegistry>, state_dir: &Path) -> Rc<Self> {
+    pub(super) async fn load(store: Store, registry: Rc<DiskRegistry>, state_dir: &Path) -> Rc<Self> {
         let (path, known) = (state_dir.join(NAME), registry.pages());
-        let loaded = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let read = blocking::read_file(&path).await;
+        let loaded = read.as_ref().ok().and_then(|bytes| serde_json::from_slice(bytes).ok());
+        let exists = read.err().is_none_or(|error| error.kind() != std::io::ErrorKind::NotFound);
         let is_cut_short = known.scrub.unrecoverable > known.scrub.first_unrecoverable.len() as u64;
-        let needs_scrub = loaded.is_none() && (path.exists() || is_cut_short);
+        let needs_scrub = loaded.is_none() && (exists || is_cut_short);
         let saved = loaded.unwrap_or_else(|| {
             let listed = known.awaited.iter().chain(&known.scrub.first_unrecoverable);
             Saved {
@@ -141,7 +143,7 @@ impl DamageWatch {
         }
         let (path, text) =
             (self.path.clone(), serde_json::to_string(&now).expect("plain values always encode"));
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || write_secret(&path, &text)).await {
+        if blocking::write_file(path, text).await.is_ok() {
             self.saved.replace(now);
         }
     }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use futures::lock::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::blocking;
 use gemel_array::{Array, DiskState, DiskStatus};
 use gemel_message::{Message, message};
-use gemel_peer::authority::write_secret;
 
 /// The reasons, by the UUID of the disk.
 pub(super) struct Departures {
@@ -31,9 +31,10 @@ pub(super) struct Departure {
 }
 
 impl Departures {
-    pub(super) fn load(state_dir: &Path) -> Self {
+    pub(super) async fn load(state_dir: &Path) -> Self {
         let path = state_dir.join(NAME);
-        let saved = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let saved =
+            blocking::read_file(&path).await.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         Self { path, saved: RefCell::new(saved.unwrap_or_default()), writing: Mutex::new(()) }
     }
 
@@ -56,7 +57,7 @@ impl Departures {
     /// Saves the reasons of the disks that are out of service now. A failed attempt is repeated by the next call.
     pub(super) async fn save(&self, array: &Array) {
         let _one_at_a_time = self.writing.lock().await;
-        let disks = array.status();
+        let disks = Vec::from_iter(array.status().into_iter().chain(array.successor_status()));
         let now: BTreeMap<_, _> =
             disks.iter().filter_map(|disk| Some((disk.uuid.to_string(), self.of(disk)?))).collect();
         if array.is_offline() || now == *self.saved.borrow() {
@@ -64,7 +65,7 @@ impl Departures {
         }
         let (path, text) =
             (self.path.clone(), serde_json::to_string(&now).expect("plain values always encode"));
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || write_secret(&path, &text)).await {
+        if blocking::write_file(path, text).await.is_ok() {
             self.saved.replace(now);
         }
     }

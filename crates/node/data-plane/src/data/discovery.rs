@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use super::blocking;
 use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::{DrivenDisk, Kick};
 use super::encryption::{Encryption, Refusal};
 use gemel_array::superblock::{Cause, SuperblockError};
-use gemel_array::{pool_of, read_hints};
+use gemel_array::{Array, Presence, pool_of, presence, read_hints};
 use gemel_disk::open::OpenRefusal;
-use gemel_disk::{Disk, Engine, OpenOptions, Opened};
+use gemel_disk::{Disk, Engine, Opened};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::PoolConfig;
 use gemel_node::event_log::EventReporter;
@@ -59,7 +60,7 @@ impl Discovery {
             let all = [&found.disks[..], &found.spares].concat();
             if (absent.is_empty() && awaited.is_empty())
                 || began.elapsed() >= limit
-                || gemel_array::is_complete(&all).await
+                || presence(&all).await >= Presence::Degraded
             {
                 absent
                     .iter()
@@ -106,11 +107,11 @@ impl Discovery {
         }
     }
 
-    /// While the pool is incomplete, adds its disks that are at the registry's optional paths, or at paths that the other
-    /// disks name. Anything else at these paths is left alone. Returns the named paths that do not exist yet.
+    /// While the pool is incomplete or degraded, adds its disks that are at the registry's optional paths, or at paths that the other
+    /// disks name. Anything else at these paths is left alone. Returns those that are worth waiting for.
     async fn find_optional(&self, known: &RegistryContents, found: &mut Found) -> Vec<PathBuf> {
         let (mut pools, mut hinted) = (Vec::new(), BTreeSet::new());
-        if gemel_array::is_complete(&[&found.disks[..], &found.spares].concat()).await {
+        if presence(&[&found.disks[..], &found.spares].concat()).await == Presence::All {
             return Vec::new();
         }
         for disk in &found.disks {
@@ -120,9 +121,11 @@ impl Discovery {
         pools.extend(known.pool.iter().map(|pool| pool.id.clone()));
         for path in known.optional.iter().chain(&hinted) {
             // A disk that is open already, under any name, is locked.
-            let is_open = |disk: &Rc<dyn Disk>| is_same_file(Path::new(&disk.properties().path), path);
-            if !found.disks.iter().chain(&found.spares).any(is_open)
-                && let Ok(disk) = gemel_disk::open(&self.engine, path, &OpenOptions::default())
+            let open = Vec::from_iter(
+                found.disks.iter().chain(&found.spares).map(|disk| disk.properties().path.clone()),
+            );
+            if blocking::find_same(open, path).await.is_none()
+                && let Ok(disk) = blocking::open(path).await
                 && let Ok(disk) = self.unlock(disk).await
                 && pool_of(&disk).await.is_some_and(|pool| pools.contains(&pool.to_string()))
             {
@@ -130,7 +133,15 @@ impl Discovery {
             }
         }
         // The registry knows better than the hints which paths to wait for.
-        hinted.into_iter().filter(|path| known.pool.is_none() && !path.exists()).collect()
+        hinted.retain(|_| known.pool.is_none());
+        if presence(&[&found.disks[..], &found.spares].concat()).await == Presence::Members {
+            hinted.extend(known.optional.iter().cloned());
+        }
+        let mut awaited = Vec::new();
+        for path in hinted {
+            awaited.extend(blocking::metadata(&path).await.is_none().then_some(path));
+        }
+        awaited
     }
 
     /// Adds the disk at `path` to `found`. Returns the open error if the disk may still appear.
@@ -140,7 +151,7 @@ impl Discovery {
         is_spare: bool,
         found: &mut Found,
     ) -> Result<Option<gemel_disk::OpenError>, Message> {
-        match gemel_disk::open(&self.engine, path, &OpenOptions::default()) {
+        match blocking::open(path).await {
             Ok(disk) => match self.unlock(disk).await {
                 Ok(disk) if is_spare => found.spares.push(disk),
                 Ok(disk) => found.disks.push(disk),
@@ -166,8 +177,13 @@ impl Discovery {
         Ok(None)
     }
 
-    async fn unlock(&self, disk: Rc<dyn Disk>) -> Result<Rc<dyn Disk>, Refusal> {
-        self.encryption.open(Rc::new(DrivenDisk::new(disk, self.kick.clone()))).await
+    async fn unlock(&self, opened: Opened) -> Result<Rc<dyn Disk>, Refusal> {
+        self.encryption.open(self.driven(opened)).await
+    }
+
+    /// The disk on this thread's engine.
+    pub(super) fn driven(&self, opened: Opened) -> Rc<dyn Disk> {
+        Rc::new(DrivenDisk::new(opened.carried_by(&self.engine), self.kick.clone()))
     }
 
     /// Readmits the disk at `path` to the pool, if it is the one that left and needs only the writes that it missed.
@@ -176,12 +192,14 @@ impl Discovery {
         if awaited.is_empty() {
             return false;
         }
-        awaited.iter().for_each(|(slot, _)| store.array().let_go(*slot));
-        let at = path.to_owned();
-        let opened = tokio::task::spawn_blocking(move || Opened::open(&at, &OpenOptions::default())).await;
-        let Ok(Ok(opened)) = opened else { return false };
-        let Ok(disk) = self.unlock(opened.carried_by(&self.engine)).await else { return false };
-        store.readmit_disk(disk).await.unwrap_or(false)
+        let_go_of(store.array(), path).await;
+        let Ok(opened) = blocking::open(path).await else { return false };
+        let Ok(disk) = self.unlock(opened).await else { return false };
+        let is_back = store.readmit_disk(disk.clone()).await.unwrap_or(false);
+        if !is_back {
+            store.array().keep_if_former(&disk).await;
+        }
+        is_back
     }
 
     /// Readmits a missing disk as soon as it reappears at a known path. Runs while the pool is online.
@@ -206,14 +224,16 @@ impl Discovery {
             if std::mem::replace(&mut rebuilding, store.array().rebuilding()) != rebuilding {
                 tried.clear();
             }
+            // A disk that has failed does not return by itself, and stays open as a fallback.
+            let former = store.array().former_disks().into_iter();
+            let awaited = store.array().awaited_slots();
+            let former = former.filter(|(slot, _)| awaited.iter().all(|(other, _)| other != slot));
             let members = store.array().status().into_iter().filter(|disk| live.contains(disk.slot));
-            let in_use: Vec<PathBuf> = members.filter_map(|disk| disk.path).map(PathBuf::from).collect();
+            let in_use = members.filter_map(|disk| disk.path).chain(former.map(|(_, path)| path));
+            let in_use: Vec<PathBuf> = in_use.map(PathBuf::from).collect();
             for path in configured.iter().chain(&registry.pages().disks).filter(|path| !in_use.contains(path))
             {
-                let at = path.clone();
-                let found =
-                    tokio::task::spawn_blocking(move || std::fs::metadata(at).ok()).await.ok().flatten();
-                match found.map(|found| (found.dev(), found.ino())) {
+                match blocking::metadata(path).await.map(|found| (found.dev(), found.ino())) {
                     None => drop(tried.remove(path)),
                     Some(device) if tried.insert(path.clone(), device) == Some(device) => {}
                     Some(_) => drop(self.readmit(&store, path).await),
@@ -224,11 +244,18 @@ impl Discovery {
     }
 }
 
-/// Whether two paths lead to the same file or device.
-pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
-    one == other
-        || std::fs::canonicalize(one)
-            .is_ok_and(|one| std::fs::canonicalize(other).is_ok_and(|other| one == other))
+/// Closes the disk at `path` if it has left the pool, so that it can be opened again.
+pub(super) async fn let_go_of(array: &Array, path: &Path) {
+    let left = array.status().into_iter().filter(|disk| !array.live().contains(disk.slot));
+    let former = array.former_disks().into_iter().map(|(_, path)| path);
+    for own in Vec::from_iter(left.filter_map(|disk| disk.path).chain(former)) {
+        // A device that is gone may have come back under another name.
+        if blocking::is_same_file(Path::new(&own), path).await
+            || blocking::metadata(Path::new(&own)).await.is_none()
+        {
+            array.let_go_of(&own);
+        }
+    }
 }
 
 /// The message for a disk that cannot be opened.

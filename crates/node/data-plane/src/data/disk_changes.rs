@@ -8,26 +8,38 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::discovery::open_failed;
+use super::blocking;
+use super::discovery::{let_go_of, open_failed};
 use super::disk_pool::{DiskPool, note_disks};
-use super::driver::DrivenDisk;
 use super::new_pool;
 use super::pool::PoolError;
 use gemel_array::superblock::Uuid;
 use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot, Tier, pool_of};
+use gemel_disk::Disk;
 use gemel_disk::encrypted::record::DATA_START;
-use gemel_disk::{Disk, OpenOptions, Opened};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::DiskChange;
 use gemel_store::Store;
+
+/// A disk that an administrator has offered. Nothing was written to it.
+pub(super) struct Offered {
+    plain: Rc<dyn Disk>,
+    /// If it has been in this pool: its slot, and the disk as the pool has used it.
+    former: Option<(Slot, Rc<dyn Disk>)>,
+    /// Whether it has other contents, which only `force` allows.
+    pub(super) has_contents: bool,
+}
 
 impl DiskPool {
     pub(super) async fn do_change(&self, change: DiskChange) -> Result<(), PoolError> {
         match change {
             DiskChange::Fail { disk, force } => self.fail(&disk, force).await,
             DiskChange::Retire { disk, reason, is_read } => self.retire(&disk, reason, is_read).await,
+            DiskChange::Replace { disk: Some(disk), path, .. } if path.as_os_str().is_empty() => {
+                self.cancel_replacement(&disk).await
+            }
             DiskChange::Replace { disk, path, force } => self.replace(disk.as_deref(), path, force).await,
-            DiskChange::AddSpare(path) => self.add_spare(path, None, false).await,
+            DiskChange::AddSpare(path) => self.add_spare(path).await,
             DiskChange::RemoveSpare(path) => self.remove_spare(&path).await,
             DiskChange::SetPriority(priority) => {
                 self.store.set_rebuild_priority(priority.into());
@@ -47,14 +59,28 @@ impl DiskPool {
                 || status.slot.0.to_string() == disk
                 || status.path.as_ref().is_some_and(|path| Path::new(path) == Path::new(disk))
         };
-        let found = self.store.array().status().into_iter().find(is_it);
+        let array = self.store.array();
+        let found = array.status().into_iter().chain(array.successor_status()).find(is_it);
         found.ok_or_else(|| PoolError::NoSuchDisk(disk.to_owned()))
+    }
+
+    /// Ends the replacement whose new disk is `disk`. This never fails a member.
+    async fn cancel_replacement(&self, disk: &str) -> Result<(), PoolError> {
+        let cancelled = self.store.array().cancel_replacement(self.find(disk)?.uuid).await;
+        match cancelled.map_err(|error| error.to_message())? {
+            true => Ok(()),
+            false => Err(message!("disk-replacement-is-over", disk).into()),
+        }
     }
 
     async fn fail(&self, disk: &str, force: bool) -> Result<(), PoolError> {
         let status = self.find(disk)?;
         let array = self.store.array();
-        let reason = message!("disk-reason-failed-by-administrator");
+        if array.successor_status().is_some_and(|successor| successor.uuid == status.uuid) {
+            return self.cancel_replacement(disk).await;
+        }
+        let (reason, was_offline) =
+            (message!("disk-reason-failed-by-administrator"), self.store.is_offline());
         let failed = if force {
             array.fail_regardless(status.slot, reason).await
         } else {
@@ -62,41 +88,33 @@ impl DiskPool {
         };
         failed.or_else(|_| {
             if force {
-                return Ok(()); // the pool is offline, as requested
+                self.is_stopped_on_request.update(|is_stopped| is_stopped || !was_offline);
+                return Ok(());
             }
             Err(message!("disk-fail-without-redundancy", disk).into())
         })
     }
 
+    /// Has a spare replace a failing disk. If that `is_read`, it stays a member until the spare is complete.
     async fn retire(&self, disk: &str, reason: Message, is_read: bool) -> Result<(), PoolError> {
-        let slot = self.find(disk)?.slot;
-        let retired = match is_read {
-            _ if self.store.array().tier_of_slot(slot) == Tier::Fast
-                && !self.store.array().has_spare_for(slot) =>
-            {
-                Err(gemel_array::ArrayError::Offline)
-            }
-            true => self.store.retire_disk(slot, reason).await,
-            false => self.store.array().fail(slot, reason).await,
+        let (array, slot) = (self.store.array(), self.find(disk)?.slot);
+        let is_retired = match is_read {
+            true => array.replace_with_spare(slot, None).await.map_err(|error| error.to_message())?,
+            false if array.tier_of_slot(slot) == Tier::Fast && !array.has_spare_for(slot) => false,
+            false => array.fail(slot, reason).await.is_ok(),
         };
-        retired.map_err(|_| message!("disk-still-needed", disk).into())
+        if is_retired { Ok(()) } else { Err(message!("disk-still-needed", disk).into()) }
     }
 
     async fn replace(&self, disk: Option<&str>, path: PathBuf, force: bool) -> Result<(), PoolError> {
         let array = self.store.array();
-        let slot = match disk {
-            Some(disk) => self.find(disk)?.slot,
-            None => self.empty_slot()?,
-        };
-        if array.live().contains(slot) {
-            self.replace_online(slot, &path, force).await?;
-        } else {
+        let slot = disk.map(|disk| self.find(disk)).transpose()?.map(|status| status.slot);
+        let is_known = self.configured.contains(&path) || self.registry.pages().disks.contains(&path);
+        match slot {
+            Some(slot) if array.live().contains(slot) => self.replace_online(slot, &path, force).await?,
             // The path may hold the original disk again, or a different one.
-            array.let_go(slot);
-            let is_known = self.configured.contains(&path) || self.registry.pages().disks.contains(&path);
-            if !(is_known && self.discovery.readmit(&self.store, &path).await) {
-                self.join(slot, &path, force).await?;
-            }
+            _ if is_known && self.discovery.readmit(&self.store, &path).await => {}
+            _ => self.add(slot, &path, force).await?,
         }
         // This makes the old path optional: it may be used for something else by the next start.
         self.registry
@@ -105,40 +123,85 @@ impl DiskPool {
             .map_err(PoolError::Failed)
     }
 
-    /// Replaces a working disk with the one at `path`. The old disk is still read until the rebuild is complete.
+    /// Begins to replace a working disk with the spare or the new disk at `path`.
     async fn replace_online(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
         let array = self.store.array();
-        if !array.is_whole() {
-            return Err(message!("disk-replace-while-degraded").into());
+        if let Some(other) = array.successor_status().filter(|_| array.is_replacing()) {
+            return Err(message!("disk-replacement-in-progress", slot = other.slot.0).into());
         }
-        let new = path.display().to_string();
-        self.add_spare(path.to_owned(), Some(array.tier_of_slot(slot)), force).await?;
-        let refused = match array.try_spare(&new).await {
-            Err(error) => Some(message!("disk-replacement-not-writable", new, error)),
-            Ok(()) => {
-                let reason = message!("disk-reason-replaced-by-administrator");
-                let retired = self.store.retire_disk(slot, reason).await;
-                retired.is_err().then(|| message!("disk-replace-still-needed"))
+        if !array.can_be_replaced(slot) {
+            return Err(message!("disk-cannot-be-replaced-now", slot = slot.0).into());
+        }
+        let refusal = |error: ReplaceError| match error {
+            ReplaceError::Disk(error) => {
+                message!("disk-replacement-not-writable", new = path.display(), error).into()
             }
+            error => with_hint(&error, self.encryption.is_wanted()),
         };
-        if let Some(refused) = refused {
-            self.remove_spare(path).await?;
-            return Err(refused.into());
+        if let Some(spare) =
+            blocking::find_same(array.spares().into_iter().map(|spare| spare.path), path).await
+        {
+            let begun = array.replace_with_spare(slot, Some(&spare)).await.map_err(refusal)?;
+            return if begun { Ok(()) } else { Err(PoolError::NoSuchDisk(spare)) };
         }
-        for _ in 0..JOIN_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
-            if array.status().iter().any(|disk| disk.slot == slot && disk.path.as_ref() == Some(&new)) {
-                return Ok(());
+        let offered = self.open_offered(path, force).await?;
+        let (disk, uuid) = (self.open_disk(offered, slot, force).await?, new_uuid()?);
+        self.registry.change(|pages| pages.make_optional(path)).await?;
+        array.begin_replacement(slot, disk, uuid, force).await.map_err(refusal)
+    }
+
+    /// Adds a disk to `slot`, or to any empty one. A disk that was in the pool prefers its own, where it still has data.
+    async fn add(&self, slot: Option<Slot>, path: &Path, force: bool) -> Result<(), PoolError> {
+        let (array, no_slot) = (self.store.array(), || message!("pool-no-empty-slot").into());
+        let is_empty = |status: &DiskStatus| matches!(status.state, DiskState::Failed | DiskState::Missing);
+        let empty = Vec::from_iter(array.status().into_iter().filter(is_empty).map(|status| status.slot));
+        let offered = self.open_offered(path, force).await;
+        let former = offered.as_ref().ok().and_then(|offered| offered.former.clone());
+        let own = former.as_ref().map(|(own, _)| *own).filter(|own| empty.contains(own));
+        // In another slot, it would lose data that the pool may lack.
+        let is_needed = former.is_some() && !force && !self.damage.report().is_empty();
+        match (slot.or(own).or(empty.first().copied().filter(|_| !is_needed)), former) {
+            (Some(slot), _) => self.join(slot, path, offered?, force).await,
+            (None, Some((own, disk))) if array.rebuilding().contains(own) || self.has_damage() => {
+                self.read_former(own, disk);
+                Ok(())
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            (None, _) => Err(no_slot()),
         }
-        Err(message!("disk-replacement-did-not-join", new).into())
+    }
+
+    /// Whether the pool has data that it cannot read, or a disk with errors.
+    fn has_damage(&self) -> bool {
+        !self.damage.report().is_empty()
+            || self.store.array().status().iter().any(|disk| disk.read_errors > 0)
+    }
+
+    /// Repairs what parity cannot from a disk whose slot another has taken. The disk is read until the end of the rebuild and of
+    /// a scrub.
+    fn read_former(&self, slot: Slot, disk: Rc<dyn Disk>) {
+        let (array, scrubber, registry) =
+            (self.store.array().clone(), self.scrubber.clone(), self.registry.clone());
+        array.add_former_disk(slot, disk.clone());
+        gemel_threads::spawn_local(async move {
+            array.changed().until(|| !array.rebuilding().contains(slot) || array.is_offline()).await;
+            let path = disk.properties().path.clone();
+            array.let_go_of(&path);
+            array.add_former_disk(slot, disk);
+            if let Err(error) = scrubber.stop().await.and(scrubber.start().await) {
+                tracing::warn!(%error, path, "cannot start the scrub that reads the former disk");
+                return;
+            }
+            while registry.pages().scrub.is_running && !array.is_offline() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            array.let_go_of(&path);
+        });
     }
 
     /// Adds the disk at `path` to an empty slot. The path stays in the registry unless the disk is rejected, because
     /// the contents of a rejected disk would prevent the node from starting.
-    async fn join(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
-        let (disk, uuid) =
-            (self.open_disk(path, Some(self.store.array().tier_of_slot(slot)), force).await?, new_uuid()?);
+    async fn join(&self, slot: Slot, path: &Path, offered: Offered, force: bool) -> Result<(), PoolError> {
+        let (disk, uuid) = (self.open_disk(offered, slot, force).await?, new_uuid()?);
         let is_encrypted = disk.properties().is_encrypted;
         let is_in = |paths: &[PathBuf]| paths.iter().any(|known| known == path);
         let known = self.registry.pages();
@@ -161,17 +224,13 @@ impl DiskPool {
         Err(with_hint(&error, is_encrypted))
     }
 
-    fn empty_slot(&self) -> Result<Slot, PoolError> {
-        let status = self.store.array().status();
-        let is_empty = |status: &&DiskStatus| matches!(status.state, DiskState::Failed | DiskState::Missing);
-        let slot = status.iter().find(is_empty).map(|status| status.slot);
-        slot.ok_or_else(|| message!("pool-no-empty-slot").into())
-    }
-
-    /// Adds a spare for `tier`, or for the tier that it suits.
-    async fn add_spare(&self, path: PathBuf, tier: Option<Tier>, force: bool) -> Result<(), PoolError> {
-        let disk = self.open_disk(&path, tier, force).await?;
-        let tier = tier.unwrap_or_else(|| tier_for_spare(&self.store, &disk));
+    /// Adds a spare for the tier that it suits.
+    async fn add_spare(&self, path: PathBuf) -> Result<(), PoolError> {
+        let offered = self.open_offered(&path, false).await?;
+        // It would take its own slot at once if that is empty.
+        let own = offered.former.as_ref().map(|(own, _)| *own);
+        let disk = self.ready_to_join(offered, own, false).await?;
+        let tier = tier_for_spare(&self.store, &disk).await;
         let is_encrypted = disk.properties().is_encrypted;
         // Record it first: a spare can join the pool at any time.
         let written = self.registry.change(|pages| {
@@ -179,7 +238,7 @@ impl DiskPool {
             pages.spares.push(path.clone());
         });
         written.await.map_err(PoolError::Failed)?;
-        let added = self.store.array().add_spare_for(tier, disk, new_uuid()?, force).await;
+        let added = self.store.array().add_spare_for(tier, disk, new_uuid()?, false).await;
         if added.is_err() {
             let forgotten = self.registry.change(|pages| pages.spares.retain(|spare| *spare != path)).await;
             forgotten.map_err(PoolError::Failed)?;
@@ -189,7 +248,8 @@ impl DiskPool {
 
     async fn remove_spare(&self, path: &Path) -> Result<(), PoolError> {
         let was_kept = self.store.array().remove_spare(&path.display().to_string());
-        let members = self.store.array().status().into_iter().filter_map(|disk| disk.path);
+        let members = self.store.array().status().into_iter().chain(self.store.array().successor_status());
+        let members = members.filter_map(|disk| disk.path);
         if !was_kept && members.map(PathBuf::from).any(|member| member == path) {
             return Err(message!("disk-is-not-a-spare", path = path.display()).into());
         }
@@ -203,68 +263,68 @@ impl DiskPool {
             .map_err(PoolError::Failed)
     }
 
-    /// Opens a disk that is to join the pool, and wipes the signatures of other software if it fits.
-    async fn open_disk(
-        &self,
-        path: &Path,
-        tier: Option<Tier>,
-        force: bool,
-    ) -> Result<Rc<dyn Disk>, PoolError> {
-        let (disk, has_contents) = self.open_unchanged(path, force).await?;
+    /// Prepares a disk for a slot, and wipes the signatures of other software if it fits.
+    async fn open_disk(&self, offered: Offered, slot: Slot, force: bool) -> Result<Rc<dyn Disk>, PoolError> {
+        let (array, has_contents) = (self.store.array(), offered.has_contents);
+        let disk = self.ready_to_join(offered, Some(slot), force).await?;
         if has_contents {
-            let tier = tier.unwrap_or_else(|| tier_for_spare(&self.store, &disk));
-            let fits = self.store.array().refuse_unfit_for(tier, &disk, force).await;
+            let fits = array.refuse_unfit_for(array.tier_of_slot(slot), &disk, force).await;
             fits.map_err(|error| with_hint(&error, disk.properties().is_encrypted))?;
-            new_pool::wipe_signatures(&disk.properties().path)?;
+            new_pool::wipe_signatures(&disk.properties().path).await?;
         }
         Ok(disk)
     }
 
-    /// Opens a disk that is to join the pool, without writing to it. Also returns whether it has contents, which only
-    /// `force` allows.
-    pub(super) async fn open_unchanged(
-        &self,
-        path: &Path,
-        force: bool,
-    ) -> Result<(Rc<dyn Disk>, bool), PoolError> {
-        let at = path.to_owned();
-        // Opening must not block this thread: it waits for a claimed device, and takes minutes if the adapter is
-        // recovering.
-        let opened = tokio::task::spawn_blocking(move || Opened::open(&at, &OpenOptions::default())).await;
-        let opened = opened.map_err(|error| message!("pool-disk-problem", path = path.display(), error))?;
-        let opened = opened.map_err(|error| open_failed(&error))?;
-        let disk = opened.carried_by(&self.discovery.engine);
-        let disk: Rc<dyn Disk> = Rc::new(DrivenDisk::new(disk, self.discovery.kick.clone()));
+    /// Opens a disk that is to join the pool, without writing to it.
+    pub(super) async fn open_offered(&self, path: &Path, force: bool) -> Result<Offered, PoolError> {
         let array = self.store.array();
-        let former_pool = match self.encryption.open(disk.clone()).await {
-            Ok(unlocked) => pool_of(&unlocked).await,
-            Err(_) => None,
-        };
-        let contents = match former_pool == Some(array.pool()) {
-            true => None,
-            false => new_pool::contents(&disk, &self.encryption).await,
-        };
-        if let Some(contents) = contents.as_ref().filter(|_| !force) {
-            return Err(message!("disk-needs-force", contents).into());
+        let_go_of(array, path).await;
+        let plain = self.discovery.driven(blocking::open(path).await.map_err(|error| open_failed(&error))?);
+        if let Ok(unlocked) = self.encryption.open(plain.clone()).await
+            && pool_of(&unlocked).await == Some(array.pool())
+        {
+            let former = array.keep_if_former(&unlocked).await.map(|slot| (slot, unlocked));
+            return Ok(Offered { plain, former, has_contents: false });
         }
-        let opened = self.encryption.open_new(disk, Some(array.pool()), force).await;
-        Ok((opened.map_err(|refusal| refusal.to_message())?, contents.is_some()))
+        match new_pool::contents(&plain, &self.encryption).await {
+            Some(contents) if !force => Err(message!("disk-needs-force", contents).into()),
+            contents => Ok(Offered { plain, former: None, has_contents: contents.is_some() }),
+        }
+    }
+
+    /// The disk as the pool is to use it, with a new key if there is a pool key. A disk that returns to its own empty slot keeps its
+    /// key, and so its data. An unencrypted one stays so if the pool may need that data.
+    pub(super) async fn ready_to_join(
+        &self,
+        Offered { plain, former, .. }: Offered,
+        slot: Option<Slot>,
+        force: bool,
+    ) -> Result<Rc<dyn Disk>, PoolError> {
+        let array = self.store.array();
+        let returns = |(own, disk): &(Slot, Rc<dyn Disk>)| {
+            slot == Some(*own)
+                && !array.live().contains(*own)
+                && (disk.properties().is_encrypted || self.has_damage())
+        };
+        if let Some((_, disk)) = former.filter(returns) {
+            return Ok(disk);
+        }
+        let opened = self.encryption.open_new(plain, Some(array.pool()), force).await;
+        Ok(opened.map_err(|refusal| refusal.to_message())?)
     }
 }
 
 /// The tier that a spare is for: the fast one if it fits only there, or if it is an SSD beside hard disks.
-pub(super) fn tier_for_spare(store: &Store, disk: &Rc<dyn Disk>) -> Tier {
+pub(super) async fn tier_for_spare(store: &Store, disk: &Rc<dyn Disk>) -> Tier {
     let (array, path) = (store.array(), Path::new(&disk.properties().path));
     let fits =
         |tier| array.segment_count(tier) > 0 && disk.properties().size_bytes >= array.needed_bytes(tier);
-    let is_device = std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
-    let is_flash = store.has_hard_disks() && is_device && !gemel_disk::is_rotational(path);
+    let is_device = blocking::metadata(path).await.is_some_and(|found| found.file_type().is_block_device());
+    let is_flash = store.has_hard_disks() && is_device && !blocking::is_rotational(path).await;
     if fits(Tier::Fast) && (is_flash || !fits(Tier::Capacity)) { Tier::Fast } else { Tier::Capacity }
 }
 
-/// Maximum time for a disk to join the pool.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Explains why a disk was rejected. In a pool that was created unencrypted, a disk of equal size may be too small once
 /// it is encrypted.

@@ -1,17 +1,17 @@
-//! The pool on real disks: opens it, and implements [`Pool`] for its store.
+//! The pool on real disks: opens it, and starts its tasks.
 
 mod expansion;
+mod operations;
 mod report;
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 
+use super::blocking;
 use super::damage_watch::DamageWatch;
 use super::departures::Departures;
 use super::discovery::{Discovery, Found};
@@ -32,29 +32,17 @@ use gemel_base::block_key::BlockSecret;
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::{Event, EventSink, Severity};
 use gemel_base::runtime::RuntimeHandle;
-use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_cluster::lease::StoreHealth;
+use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
-use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_disk::{Disk, Engine};
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
 use gemel_node::config::Config;
-use gemel_node::disks::DiskChange;
-use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolReport};
 use gemel_node::event_log::EventReporter;
-use gemel_node::internal_requests::PoolOutlook;
-use gemel_peer::authority::Authority;
 use gemel_peer::key_files;
 use gemel_peer::sealing::block_secret;
 use gemel_peer::settings::PeerSettings;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
-use gemel_store_api::outlook::Compression;
-use gemel_store_api::pool::TierPolicy;
-use gemel_store_api::source::SourceLink;
-use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
-use gemel_store_api::{SnapshotSummary, StoreError};
 
 /// A store on disks.
 pub struct DiskPool {
@@ -65,17 +53,17 @@ pub struct DiskPool {
     pub(super) configured: Vec<PathBuf>,
     pub(super) registry: Rc<DiskRegistry>,
     departures: Rc<Departures>,
-    damage: Rc<DamageWatch>,
+    pub(super) damage: Rc<DamageWatch>,
     pub(super) scrubber: Rc<Scrubber>,
     pub(super) encryption: Rc<Encryption>,
     /// For the keyed checksums, until the cluster's format allows them.
     block_secret: Cell<Option<BlockSecret>>,
-    /// The pair, and the count of changes to its keys that the store has followed.
-    pair: Option<(PeerSettings, Cell<u64>)>,
     records: VolumeRecords,
     /// Whether the pool is an older copy of itself.
     is_rolled_back: bool,
     is_rotational: bool,
+    /// Whether an administrator has taken the pool offline.
+    pub(super) is_stopped_on_request: Cell<bool>,
 }
 
 /// Why a pool cannot be opened. The message says what to do.
@@ -118,10 +106,13 @@ impl DiskPool {
         let (returned, mut spares) = split_by_pool(&disks, spares).await;
         disks.extend(returned.iter().cloned());
         let sink = sink(events.clone());
+        let opening = (disks.clone(), known.accepts_older_pool);
         let (array, found) =
-            Array::open_accepting((disks, known.accepts_older_pool), runtime.clone(), buffers, sink.clone())
-                .await
-                .map_err(|error| with_hint(&error, has_peer))?;
+            match Array::open_accepting(opening, runtime.clone(), buffers, sink.clone()).await {
+                Ok(opened) => opened,
+                Err(error) => return Err(with_hint(&error, node, &disks).await),
+            };
+        drop(disks);
         let verified = ownership::verify(&array, &registry, node, state).await?;
         array.set_stall_limit(Duration::from_secs(config.disk_timeout_s.get()));
         for (path, reason) in found.unused {
@@ -167,7 +158,7 @@ impl DiskPool {
             let added = match encryption.renewed(spare, store.array().pool()).await {
                 Ok(spare) => store
                     .array()
-                    .add_spare_for(tier_for_spare(&store, &spare), spare, uuid, false)
+                    .add_spare_for(tier_for_spare(&store, &spare).await, spare, uuid, false)
                     .await
                     .map_err(|error| error.to_message()),
                 Err(refusal) => Err(refusal.to_message()),
@@ -179,26 +170,38 @@ impl DiskPool {
         let registry = Rc::new(registry);
         let interval = (config.scrub_interval_days.get() > 0)
             .then(|| Duration::from_secs(config.scrub_interval_days.get() * 24 * 3600));
-        let mut paths = store.array().status().into_iter().filter_map(|disk| disk.path);
+        let mut is_rotational = false;
+        for path in store.array().status().into_iter().filter_map(|disk| disk.path) {
+            is_rotational |= blocking::is_rotational(Path::new(&path)).await;
+        }
         let pool = Self {
             discovery,
             events: events.clone(),
             configured: [&config.disks[..], &config.fast_disks].concat(),
             scrubber: Scrubber::new(store.clone(), registry.clone(), events.clone(), interval),
-            damage: DamageWatch::load(store.clone(), registry.clone(), &node.state_dir),
+            damage: DamageWatch::load(store.clone(), registry.clone(), &node.state_dir).await,
             registry,
-            departures: Rc::new(Departures::load(&node.state_dir)),
+            departures: Rc::new(Departures::load(&node.state_dir).await),
             encryption,
-            pair: node.pair.clone().map(|pair| (pair, Cell::new(0))),
             block_secret: Cell::new(prepare_block_key(&store, node).await?),
             records: VolumeRecords::new(store.clone()),
             is_rolled_back: verified.staleness.is_some(),
-            is_rotational: paths.any(|path| gemel_disk::is_rotational(Path::new(&path))),
+            is_rotational,
+            is_stopped_on_request: Cell::new(false),
             store: Rc::new(store),
         };
+        // Earlier releases did not record the pair in the pool.
+        let has_replicas = || pool.records.inventory(false).volumes.values().any(|stored| stored.is_replica);
+        if !has_peer && known.pool.is_none() && !known.accepts_older_pool && has_replicas() {
+            pool.store.array().set_paired(true).await.map_err(|error| error.to_message())?;
+            return Err(ownership::needs_pair(node).into());
+        }
         pool.claim(verified, node, state).await.map_err(|error| message!("pool-cannot-be-opened", error))?;
         pool.departures.save(pool.store.array()).await;
         pool.start_tasks();
+        if let Some(pair) = node.pair.clone() {
+            gemel_threads::spawn_local(follow_block_secret(Store::clone(&pool.store), pair));
+        }
         Ok(pool)
     }
 
@@ -211,7 +214,13 @@ impl DiskPool {
     ) -> Result<(), PoolError> {
         let owned = self.store.array().set_owner(&verified.owner).await;
         owned.map_err(|error| PoolError::from(error.to_message()))?;
+        let paired = self.store.array().set_paired(config.pair.is_some()).await;
+        paired.map_err(|error| PoolError::from(error.to_message()))?;
         let Some(reason) = verified.staleness else { return Ok(()) };
+        // A disk that was taken back lacks the writes since it left.
+        if let Err(error) = self.scrubber.start().await {
+            tracing::warn!(%error, "cannot start the scrub of the stale pool");
+        }
         let is_only_here = |id: VolumeId| {
             state.volume_by_id(id).is_some_and(|record| record.in_sync.iter().eq([&config.node]))
         };
@@ -240,6 +249,7 @@ impl DiskPool {
             registry.clone(),
             configured.clone(),
         ));
+        self.scrubber.encryption.get_or_init(|| self.encryption.clone());
         gemel_threads::spawn_local(self.scrubber.clone().run());
         gemel_threads::spawn_local(self.damage.clone().run(self.scrubber.clone()));
         gemel_threads::spawn_local(self.encryption.clone().follow(events.clone()));
@@ -277,9 +287,8 @@ async fn follow_members(
         let changed = array.changed().wait();
         departures.save(&array).await;
         let noted = registry.change(|pages| note_disks(&array, &configured, pages)).await;
-        let known = registry.pages();
-        let paths: Vec<_> = known.last_paths.values().map(|path| path.display().to_string()).collect();
-        if !known.disks.is_empty() && paths != hinted && array.write_hints(&paths).await.is_ok() {
+        let paths = registry.pages().hints();
+        if !paths.is_empty() && paths != hinted && array.write_hints(&paths).await.is_ok() {
             hinted = paths;
         }
         if let (Err(error), false) = (&noted, has_failed) {
@@ -297,15 +306,31 @@ pub(super) fn note_disks(array: &Array, configured: &[PathBuf], pages: &mut Regi
         disks.iter().map(|disk| (disk.uuid.to_string(), disk.path.as_ref().map(PathBuf::from))).collect();
     pages.note_members(paths.iter().filter_map(|(_, path)| path.clone()), configured);
     pages.note_paths(paths);
+    if let Some(path) = array.successor_status().and_then(|successor| successor.path) {
+        pages.make_optional(Path::new(&path));
+    }
     let fast = disks.iter().filter(|disk| array.tier_of_slot(disk.slot) == Tier::Fast);
     pages.fast = fast.filter_map(|disk| pages.last_paths.get(&disk.uuid.to_string()).cloned()).collect();
     ownership::note_generation(array, pages);
 }
 
-pub(super) fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> PoolOpenError {
+/// Explains why the pool on `disks` does not open.
+pub(super) async fn with_hint(
+    error: &gemel_array::OpenError,
+    node: &Config,
+    disks: &[Rc<dyn Disk>],
+) -> PoolOpenError {
     match error {
-        gemel_array::OpenError::TooFew { .. } if has_peer => {
-            PoolOpenError::TooFew(message!("pool-too-few-disks-in-pair", error))
+        gemel_array::OpenError::TooFew { .. } => {
+            let name = format!("{}/{}", node.cluster, node.node);
+            let error = match gemel_array::reinstatable(disks).await {
+                Some(path) => message!("pool-opens-with-former-disk", error, path, name),
+                None => error.to_message(),
+            };
+            match node.pair {
+                Some(_) => PoolOpenError::TooFew(message!("pool-too-few-disks-in-pair", error)),
+                None => error.into(),
+            }
         }
         gemel_array::OpenError::NoPool(_) => message!("pool-needs-format", error).into(),
         _ => error.to_message().into(),
@@ -327,7 +352,10 @@ async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockS
     store.confirm_unkeyed_reads(!gemel_service::trusts_old_crcs());
     let mut own = BlockSecret::default();
     getrandom::fill(&mut own).map_err(|error| message!("pool-no-random-bytes", error))?;
-    let secret = node.pair.as_ref().and_then(|pair| share_block_secret(store, pair)).unwrap_or(own);
+    let secret = match &node.pair {
+        Some(pair) => share_block_secret(store, pair).await.unwrap_or(own),
+        None => own,
+    };
     if !store.array().allows(KEYED_FORMAT) {
         return Ok(Some(secret));
     }
@@ -336,329 +364,17 @@ async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockS
 }
 
 /// Tells the store the secret with which the nodes compare checksums. It changes with the certificate authority.
-fn share_block_secret(store: &Store, pair: &PeerSettings) -> Option<BlockSecret> {
-    block_secret(&Authority::load(&pair.tls_dir, pair.cluster_uuid).ok()?)
-        .inspect(|secret| store.set_pair_secret(*secret))
+async fn share_block_secret(store: &Store, pair: &PeerSettings) -> Option<BlockSecret> {
+    block_secret(&blocking::load_authority(pair).await?).inspect(|secret| store.set_pair_secret(*secret))
 }
 
-impl Pool for DiskPool {
-    type Store = Store;
-
-    fn store(&self) -> &Rc<Store> {
-        &self.store
-    }
-
-    fn report(&self) -> PoolReport {
-        self.pool_report()
-    }
-
-    fn performance(&self) -> PerformanceReport {
-        self.performance_report()
-    }
-
-    fn polled(&self) -> Duration {
-        self.discovery.kick.polled()
-    }
-
-    fn health(&self) -> StoreHealth {
-        if self.store.is_offline() {
-            StoreHealth::Gone
-        } else if self.store.array().stalled_for() >= STALL_TIMEOUT {
-            StoreHealth::Stuck
-        } else {
-            StoreHealth::Well
+/// Does that again after each change of the keys, while the pool is online.
+async fn follow_block_secret(store: Store, pair: PeerSettings) {
+    let mut changes = key_files::changes();
+    while !store.is_offline() {
+        share_block_secret(&store, &pair).await;
+        if changes.changed().await.is_err() {
+            return;
         }
-    }
-
-    fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
-        self.store.snapshot_summary(volume)
-    }
-
-    fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
-        self.store.has_room(volume, bytes)
-    }
-
-    fn used_bytes(&self, volume: VolumeId) -> u64 {
-        self.store.volume_used_bytes(volume)
-    }
-
-    fn snapshot_bytes(&self, volume: VolumeId) -> u64 {
-        self.store.volume_snapshot_bytes(volume)
-    }
-
-    async fn open_volume(
-        &self,
-        volume: VolumeId,
-        is_new: bool,
-        origin: Option<(VolumeId, Version)>,
-    ) -> Result<u64, PoolError> {
-        let known = self.store.volumes().into_iter().find(|(id, _, _)| *id == volume);
-        match known {
-            Some((_, _, newest)) => Ok(newest.sequence + 1),
-            None if is_new => {
-                self.create(volume, &[], origin).await?;
-                Ok(1)
-            }
-            None => Err(message!("pool-volume-data-missing").into()),
-        }
-    }
-
-    fn newest(&self, volume: VolumeId) -> Version {
-        self.store.newest(volume).unwrap_or_default()
-    }
-
-    async fn create_replica(
-        &self,
-        volume: VolumeId,
-        record: &[u8],
-        origin: Option<(VolumeId, Version)>,
-    ) -> Result<(), PoolError> {
-        if self.store.newest(volume).is_some() {
-            return Ok(());
-        }
-        self.create(volume, record, origin).await
-    }
-
-    async fn copy_inherited(
-        &self,
-        clone: VolumeId,
-        from: BlockAddress,
-    ) -> Result<Option<BlockAddress>, PoolError> {
-        self.store.copy_inherited(clone, from).await.map_err(|error| error.to_message().into())
-    }
-
-    fn disk_store(&self) -> Option<&Store> {
-        Some(&self.store)
-    }
-
-    async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
-        self.shrink_pool(slots, is_dry_run).await
-    }
-
-    async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {
-        self.store.unlink_clone(clone).await.map_err(|error| error.to_message().into())
-    }
-
-    async fn recount(&self) -> Result<(), PoolError> {
-        self.store.merge_map().await.map_err(|error| error.to_message().into())
-    }
-
-    async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError> {
-        /// The errors may be transient. After twice as long, the pool may have to go offline.
-        const DELAY: std::time::Duration = std::time::Duration::from_secs(15);
-        if gemel_store::merges_blocked_for(&self.store) < DELAY {
-            return Ok(());
-        }
-        gemel_store::abandon_lost_rows(&self.store, volume).await.map_err(|error| error.to_message().into())
-    }
-
-    fn is_linked(&self, volume: VolumeId) -> bool {
-        self.store.origin(volume).is_some()
-    }
-
-    fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
-        self.records.get(volume).map(|record| record.replica.into())
-    }
-
-    async fn save_volume_record(&self, volume: VolumeId, replica: &[u8]) -> Result<(), PoolError> {
-        self.records.change(volume, |record| record.replica = replica.to_vec()).await
-    }
-
-    fn label(&self, volume: VolumeId) -> Option<VolumeLabel> {
-        self.records.get(volume)?.label
-    }
-
-    async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
-        self.records.set_label(volume, label, None).await
-    }
-
-    fn inventory(&self) -> Option<Inventory> {
-        Some(self.records.inventory(self.is_rolled_back))
-    }
-
-    fn is_rotational(&self) -> bool {
-        self.is_rotational
-    }
-
-    fn keep_holes_after(&self, volume: VolumeId, through: Version) {
-        self.store.keep_holes_after(volume, through);
-    }
-
-    fn allow_format(&self, format: u32) {
-        // This runs for each new control state, and one follows each change of the keys.
-        let changes = *key_files::changes().borrow();
-        if let Some((pair, seen)) = &self.pair
-            && seen.replace(changes) != changes
-        {
-            share_block_secret(&self.store, pair);
-        }
-        self.store.array().allow_format(pool_format::of_control_format(format));
-        self.store.allow_sharing(self.store.array().allows(SHARING_FORMAT));
-        if self.store.array().allows(KEYED_FORMAT)
-            && let Some(secret) = self.block_secret.take()
-        {
-            let store = self.store.clone();
-            gemel_threads::spawn_local(async move { store.use_keyed_checksums(secret).await });
-        }
-    }
-
-    fn set_tier_policy(&self, volume: VolumeId, policy: TierPolicy) {
-        self.store.set_tier_policy(volume, policy);
-    }
-
-    async fn expand_with_parity(
-        &self,
-        request: ExpandRequest,
-        parity: Option<u32>,
-    ) -> Result<(ExpansionPlan, (u32, u32)), PoolError> {
-        self.expand_pool(request, parity).await
-    }
-
-    fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {
-        self.store.set_space_rule(volume, rule);
-    }
-
-    fn bind_space(&self, volume: VolumeId, is_bound: bool) {
-        self.store.bind_space(volume, is_bound);
-    }
-
-    fn set_on_both(&self, volume: VolumeId, is_on_both: bool) {
-        self.store.set_on_both(volume, is_on_both);
-    }
-
-    fn room(&self) -> Option<Headroom> {
-        self.store.room()
-    }
-
-    fn set_peer_room(&self, room: Option<Headroom>) {
-        self.store.set_peer_room(room);
-    }
-
-    fn set_peer_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool) {
-        self.store.set_peer_capacity(capacity_bytes, is_enforced);
-    }
-
-    fn set_peer_deleted(&self, bytes: u64) {
-        self.store.set_peer_deleted(bytes);
-    }
-
-    fn set_deleted(&self, volumes: BTreeSet<VolumeId>) {
-        self.store.set_deleted(volumes);
-    }
-
-    fn deleted_bytes(&self) -> u64 {
-        self.store.deleted_bytes()
-    }
-
-    fn outlook(&self) -> PoolOutlook {
-        self.pool_outlook()
-    }
-
-    fn set_compression(&self, volume: VolumeId, compression: Compression) {
-        self.store.set_compression(volume, compression);
-    }
-
-    fn begin_compressing(&self) {
-        self.store.begin_compressing();
-    }
-
-    fn shortage_bytes(&self, free_bytes: u64) -> u64 {
-        self.store.shortage_bytes(free_bytes)
-    }
-
-    fn is_freeing_space(&self) -> bool {
-        self.store.is_freeing_space()
-    }
-
-    fn set_peer_freeing_space(&self, is_freeing: bool) {
-        self.store.set_peer_freeing_space(is_freeing);
-    }
-
-    fn settings(&self, volume: VolumeId) -> VolumeSettings {
-        self.records.settings(volume)
-    }
-
-    async fn set_settings(
-        &self,
-        id: VolumeId,
-        label: VolumeLabel,
-        own: VolumeSettings,
-    ) -> Result<(), PoolError> {
-        self.records.set_label(id, label, Some(own)).await
-    }
-
-    fn saved_bytes(&self, volume: VolumeId) -> u64 {
-        self.store.volume_saved_bytes(volume)
-    }
-
-    fn rooms(&self, volume: VolumeId) -> SpaceLimits {
-        self.store.rooms(volume)
-    }
-
-    async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
-        self.store.set_space_rule(volume, SpaceRule::default());
-        self.store.set_tier_policy(volume, TierPolicy::Auto);
-        self.store.bind_space(volume, false);
-        match self.records.drop_volume(volume).await {
-            Ok(()) | Err(StoreError::NoSuchVolume(_)) => Ok(()),
-            Err(error) => Err(PoolError::from(error.to_message())),
-        }
-    }
-
-    fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
-        self.store.take_damaged()
-    }
-
-    fn awaited(&self) -> BTreeSet<(VolumeId, BlockAddress)> {
-        let awaited = self.registry.pages().awaited.into_iter();
-        awaited.map(|(volume, address)| (VolumeId(volume), BlockAddress(address))).collect()
-    }
-
-    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), Message> {
-        let blocks = blocks.iter().map(|(volume, address)| (volume.0, address.0)).collect();
-        self.registry.change(|pages| pages.awaited = blocks).await
-    }
-
-    async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
-        let changed = self.do_change(change).await;
-        self.departures.save(self.store.array()).await;
-        changed
-    }
-
-    async fn close(&self) -> Result<(), PoolError> {
-        self.damage.save().await;
-        self.store.close().await;
-        // A failure here loses no data. A very recent copy of the pool would just not be detected as stale.
-        let _ = self.registry.change(|pages| ownership::note_generation(self.store.array(), pages)).await;
-        Ok(())
     }
 }
-
-impl DiskPool {
-    /// Creates a volume in the store.
-    async fn create(
-        &self,
-        volume: VolumeId,
-        record: &[u8],
-        origin: Option<(VolumeId, Version)>,
-    ) -> Result<(), PoolError> {
-        if self.store.has_remains_of(volume) {
-            return Err(message!("pool-former-copy-not-freed").into());
-        }
-        // Earlier releases, which would show uncopied blocks as zeros, cannot open a pool that has its key.
-        if origin.and_then(SourceLink::of_origin).is_some() && !self.store.array().block_key().is_set() {
-            return Err(message!("pool-takes-no-migration").into());
-        }
-        let version = Version::default();
-        let created = match origin {
-            None => self.store.put_volume(volume, version, record).await,
-            Some((origin, snapshot)) => {
-                self.store.clone_volume(volume, version, record, origin, snapshot).await
-            }
-        };
-        created.map_err(|error| PoolError::from(error.to_message()))
-    }
-}
-
-/// How long a disk may stall before the other node may take over. Only a node with a working store renews its lease.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -31,7 +31,7 @@ pub struct RegistryContents {
     /// Pool disks that are not in the configuration.
     pub disks: Vec<PathBuf>,
     /// Paths that are used only if they hold a disk of the pool: those of replaced disks, even if the configuration still
-    /// lists them, and those of disks that are being added.
+    /// lists them, and those of disks that are being added or are to replace a working one.
     pub optional: Vec<PathBuf>,
     /// The last paths of the fast tier's disks.
     pub fast: Vec<PathBuf>,
@@ -99,6 +99,20 @@ impl RegistryContents {
         }
     }
 
+    /// Makes the next start look for a disk of the pool at `path`, and do without it otherwise.
+    pub(super) fn make_optional(&mut self, path: &Path) {
+        self.spares.retain(|spare| spare != path);
+        if !self.optional.iter().any(|optional| optional == path) {
+            self.optional.push(path.to_owned());
+        }
+    }
+
+    /// The paths that the disks should name, in case the registry is lost. None if the configuration has them all.
+    pub(super) fn hints(&self) -> Vec<String> {
+        let paths = self.last_paths.values().filter(|_| !self.disks.is_empty());
+        paths.map(|path| path.display().to_string()).collect()
+    }
+
     /// The paths at which the pool's disks are expected, each once.
     #[must_use]
     pub fn expected(&self, config: &PoolConfig) -> Vec<PathBuf> {
@@ -115,6 +129,7 @@ impl RegistryContents {
 
 impl DiskRegistry {
     /// Opens the registry in a state directory. It is empty if the file does not exist.
+    #[expect(clippy::disallowed_methods, reason = "no host is served yet")]
     pub fn open(state_dir: &Path) -> Result<Self, Message> {
         let path = state_dir.join(NAME);
         let pages = match std::fs::read(&path) {
@@ -129,6 +144,7 @@ impl DiskRegistry {
     }
 
     /// Deletes the registry in a state directory.
+    #[expect(clippy::disallowed_methods, reason = "no host is served yet")]
     pub fn begin_anew(state_dir: &Path) -> Result<(), Message> {
         let path = state_dir.join(NAME);
         gemel_service::files::remove(&path)
@@ -157,14 +173,12 @@ impl DiskRegistry {
             return Ok(());
         }
         let path = self.path.clone();
-        let written = match tokio::task::spawn_blocking(move || write(&path, &pages)).await {
-            Ok(written) => written,
-            Err(error) => Err(Message::plain(error)),
-        };
+        let written = super::blocking::run(move || write(&path, &pages)).await;
         written.inspect_err(|_| drop(self.pages.replace(before)))
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the running service calls this on another thread")]
 fn write(path: &Path, pages: &RegistryContents) -> Result<(), Message> {
     let text = serde_json::to_string_pretty(pages).map_err(Message::plain)?;
     write_secret(path, &text).map_err(|error| argument!(error))

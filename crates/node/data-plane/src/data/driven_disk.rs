@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 
+use super::blocking::ClosedElsewhere;
 use super::driver::{self, Kick};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::read_plan::PortableRead;
@@ -30,13 +31,16 @@ pub struct DrivenDisk {
     threads: IoThreads,
     /// Each operation on an I/O thread holds a reference.
     shared: Option<Arc<SharedDisk>>,
+    /// Dropped last, so that it is the one to close the file.
+    _file: ClosedElsewhere<SharedDisk>,
 }
 
 impl DrivenDisk {
     /// Wraps `disk` so that its operations trigger `kick`, or go to the calling thread's I/O threads.
     #[must_use]
     pub fn new(disk: Rc<dyn Disk>, kick: Kick) -> Self {
-        Self { shared: disk.shared().map(Arc::new), disk, kick, threads: IoThreads::current() }
+        let (shared, file) = (disk.shared().map(Arc::new), ClosedElsewhere(disk.shared()));
+        Self { disk, kick, threads: IoThreads::current(), shared, _file: file }
     }
 
     /// The disk for one operation on another thread, unless it has too many.

@@ -3,7 +3,7 @@
 //! If a key file is configured, new disks are encrypted. An unencrypted disk is reported and stays unencrypted until it
 //! is replaced. An encrypted disk that cannot be unlocked is rejected and not modified. When the key file has a new
 //! first key, the disks' encryption headers are rewrapped with it while the pool stays online. A header with an
-//! outdated copy is rewritten too.
+//! outdated copy is rewritten too, and so is one that a scrub finds damaged.
 //!
 //! The cipher and the header are in `disk::encrypted`, and the key file is in `pool_keys`.
 
@@ -15,7 +15,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use zeroize::Zeroizing;
 
+use super::blocking;
 use super::discovery::open_failed;
+use super::disk_registry::RegistryContents;
 use crate::pool_keys::{KeyFileError, PoolKeys};
 use gemel_array::superblock::Uuid;
 use gemel_array::{OpenError, pool_of, refuse_unless_blank};
@@ -26,6 +28,7 @@ use gemel_disk::encrypted::{EncryptedDisk, InitialKey, read_record};
 use gemel_disk::open::OpenRefusal;
 use gemel_disk::{Disk, DiskError, Engine, OpenOptions};
 use gemel_message::{Message, ToMessage, message};
+use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
 
 /// Unlocks and encrypts disks.
@@ -40,6 +43,8 @@ pub struct Encryption {
 /// An open encrypted disk. The reference is weak, so its user decides when it is closed.
 struct OpenDisk {
     disk: Weak<EncryptedDisk>,
+    /// The disk below it, which has the header.
+    plain: Weak<dyn Disk>,
     /// The key with which rewrapping its header failed. It is not retried, because such a disk must be replaced.
     given_up: Option<KeyName>,
 }
@@ -100,8 +105,8 @@ impl Encryption {
             Err(error @ RecordError::NewerVersion { .. }) => {
                 Err(Refusal::Locked(message!("encryption-header-unsupported", path, error)))
             }
-            Ok(found) => match self.unlocked(disk, &found) {
-                Some(disk) => Ok(self.known(disk)),
+            Ok(found) => match self.unlocked(disk.clone(), &found) {
+                Some(unlocked) => Ok(self.known(unlocked, &disk)),
                 None => Err(Refusal::Locked(self.why_locked(&path, &found.record))),
             },
         }
@@ -147,7 +152,7 @@ impl Encryption {
         };
         let mut fresh = InitialKey { generation, key: Zeroizing::default(), nonce: nonce()?, was_blank };
         getrandom::fill(&mut *fresh.key).map_err(Refusal::Random)?;
-        Ok(self.known(EncryptedDisk::fresh(disk, &key, &fresh, self.buffers.clone())))
+        Ok(self.known(EncryptedDisk::fresh(disk.clone(), &key, &fresh, self.buffers.clone()), &disk))
     }
 
     /// The pool that a disk belonged to, if that can be read.
@@ -176,15 +181,9 @@ impl Encryption {
         let mut trouble = None;
         loop {
             let reading = path.clone();
-            let read = tokio::task::spawn_blocking(move || PoolKeys::load(&reading));
-            let problem = match read.await {
-                Ok(Ok(keys)) => {
-                    self.keys.replace(Some(keys));
-                    None
-                }
-                Ok(Err(error)) => Some(error.to_message()),
-                Err(_) => None,
-            };
+            let read = blocking::run(move || PoolKeys::load(&reading)).await;
+            let problem =
+                read.map(|keys| self.keys.replace(Some(keys))).err().map(|error| error.to_message());
             if let Some(problem) = problem.as_ref().filter(|problem| trouble.as_ref() != Some(*problem)) {
                 events.log_warning("pool-key-trouble", message!("key-file-unusable", problem), &[]);
             }
@@ -223,6 +222,27 @@ impl Encryption {
         }
     }
 
+    /// Reads the headers of the disks at `paths`, and rewrites the damaged ones, each within `limit`. Returns how many were
+    /// damaged, and how many of those are repaired.
+    pub(super) async fn scrub(&self, paths: &[String], limit: Duration) -> (u64, u64) {
+        let Some(keys) = self.keys.borrow().clone() else { return (0, 0) };
+        let open = |known: &OpenDisk| known.disk.upgrade().zip(known.plain.upgrade());
+        let mut disks = Vec::from_iter(self.disks.borrow().iter().filter_map(open));
+        disks.retain(|(disk, _)| paths.contains(&disk.properties().path));
+        let scrub = async |(disk, plain): &(Rc<EncryptedDisk>, Rc<dyn Disk>)| {
+            let is_intact = async || matches!(read_record(plain).await, Ok(Ok(found)) if found.is_in_both && found.record == disk.record());
+            // A change of the key may be rewriting it. A disk that hangs is left to the pool.
+            let checked = tokio::time::timeout(limit, async { is_intact().await || is_intact().await }).await;
+            if checked != Ok(false) {
+                return None;
+            }
+            let Ok(nonce) = nonce() else { return Some(false) };
+            Some(matches!(tokio::time::timeout(limit, disk.rewrap(keys.present(), nonce)).await, Ok(Ok(()))))
+        };
+        let damaged = join_all(disks.iter().map(scrub)).await.into_iter().flatten();
+        damaged.fold((0, 0), |(found, repaired), is_repaired| (found + 1, repaired + u64::from(is_repaired)))
+    }
+
     /// The disks on which a header copy does not use `key`, except those on which rewrapping has failed.
     fn disks_to_rewrap(&self, key: KeyName) -> Vec<Rc<EncryptedDisk>> {
         let disks = self.disks.borrow();
@@ -242,11 +262,11 @@ impl Encryption {
         Some(EncryptedDisk::existing(disk, found.clone(), key, self.buffers.clone()))
     }
 
-    fn known(&self, disk: EncryptedDisk) -> Rc<dyn Disk> {
+    fn known(&self, disk: EncryptedDisk, plain: &Rc<dyn Disk>) -> Rc<dyn Disk> {
         let disk = Rc::new(disk);
         let mut disks = self.disks.borrow_mut();
         disks.retain(|known| known.disk.strong_count() > 0);
-        disks.push(OpenDisk { disk: Rc::downgrade(&disk), given_up: None });
+        disks.push(OpenDisk { disk: Rc::downgrade(&disk), plain: Rc::downgrade(plain), given_up: None });
         disk
     }
 
@@ -275,8 +295,34 @@ async fn looks_blank(disk: &Rc<dyn Disk>) -> bool {
     join_all((0..SAMPLED_BLOCKS).map(look)).await.into_iter().all(|is_blank| is_blank)
 }
 
+/// The optional paths, other than `listed`, that have an encrypted disk of the pool: a former member, or one that was to join.
+#[expect(clippy::disallowed_methods, reason = "the service is stopped")]
+pub(super) fn others_of_pool(
+    engine: &Engine,
+    config: &Config,
+    known: &RegistryContents,
+    listed: &[PathBuf],
+) -> Vec<PathBuf> {
+    let Ok(encryption) = Encryption::load(config.pool.key_file.as_deref(), BufferPool::new(0)) else {
+        return Vec::new();
+    };
+    let pool_at = |path: &Path| {
+        let disk = gemel_disk::open(engine, path, &OpenOptions::default()).ok()?;
+        let disk =
+            engine.block_on(encryption.open(disk)).ok().filter(|disk| disk.properties().is_encrypted)?;
+        engine.block_on(pool_of(&disk)).map(|pool| pool.to_string())
+    };
+    let is_listed =
+        |path: &Path| listed.iter().any(|other| other.canonicalize().ok() == path.canonicalize().ok());
+    let is_ours = |path: &&PathBuf| {
+        !is_listed(path) && known.pool.as_ref().is_some_and(|own| pool_at(path).as_ref() == Some(&own.id))
+    };
+    known.optional.iter().filter(is_ours).cloned().collect()
+}
+
 /// Destroys the encryption headers of disks. Does nothing if any disk is in use. Returns the number of destroyed keys,
 /// and the disks that need further action.
+#[expect(clippy::disallowed_methods, reason = "the service is stopped")]
 pub fn erase(engine: &Engine, paths: &[PathBuf]) -> Result<(usize, Vec<Message>), Message> {
     let (mut disks, mut left) = (Vec::new(), Vec::<Message>::new());
     for path in paths {

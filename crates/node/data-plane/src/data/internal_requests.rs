@@ -68,6 +68,12 @@ impl<P: Pool> DataThread<P> {
                 let pool = self.pool.clone();
                 self.spawn_request(reply, async move { Ok(pool.recount().await?) });
             }
+            Request::Overcount(reply) => {
+                self.spawn_on(reply, async move |thread| Ok(thread.pool.overcount_bytes().await))
+            }
+            Request::BeginGap(id, absence, cloned, reply) => self.spawn_on(reply, async move |thread| {
+                Ok(VolumeControl(&thread.with_window(id)?).begin_gap(absence, &cloned).await?)
+            }),
             Request::Shortage(free_bytes, reply) => answer(reply, Ok(self.pool.shortage_bytes(free_bytes))),
             Request::Rollbacks(state, reply) => {
                 let rollback = |id| {

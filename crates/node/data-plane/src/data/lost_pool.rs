@@ -15,6 +15,7 @@
 //!
 //! `mirrored` ensures that a node with a new pool serves nothing until it is resynced, as after `gemeld format`.
 //! `pool_renewal` decides when a damaged pool is recreated.
+#![expect(clippy::disallowed_methods, reason = "no host is served yet")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use super::discovery::{is_same_file, open_failed};
+use super::discovery::open_failed;
 use super::disk_changes::new_uuid;
 use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::{DrivenDisk, Kick};
@@ -285,7 +286,10 @@ impl<'a> PoolRecreator<'a> {
         let configured = [&self.config.pool.disks[..], &self.config.pool.fast_disks].concat();
         let mut places: Vec<PathBuf> = Vec::new();
         for path in known.expected(&self.config.pool) {
-            let is_new = path.exists() && !places.iter().any(|place| is_same_file(place, &path));
+            let is_new = path.exists()
+                && !places
+                    .iter()
+                    .any(|place| *place == path || place.canonicalize().ok() == path.canonicalize().ok());
             places.extend((configured.contains(&path) || is_new).then_some(path));
         }
         let again: Vec<_> =

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use self::authority::Authority;
 use self::floating::Floating;
+use super::blocking::Records;
 use super::cluster_context::NodeContext;
 use super::follower::Follower;
 use super::luns::{ExportedLun, ExportedLuns, HostAccess, reservations};
@@ -45,6 +46,7 @@ use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_pair::{Node, NodeServices, Timeouts};
 use gemel_peer::hello::LocalIdentity;
+use gemel_peer::quorum::PeerStatus;
 use gemel_peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::Keys;
@@ -351,7 +353,19 @@ impl<P: Pool> Mirrored<P> {
     /// Publishes the health of the store. If the store is gone, releases the lease, so that the peer need not wait for
     /// it to expire.
     async fn publish_health(&self) {
-        let of_pool = self.pool.health();
+        let gives_way = || {
+            let is_well = |peer: &PeerStatus| {
+                peer.name == self.peer && peer.is_reachable && peer.store == StoreHealth::Well
+            };
+            // A peer whose own disks take no writes reports no room, and could not take over.
+            self.quorum.status().peers.iter().any(is_well)
+                && self.quorum.watch_peer_room().borrow().is_some()
+                && gemel_pair::should_give_way(&self.quorum.state(), &self.own)
+        };
+        let of_pool = match self.pool.health() {
+            StoreHealth::Well if self.pool.is_write_stalled() && gives_way() => StoreHealth::Stuck,
+            health => health,
+        };
         let is_ending = self.is_leaving.get() || of_pool == StoreHealth::Gone;
         // A node that has lost data also counts as gone. It is resynced once the peer runs solo.
         let has_lost = !self.lost.borrow().is_empty();
@@ -371,7 +385,7 @@ impl<P: Pool> Mirrored<P> {
     async fn take_state(self: &Rc<Self>, state: &ControlState, changed: &BTreeSet<VolumeId>) -> bool {
         if self.older_volumes.get().is_none() {
             let present = state.volumes().map(|record| record.id.0).max().unwrap_or(0);
-            match self.records.older_volumes(present) {
+            match Records(self.records.clone()).older_volumes(present).await {
                 Ok(older) => self.older_volumes.set(Some(older)),
                 Err(error) => {
                     tracing::error!(%error, "assuming that all volumes predate the state directory")

@@ -5,6 +5,7 @@
 
 pub mod access;
 pub(crate) mod access_follower;
+mod blocking;
 mod cluster_context;
 mod damage_watch;
 mod departures;
@@ -20,6 +21,7 @@ mod groups;
 pub mod healing;
 mod images;
 mod internal_requests;
+mod labels;
 mod lost_pool;
 mod luns;
 #[cfg(any(test, feature = "memory-pool"))]
@@ -467,12 +469,7 @@ impl<P: Pool> DataThread<P> {
                     self.spawn_on(reply, async move |thread| thread.drop_set_aside(id, version).await);
                 }
                 Request::LookAtRanges(wanted, reply) => {
-                    self.spawn_on(reply, async move |thread| {
-                        Ok(thread
-                            .device(wanted.volume)?
-                            .ranges(wanted.at, wanted.since, wanted.blocks)
-                            .await?)
-                    });
+                    self.spawn_on(reply, async move |thread| thread.ranges(wanted).await);
                 }
                 Request::IsCutOff(id, snapshot, end, reply) => {
                     self.spawn_on(reply, async move |thread| {
@@ -623,7 +620,8 @@ fn answer<T>(reply: Reply<T>, result: Result<T, EngineError>) {
 /// Destroys the keys of encrypted disks. Returns the number of erased disks, and the problems with the others.
 pub fn erase(config: &Config, disks: &[PathBuf]) -> Result<(usize, Vec<Message>), Message> {
     let engine = start_engine(config)?;
-    encryption::erase(&engine, disks)
+    let known = disk_registry::DiskRegistry::open(&config.state_dir)?.pages();
+    encryption::erase(&engine, &[disks, &encryption::others_of_pool(&engine, config, &known, disks)].concat())
 }
 
 /// Creates a new pool on the configured disks.

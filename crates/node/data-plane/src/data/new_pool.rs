@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 
+use super::blocking::{self, block_on};
 use super::discovery::open_failed;
 use super::disk_changes::new_uuid;
 use super::encryption::Encryption;
@@ -15,12 +16,13 @@ use gemel_array::{Array, FormatOptions, OpenError, Parity, Tier, pool_of, refuse
 use gemel_base::buffer::BufferPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::encrypted::record::DATA_START;
-use gemel_disk::{Disk, Engine, OpenOptions, signature};
+use gemel_disk::{Disk, Engine, OpenOptions};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::PoolConfig;
 use gemel_node::parity;
 
 /// Creates an empty pool of version `format` on the configured disks, which must be blank unless `force` is set.
+#[expect(clippy::disallowed_methods, reason = "the service is stopped")]
 pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) -> Result<(), Message> {
     let refusal = parity::double_refusal(config.disks.len(), config.fast_disks.len());
     if let Some(refusal) = refusal.filter(|_| config.has_double_parity()) {
@@ -32,7 +34,7 @@ pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) ->
     for path in config.disks.iter().chain(&config.fast_disks) {
         match gemel_disk::open(engine, path, &OpenOptions::default()) {
             Ok(disk) => {
-                used.extend(engine.block_on(contents(&disk, &encryption)));
+                used.extend(block_on(engine, contents(&disk, &encryption)));
                 opened.push(disk);
             }
             Err(error) => unusable.push(open_failed(&error)),
@@ -45,17 +47,15 @@ pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) ->
     }
     let mut disks = Vec::new();
     for disk in opened {
-        let disk = engine.block_on(encryption.open_new(disk, None, force));
+        let disk = block_on(engine, encryption.open_new(disk, None, force));
         disks.push(disk.map_err(|refusal| refusal.to_message())?);
     }
     let pool = new_uuid().map_err(|error| error.to_message())?;
     let shape = PoolShape::configured(config);
-    engine.block_on(make_pool(
-        disks.split_at(config.disks.len()),
-        (pool, shape, format),
-        &encryption,
-        force,
-    ))?;
+    block_on(
+        engine,
+        make_pool(disks.split_at(config.disks.len()), (pool, shape, format), &encryption, force),
+    )?;
     used.iter().for_each(|contents| tracing::warn!("overwritten: {contents}"));
     Ok(())
 }
@@ -69,7 +69,7 @@ pub(super) async fn contents(disk: &Rc<dyn Disk>, encryption: &Encryption) -> Op
     };
     // Host data in a pool may look like a signature.
     if pool_of(&unlocked).await.is_none() {
-        match signature::find(Path::new(&path)) {
+        match blocking::find_signatures(Path::new(&path)).await {
             Ok(names) if names.is_empty() => {}
             Ok(names) => return Some(message!("disk-has-signatures", path, names = names.join(", "))),
             Err(error) => return Some(message!("disk-signatures-unreadable", path, error)),
@@ -83,8 +83,10 @@ pub(super) async fn contents(disk: &Rc<dyn Disk>, encryption: &Encryption) -> Op
 }
 
 /// Removes the signatures of other software from a disk that is about to be overwritten.
-pub(super) fn wipe_signatures(path: &str) -> Result<(), Message> {
-    signature::wipe(Path::new(path)).map_err(|error| message!("disk-signatures-not-wiped", path, error))
+pub(super) async fn wipe_signatures(path: &str) -> Result<(), Message> {
+    blocking::wipe_signatures(Path::new(path))
+        .await
+        .map_err(|error| message!("disk-signatures-not-wiped", path, error))
 }
 
 type Disks = [Rc<dyn Disk>];
@@ -150,8 +152,8 @@ pub(super) async fn make_pool(
         )?;
     }
     let disks = &[capacity, fast].concat();
-    if force {
-        disks.iter().try_for_each(|disk| wipe_signatures(&disk.properties().path))?;
+    for disk in disks.iter().filter(|_| force) {
+        wipe_signatures(&disk.properties().path).await?;
     }
     let formatted = Array::format(disks, &options, pool, LogKey(log_key)).await;
     formatted.map_err(|error| error.to_message())?;
@@ -164,13 +166,17 @@ pub(super) async fn make_pool(
 /// Discards the old contents of block devices that support it, because unencrypted data could otherwise remain for a
 /// long time. Files keep their allocation.
 async fn discard_old_contents(disks: &[Rc<dyn Disk>]) {
-    let is_device =
-        |path: &str| std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
-    let devices =
-        disks.iter().map(|disk| (disk, disk.properties())).filter(|(_, known)| is_device(&known.path));
-    let first = Geometry::RESERVED_BYTES;
-    // A failed discard changes nothing. The encryption header records whether the disk was blank.
-    join_all(devices.map(|(disk, known)| disk.discard(first, known.size_bytes - first))).await;
+    let discard = async |disk: &Rc<dyn Disk>| {
+        let (known, first) = (disk.properties(), Geometry::RESERVED_BYTES);
+        if blocking::metadata(Path::new(&known.path))
+            .await
+            .is_some_and(|found| found.file_type().is_block_device())
+        {
+            // A failed discard changes nothing. The encryption header records whether the disk was blank.
+            let _ = disk.discard(first, known.size_bytes - first).await;
+        }
+    };
+    join_all(disks.iter().map(discard)).await;
 }
 
 const _: () = assert!(

@@ -1,14 +1,15 @@
 //! Verifies at startup that the disks hold this node's current pool, and records its identity.
 //!
 //! Guarantees: nothing is written to another node's pool. An older copy of the node's own pool is opened only if the
-//! other node has every volume, or after `gemeld accept-pool`; its replicas are resynced before they count.
+//! other node has every volume, or after `gemeld accept-pool`; its replicas are resynced before they count. The pool of a pair
+//! is not opened by a single node without that command either, because the other node may be serving newer data.
 
 use super::disk_registry::{DiskRegistry, PoolSeen};
 use gemel_array::Array;
 use gemel_array::owner::{Expected, Owner, Verdict};
 use gemel_array::superblock::Uuid;
 use gemel_cluster::state::ControlState;
-use gemel_message::Message;
+use gemel_message::{Message, message};
 use gemel_node::config::Config;
 use gemel_node::volume_names::only_on;
 
@@ -70,6 +71,9 @@ pub(super) fn compare(
             )));
         }
     };
+    if array.is_paired() && config.pair.is_none() && !pages.accepts_older_pool {
+        return Err(needs_pair(config));
+    }
     if let Some(reason) = &staleness
         && !pages.accepts_older_pool
         && let Some(only_here) =
@@ -81,6 +85,11 @@ pub(super) fn compare(
         )));
     }
     Ok(Verified { owner, staleness })
+}
+
+/// The refusal to open the pool of a pair on a single node.
+pub(super) fn needs_pair(config: &Config) -> Message {
+    message!("pool-belongs-to-pair", node = config.node, name = format!("{}/{}", config.cluster, config.node))
 }
 
 /// Records the pool's generation, so that an older copy of it is detected.

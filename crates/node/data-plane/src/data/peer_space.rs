@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::blocking::Records;
 use super::pool::Pool;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -30,7 +31,7 @@ pub(super) async fn exchange<P: Pool>(
     own: NodeName,
     records: Arc<StateDirectory>,
 ) {
-    let saved = records.number(PEER_CAPACITY).unwrap_or_else(|error| {
+    let saved = Records(records.clone()).number(PEER_CAPACITY).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the other pool's capacity is unknown until it reports");
         None
     });
@@ -87,10 +88,8 @@ async fn save_capacity(records: Arc<StateDirectory>, mut capacity: watch::Receiv
         if saved.is_some_and(|saved| saved.abs_diff(capacity_bytes) <= margin_bytes / 2) {
             continue;
         }
-        let records = records.clone();
-        let save = move || records.save_numbers(&[(PEER_CAPACITY, capacity_bytes)]);
         // The watchdog reports an unwritable state directory, and the next report repeats the attempt.
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(save).await {
+        if Records(records.clone()).save_number(PEER_CAPACITY, capacity_bytes).await.is_ok() {
             saved = Some(capacity_bytes);
         }
     }

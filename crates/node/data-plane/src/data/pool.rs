@@ -43,6 +43,10 @@ pub trait Pool: 'static {
     }
     /// The health of the pool, for the lease and for the other node.
     fn health(&self) -> StoreHealth;
+    /// Whether writes have been waiting without progress, for any reason. Call it several times a second.
+    fn is_write_stalled(&self) -> bool {
+        false
+    }
     /// Bytes in a volume's mapped blocks, excluding parity.
     fn used_bytes(&self, volume: VolumeId) -> u64;
     /// Bytes used only by a volume's snapshots, excluding parity.
@@ -83,6 +87,10 @@ pub trait Pool: 'static {
     }
     /// Makes the space counts exact.
     async fn recount(&self) -> Result<(), PoolError>;
+    /// By how much the counts of used space may be too high. `None` until a recount, which this starts, has ended.
+    async fn overcount_bytes(&self) -> Option<u64> {
+        Some(0)
+    }
     /// Lets the map do without the unreadable rows of a local volume, if they block the merges that other volumes need.
     async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError>;
     /// Whether a volume is a clone that is linked to its origin in this pool.

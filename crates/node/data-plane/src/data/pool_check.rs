@@ -1,7 +1,8 @@
-//! Assembles the pool as a start would, for `gemeld check-config`.
+//! Assembles the pool as a start would, for `gemeld check-config` and for a node whose pool is offline.
 //!
-//! Guarantees: the disks are neither written nor locked, so the service may be running. Only their headers are read: damage
+//! Guarantees: the disks are neither changed nor locked, so the service may be running. Only their headers are read: damage
 //! in the log or the map is not found.
+#![expect(clippy::disallowed_methods, reason = "its thread serves no hosts")]
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,7 +22,10 @@ use super::encryption::{Encryption, Refusal};
 use super::runtime::TokioRuntime;
 use super::{ownership, start_engine};
 use gemel_array::superblock::SuperblockError;
-use gemel_array::{Array, OpenError, Tier, find_lost, is_complete, pool_of, read_hints, read_superblock};
+use gemel_array::{
+    Array, Geometry, OpenError, Presence, Tier, find_lost, is_complete, pool_of, presence, read_hints,
+    read_superblock,
+};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::state::ControlState;
@@ -60,7 +64,7 @@ pub async fn run(
                 // The pool will be recreated from the other node.
                 _ => config.pair.is_some() && matches!(find_lost(&disks, &[]).await, Ok(Some(_))),
             };
-            let error = with_hint(&error, config.pair.is_some());
+            let error = with_hint(&error, config, &disks).await;
             warnings.extend(is_expected.then(|| error.to_string()));
             return if is_expected { Ok(()) } else { Err(error.into()) };
         }
@@ -84,9 +88,55 @@ pub async fn run(
                 format!("the disks belong to node {} of cluster {}", owner.node, owner.cluster).into()
             );
         }
+        (None, _) if array.is_paired() && config.pair.is_none() && !known.accepts_older_pool => {
+            return Err(ownership::needs_pair(config).into());
+        }
         _ => {}
     }
     Ok(())
+}
+
+/// Whether a start would open the pool, which is offline, on disks that take writes. This blocks for as long as a disk does.
+#[must_use]
+pub fn would_start(config: &Config, state: &ControlState) -> bool {
+    let check = async || -> Result<(), Failure> {
+        let (registry, buffers) = (DiskRegistry::open(&config.state_dir)?, BufferPool::new(0));
+        let (known, mut writable) = (registry.pages(), Vec::new());
+        let encryption = Encryption::load(config.pool.key_file.as_deref(), buffers.clone())?;
+        for disk in find_disks(config, &known, &encryption, &mut Vec::new()).await? {
+            let pool = pool_of(&disk).await.map(|pool| pool.to_string());
+            let is_ours = pool.is_some() && pool == known.pool.as_ref().map(|own| own.id.clone());
+            if !is_ours || rewrite_unused_block(Path::new(&disk.properties().path)).is_ok() {
+                writable.push(disk);
+            }
+        }
+        let (runtime, events) = (TokioRuntime::start().handle(), gemel_base::event::discard());
+        let (array, _) = Array::open(writable, runtime, buffers, events).await?;
+        ownership::compare(&array, &registry, config, state)?;
+        Ok(())
+    };
+    gemel_threads::event_loop()
+        .is_ok_and(|runtime| tokio::task::LocalSet::new().block_on(&runtime, check()).is_ok())
+}
+
+/// Reads a block that neither a pool nor an encryption header uses, and writes it back.
+fn rewrite_unused_block(path: &Path) -> io::Result<()> {
+    let (file, mut block) = (open_file(path, OFlags::RDWR)?, AlignedBuf::zeroed(BLOCK_SIZE));
+    let offset = Geometry::RESERVED_BYTES - BLOCK_SIZE as u64;
+    file.read_exact_at(&mut block, offset)?;
+    file.write_all_at(&block, offset)?;
+    file.sync_data()
+}
+
+fn open_file(path: &Path, access: OFlags) -> io::Result<File> {
+    let flags = match path.metadata()?.file_type() {
+        kind if kind.is_file() => OFlags::empty(),
+        // The service writes past the page cache.
+        kind if kind.is_block_device() => OFlags::DIRECT,
+        kind if kind.is_dir() => return Err(io::Error::other("is a directory")),
+        _ => return Err(io::Error::other("is neither a block device nor a regular file")),
+    };
+    Ok(File::from(rustix::fs::open(path, access | OFlags::CLOEXEC | flags, Mode::empty())?))
 }
 
 /// The disks that [`Discovery`](super::discovery::Discovery) would pass to the array.
@@ -123,7 +173,7 @@ async fn find_disks(
         others.extend(read_hints(disk).await.into_iter().map(PathBuf::from));
     }
     for path in others.iter().filter(|path| path.canonicalize().is_ok_and(|path| seen.insert(path))) {
-        if !is_complete(&disks).await
+        if presence(&disks).await < Presence::Degraded
             && let Ok(disk) = InspectedDisk::open(path)
             && let Ok(disk) = encryption.open(disk).await
             && pool_of(&disk).await.is_some_and(|pool| pools.contains(&pool.to_string()))
@@ -145,15 +195,7 @@ struct InspectedDisk {
 
 impl InspectedDisk {
     fn open(path: &Path) -> io::Result<Rc<dyn Disk>> {
-        let flags = match path.metadata()?.file_type() {
-            kind if kind.is_file() => OFlags::empty(),
-            // The service writes past the page cache.
-            kind if kind.is_block_device() => OFlags::DIRECT,
-            kind if kind.is_dir() => return Err(io::Error::other("is a directory")),
-            _ => return Err(io::Error::other("is neither a block device nor a regular file")),
-        };
-        let mut file =
-            File::from(rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC | flags, Mode::empty())?);
+        let mut file = open_file(path, OFlags::RDONLY)?;
         let size_bytes = file.seek(SeekFrom::End(0))? / BLOCK_SIZE as u64 * BLOCK_SIZE as u64;
         let path = path.display().to_string();
         Ok(Rc::new(Self {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
+use super::blocking::Records;
 use gemel_base::units::VolumeId;
 use gemel_node::state_directory::StateDirectory;
 
@@ -40,11 +41,10 @@ async fn save_all(records: Arc<StateDirectory>, mut queue: mpsc::UnboundedReceiv
     let mut waiting = Vec::new();
     while queue.recv_many(&mut waiting, usize::MAX).await > 0 {
         let (promises, replies): (Vec<_>, Vec<_>) = waiting.drain(..).unzip();
-        let records = records.clone();
-        let saved = tokio::task::spawn_blocking(move || records.save_promises(&promises)).await;
+        let saved = Records(records.clone()).save_promises(promises).await;
         for reply in replies {
             // The replica may have stopped waiting.
-            let _ = reply.send(matches!(saved, Ok(Ok(()))));
+            let _ = reply.send(saved.is_ok());
         }
     }
 }

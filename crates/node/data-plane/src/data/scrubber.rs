@@ -3,12 +3,15 @@
 //! The store verifies each segment and sets the pace. The pair repairs the blocks that parity cannot.
 
 use std::borrow::Borrow;
+use std::cell::OnceCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
 use super::disk_registry::{DiskRegistry, RegistryContents};
+use super::encryption::Encryption;
+use super::labels;
 use gemel_array::SegmentIndex;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::ScrubProgress;
@@ -24,6 +27,8 @@ pub struct Scrubber {
     /// The interval between scheduled scrubs; `None` disables them.
     interval: Option<Duration>,
     wake: Notify,
+    /// Has the keys of the disks, if any are encrypted.
+    pub(super) encryption: OnceCell<Rc<Encryption>>,
 }
 
 impl Scrubber {
@@ -34,7 +39,7 @@ impl Scrubber {
         events: EventReporter,
         interval: Option<Duration>,
     ) -> Rc<Self> {
-        Rc::new(Self { store, registry, events, interval, wake: Notify::new() })
+        Rc::new(Self { store, registry, events, interval, wake: Notify::new(), encryption: OnceCell::new() })
     }
 
     fn registry(&self) -> &DiskRegistry {
@@ -104,10 +109,13 @@ impl Scrubber {
     async fn scrub_some(&self) -> Result<(), Message> {
         let ScrubProgress { next_segment: mut next, started_unix_ms, .. } = self.registry().pages().scrub;
         let count = self.store.array().geometry().segment_count;
-        if next >= count {
-            return self.finish(started_unix_ms).await;
+        let (mut report, began, is_last) =
+            (ScrubReport::default(), tokio::time::Instant::now(), next >= count);
+        // A scrub may take days, and a restart may come at any time.
+        if next == 0 || is_last {
+            let encryption = self.encryption.get().map(Rc::as_ref);
+            report = labels::scrub(self.store.array(), self.registry(), encryption).await?;
         }
-        let (mut report, began) = (ScrubReport::default(), tokio::time::Instant::now());
         while next < count && began.elapsed() < SAVE_AFTER && self.registry().pages().scrub.is_running {
             let found =
                 self.store.scrub_in_turn(SegmentIndex(next)).await.map_err(|error| error.to_message())?;
@@ -131,7 +139,8 @@ impl Scrubber {
                     }
                 }
             })
-            .await
+            .await?;
+        if is_last { self.finish(started_unix_ms).await } else { Ok(()) }
     }
 
     /// Completes the scrub that started at `started_unix_ms`, unless it was stopped.

@@ -55,7 +55,14 @@ impl<P: Pool> DataThread<P> {
         cloned: &[Version],
     ) -> Result<bool, EngineError> {
         let volume = self.with_window(id)?;
-        if volume.take_want_of_space() || !self.has_room_for_point(id) {
+        let lacks_room = |overcount: u64| {
+            let bytes = self.room_for_point(id);
+            (overcount == 0 || bytes > overcount) && !self.pool.has_room(id, bytes - overcount)
+        };
+        // The window is closed only on a count that is certain.
+        if volume.take_want_of_space()
+            || lacks_room(0) && self.pool.overcount_bytes().await.is_some_and(lacks_room)
+        {
             return Ok(true);
         }
         if let Some(now_unix_ms) = due_unix_ms {
@@ -65,12 +72,15 @@ impl<P: Pool> DataThread<P> {
     }
 
     pub(super) fn has_room_for_point(&self, id: VolumeId) -> bool {
+        self.pool.has_room(id, self.room_for_point(id))
+    }
+
+    fn room_for_point(&self, id: VolumeId) -> u64 {
         // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
         // For a compressed block, the point costs only what it keeps.
         let (used, kept) = (self.pool.used_bytes(id), self.pool.snapshot_bytes(id));
         let stored_bytes = used.min((used + kept).saturating_sub(self.pool.saved_bytes(id)));
-        let room_bytes = (stored_bytes / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
-        self.pool.has_room(id, room_bytes)
+        (stored_bytes / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES)
     }
 
     /// Drops recovery points that are no longer needed.

@@ -142,6 +142,7 @@ struct Interface {
 }
 
 impl Interface {
+    #[expect(clippy::disallowed_methods, reason = "the kernel keeps these files in memory")]
     fn named(name: &str) -> Result<Self, String> {
         let read = |file: &str| {
             std::fs::read_to_string(Path::new("/sys/class/net").join(name).join(file))

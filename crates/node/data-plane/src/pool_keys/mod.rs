@@ -3,6 +3,7 @@
 //! Each line holds one key as 64 hexadecimal digits, and `#` starts a comment. The first key is the current one; the
 //! others are old keys that can still unlock disks. Only the owner may access the file, and it is replaced atomically.
 //! `commands` has the key commands, and `data::encryption` tracks which disk uses which key.
+#![expect(clippy::disallowed_methods, reason = "the data plane loads keys through `blocking::run`")]
 
 pub mod commands;
 

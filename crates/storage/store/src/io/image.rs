@@ -51,15 +51,17 @@ impl SegmentImage {
         Self::read_in_pieces(array, segment, PIECE_ROWS, &|_| ()).await
     }
 
-    /// The same while hosts use the pool. It calls `on_read` with the number of blocks of each disk read.
+    /// The same while hosts use the pool, from its `array` or a fallback. It calls `on_read` with the number of blocks of each
+    /// disk read.
     pub(crate) async fn read_beside_hosts(
         env: &Env,
+        array: &Array,
         segment: SegmentIndex,
         on_read: &dyn Fn(usize),
     ) -> Result<Self, ArrayError> {
         let piece_rows =
             if env.seeks(env.array.tier_of(segment)) { HARD_DISK_PIECE_ROWS } else { PIECE_ROWS };
-        Self::read_in_pieces(&env.array, segment, piece_rows, on_read).await
+        Self::read_in_pieces(array, segment, piece_rows, on_read).await
     }
 
     async fn read_in_pieces(

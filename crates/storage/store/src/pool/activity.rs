@@ -19,6 +19,12 @@ pub struct Activity {
 }
 
 impl Store {
+    /// Whether writes have been waiting for seconds without progress, for any reason. Call it several times a second.
+    #[must_use]
+    pub fn poll_write_stall(&self) -> bool {
+        self.parts().log.poll_stall()
+    }
+
     /// The figures that show what limits the pool.
     #[must_use]
     pub fn activity(&self) -> Activity {

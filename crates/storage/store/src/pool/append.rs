@@ -162,6 +162,7 @@ impl Store {
             return Err(StoreError::OutOfSpace);
         }
         self.parts().space.reserve(volume, demand.reserved);
+        self.parts().compaction.note_allocation(demand.new_blocks);
         self.parts().compressor.note_write(volume, demand.blocks);
         Ok(())
     }

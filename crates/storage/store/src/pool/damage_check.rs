@@ -23,6 +23,8 @@ impl Store {
             if let Some(segment) = segment {
                 self.scrub_segment(segment).await?;
             }
+            let damaged =
+                BTreeSet::from_iter(known.bad_places.borrow().iter().map(|(place, _)| place.segment()));
             if is_thorough {
                 known.bad_places.take();
                 parts.map_repair.locate().await?;
@@ -52,7 +54,15 @@ impl Store {
             if checked.is_empty() {
                 known.bad_places.take();
             }
-            known.checked.replace(checked);
+            let before = known.checked.replace(checked);
+            // A copy may have come to share a block while its damage was being found.
+            let has_changed = |(volume, before): (&VolumeId, &Unreadable)| {
+                known.checked.borrow().get(volume).is_none_or(|now| now.blocks != before.blocks)
+            };
+            if before.iter().any(has_changed) {
+                let is_shared = |segment: &_| parts.segments.table().sharers().of(*segment).next().is_some();
+                damaged.into_iter().filter(is_shared).for_each(|segment| known.note_segment(segment));
+            }
             known.checking.take();
             Ok(())
         })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use gemel_array::{ArrayError, ReplaceError, SegmentIndex, Slot};
+use gemel_array::{ReplaceError, SegmentIndex, Slot};
 use gemel_base::block_key::BlockSecret;
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
@@ -119,19 +119,6 @@ impl Store {
     #[must_use]
     pub fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
         self.parts.map_repair.volumes_with_damaged_map()
-    }
-
-    /// Takes a working disk out of service so that a spare replaces it. The disk is still read until the spare is
-    /// rebuilt.
-    ///
-    /// # Errors
-    /// If the pool cannot run without the disk, or there is no spare. Nothing has changed in either case.
-    pub async fn retire_disk(
-        &self,
-        slot: Slot,
-        reason: impl Into<gemel_message::Message>,
-    ) -> Result<(), ArrayError> {
-        self.parts.rebuilder.retire_disk(slot, reason.into()).await
     }
 
     /// Readmits a disk that was only disconnected or timed out, and rebuilds what it missed. Returns false for any

@@ -180,7 +180,7 @@ impl Parts {
         let compaction = Compaction::new(&env, &contents, &segments, &space, &tiers, &log, &checkpoints, &map_repair);
         let checkpointer = Checkpointer::new(&env, &contents, &segments, &space, &log, &checkpoints, &map_repair, &compaction);
         let bitmaps = Bitmaps::new(&env, &contents, &segments, &space);
-        let sharing = Sharing::new(&env, &contents, &segments, &space, &log, &reader);
+        let sharing = Sharing::new(&env, &contents, &segments, &space, &damage, &log, &reader);
         let relocator = Relocator::new(&env, &contents, &segments, &space, &damage, &log, &unkeyed, &checkpointer, &bitmaps, &sharing, &compaction);
         let scrubber = Scrubber::new(&env, &contents, &segments, &damage, &log, &reader, &checkpoints, &map_repair, &sharing, &relocator);
         let rebuilder = Rebuilder::new(&env, &contents, &segments, &space, &damage, &log, &checkpoints, &relocator, &scrubber);

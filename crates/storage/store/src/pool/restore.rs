@@ -91,7 +91,13 @@ impl Store {
         let shown = Cell::new(None);
         let look_up =
             |map: &StoreMap, lineage: &Lineage| map.look_up(lineage, address, 1, |_, found| shown.set(found));
-        contents::query(&self.parts().contents, volume, Some(at), look_up).await?;
+        contents::query(
+            &self.parts().contents,
+            volume,
+            Some(at).filter(|at| *at != Version::GREATEST),
+            look_up,
+        )
+        .await?;
         Ok(shown.get())
     }
 }

@@ -54,6 +54,12 @@ impl Store {
         self.space().limits(volume)
     }
 
+    /// By how much the counts of used space may be too high, because they include blocks that were overwritten or deleted. `None`
+    /// until a recount, which this starts, has ended. It waits for a quick one.
+    pub async fn overcount_bytes(&self) -> Option<u64> {
+        self.parts().compaction.overcount_blocks().await.map(bytes)
+    }
+
     /// Sets a volume's quota and reservation.
     pub fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {
         self.space().quotas.set_rule(volume, rule);

@@ -36,6 +36,7 @@ use crate::io::log::Log;
 use crate::io::read::BlockReader;
 use crate::state::contents::{self, Contents};
 use crate::state::copies::PinnedBlocks;
+use crate::state::damage::KnownDamage;
 use crate::state::segments::{Segments, SharedRange};
 use crate::state::space::Space;
 
@@ -53,8 +54,8 @@ part! {
         pair_key: RefCell<Option<BlockKey>>,
     }
     uses {
-        env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, log: Log,
-        reader: BlockReader,
+        env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, damage: KnownDamage,
+        log: Log, reader: BlockReader,
     }
 }
 
@@ -86,9 +87,14 @@ impl Sharing {
         if is_rolled_back()? {
             return Ok(None);
         }
-        let is_shareable = !runs
-            .iter()
-            .any(|run| matches!(run.source, Source::Lost | Source::Uncopied | Source::Compressed(_)));
+        // Sharing would hide the damage. A copy meets it, and gets the block from the other node or fails.
+        let origins = self.contents.borrow().ancestors(source).into_iter().map(|view| view.volume);
+        let is_damaged =
+            origins.chain([source]).any(|volume| self.damage.has_any(volume, from.0..from.0 + count));
+        let is_shareable = !is_damaged
+            && !runs
+                .iter()
+                .any(|run| matches!(run.source, Source::Lost | Source::Uncopied | Source::Compressed(_)));
         let segment = |run: &Run| Some(run.source.rows()?.0.segment());
         let segments = runs.iter().filter_map(segment).collect();
         Ok(is_shareable.then_some(SourceLookup { runs, segments, newest }))

@@ -396,11 +396,9 @@ impl PoolTables {
                 if is_good(block) {
                     continue;
                 }
-                if let Some(good) = Box::pin(self.repaired(places[done + offset], is_good)).await {
+                if let Some(good) = Box::pin(self.repaired(places[done + offset], is_on_disk, is_good)).await
+                {
                     block.copy_from_slice(&good);
-                    if is_on_disk {
-                        array.note_corrupt_block(segment, slot);
-                    }
                 } else if let Some(owner) = self.owner() {
                     owner.note_unreadable(table, number);
                 }
@@ -411,23 +409,32 @@ impl PoolTables {
         if array.is_offline() { Err(StoreError::Offline) } else { Ok(data.freeze()) }
     }
 
-    /// Reconstructs an unreadable or corrupt block from parity and writes it back; `None` if the result is corrupt too.
+    /// Reconstructs an unreadable or corrupt block from parity or a fallback, and writes it back; `None` if the result is
+    /// corrupt too.
     async fn repaired(
         &self,
         (place, stripe): (Location, TableRow),
+        is_on_disk: bool,
         is_good: impl Fn(&[u8]) -> bool + Copy + Send + 'static,
     ) -> Option<Bytes> {
         let (array, segment, slot, row) = (self.array(), place.segment(), place.slot(), place.row());
         if mutant::is(Mutant::TableNotRepaired) {
             return None;
         }
-        let rebuilt = match array.reconstruct_verified(stripe, (place, 1), is_good).await {
-            Ok(rebuilt) => rebuilt?,
-            // Since the first read, this column may have been rebuilt and another disk may have failed.
-            Err(_) => array.read_rows(segment, slot, row, 1).await.ok()?,
+        let from = async |array: &Array| match array.reconstruct_verified(stripe, (place, 1), is_good).await {
+            Ok(Some(rebuilt)) => Some(rebuilt),
+            // It is a fallback. Or since the first read, this column was rebuilt and another disk has failed.
+            _ => array.read_rows(segment, slot, row, 1).await.ok().filter(|block| is_good(block)),
         };
-        if !is_good(&rebuilt) {
-            return None;
+        let mut rebuilt = from(array).await;
+        for fallback in array.fallbacks(segment) {
+            if rebuilt.is_none() {
+                rebuilt = from(&fallback).await;
+            }
+        }
+        let rebuilt = rebuilt?;
+        if is_on_disk {
+            array.note_bad_block(place);
         }
         if let Some(owner) = self.owner() {
             add(&owner.env().statistics.rebuilt_blocks, 1);

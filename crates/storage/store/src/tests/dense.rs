@@ -24,6 +24,7 @@ use gemel_testkit::medium::SimulatedMedium;
 
 use super::hostile::{change, invisible_difference, overwrite};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
+use super::removal::RemoveDisk;
 use super::{compression, discarded, double_parity, keying, large_pool};
 use crate::base::mutant::{Mutant, with};
 use crate::base::options::StoreOptions;
@@ -60,7 +61,7 @@ fn any_disk_of_shared_rows_is_rebuilt() {
     for slot in 0..9 {
         let mut pool = Pool::new(9, 16, 40, StoreOptions::default());
         write_alone(&pool, 0..100);
-        pool.block_on(pool.store.array().fail(Slot(slot), "test")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(Slot(slot), "test")).unwrap();
         pool.read(0..100);
         let new = SimulatedMedium::new("new", pool.media[0].size_bytes(), 99);
         let disk = SimulatedDisk::open(&new, pool.world.clone());
@@ -69,7 +70,7 @@ fn any_disk_of_shared_rows_is_rebuilt() {
         pool.wait(Duration::from_secs(10));
         assert!(pool.store.array().is_whole());
         assert_eq!(scrub(&pool).found, 0);
-        pool.block_on(pool.store.array().fail(Slot((slot + 1) % 9), "test")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(Slot((slot + 1) % 9), "test")).unwrap();
         pool.read(0..100);
     }
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use gemel_array::mutant::own::{Mutant, with};
+use gemel_array::mutant::own::{FOUND_BY_SCENARIOS, Mutant, with};
 use gemel_array::superblock::{KEYED_FORMAT, Uuid};
 use gemel_array::{ExpandError, Geometry, NewDisks, OpenError, Slot, Tier};
 use gemel_base::buffer::AlignedBuf;
@@ -19,6 +19,7 @@ use gemel_testkit::medium::SimulatedMedium;
 
 use super::dense::{headers, scrub, write_alone};
 use super::pool::{Features, OTHER, Pool, VOLUME, options_with_tree};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::pool::PoolError;
 use crate::state::segments::SegmentState;
@@ -29,7 +30,7 @@ fn any_two_disks_are_lost_and_rebuilt_in_one_pass() {
         let mut pool = filled(disks);
         assert_eq!((pool.store.array().redundancy(), pool.store.array().format_version()), (2, KEYED_FORMAT));
         for (slot, left) in lost.into_iter().zip([1, 0]) {
-            pool.block_on(pool.store.array().fail(slot, "test")).unwrap();
+            pool.block_on(pool.store.array().remove_disk(slot, "test")).unwrap();
             assert_eq!(pool.store.array().redundancy(), left);
             pool.write(VOLUME, 0..50).unwrap();
         }
@@ -63,8 +64,8 @@ fn a_pool_opens_and_is_cleaned_without_any_two_disks() {
 fn a_third_failure_takes_the_pool_offline_and_marks_no_disk() {
     let mut pool = filled(6);
     let array = pool.store.array().clone();
-    [0, 1].into_iter().for_each(|slot| pool.block_on(array.fail(Slot(slot), "test")).unwrap());
-    assert!(pool.block_on(array.fail(Slot(2), "test")).is_err() && !array.is_offline());
+    [0, 1].into_iter().for_each(|slot| pool.block_on(array.remove_disk(Slot(slot), "test")).unwrap());
+    assert!(pool.block_on(array.remove_disk(Slot(2), "test")).is_err() && !array.is_offline());
     pool.media[2].disappear(false);
     assert!(pool.write(VOLUME, 0..100).is_err() && array.is_offline());
     pool.media[2].reappear();
@@ -90,7 +91,7 @@ fn two_of_four_disks_do_not_open_a_pool_that_went_on_with_the_others() {
 pub(super) fn a_rebuild_corrects_bad_blocks_on_the_other_disks() {
     for lost in (0..7).map(Slot) {
         let mut pool = filled(7);
-        pool.block_on(pool.store.array().fail(lost, "test")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(lost, "test")).unwrap();
         damage_every_row(&pool, lost);
         replace(&mut pool, [lost]);
         assert!(!pool.was_reported("rebuild-damage"));
@@ -118,7 +119,7 @@ fn two_rebuilds_resume_after_a_power_failure() {
     let mut pool = filled(6);
     pool.store.set_rebuild_priority(RebuildPriority::Low);
     let lost = [Slot(1), Slot(4)];
-    lost.into_iter().for_each(|slot| pool.block_on(pool.store.array().fail(slot, "test")).unwrap());
+    lost.into_iter().for_each(|slot| pool.block_on(pool.store.array().remove_disk(slot, "test")).unwrap());
     lost.into_iter().for_each(|slot| join(&mut pool, slot));
     pool.restart();
     assert_eq!(pool.store.array().rebuilding().width(), 2);
@@ -175,9 +176,9 @@ fn a_conversion_covers_one_old_disk_and_the_new_one() {
     pool.store.set_rebuild_priority(RebuildPriority::Low);
     add_parity(&mut pool).unwrap();
     let array = pool.store.array().clone();
-    pool.block_on(array.fail(Slot(1), "test")).unwrap();
-    assert!(pool.block_on(array.fail(Slot(2), "test")).is_err());
-    pool.block_on(array.fail(Slot(4), "test")).unwrap();
+    pool.block_on(array.remove_disk(Slot(1), "test")).unwrap();
+    assert!(pool.block_on(array.remove_disk(Slot(2), "test")).is_err());
+    pool.block_on(array.remove_disk(Slot(4), "test")).unwrap();
     pool.write(VOLUME, 0..100).unwrap();
     pool.read(0..BLOCKS);
     replace(&mut pool, [Slot(1), Slot(4)]);
@@ -213,7 +214,7 @@ pub(super) fn a_narrow_stripe_without_its_header_is_not_read_as_a_full_one() {
         .unwrap();
     pool.wait(Duration::from_secs(1));
     let lost = [0, 1].map(|column| header.layout().data_slot(column));
-    lost.into_iter().for_each(|slot| pool.block_on(array.fail(slot, "test")).unwrap());
+    lost.into_iter().for_each(|slot| pool.block_on(array.remove_disk(slot, "test")).unwrap());
     let offset = array.offset(segment, header.first_row);
     let beside = full.members().difference(header.members);
     let row = |slot: Slot| {
@@ -240,11 +241,14 @@ pub(super) fn a_narrow_stripe_without_its_header_is_not_read_as_a_full_one() {
 
 #[test]
 fn every_mutant_is_found() {
-    search::all_are_found("array (double parity)", &Mutant::ALL, |mutant| {
+    let mutants =
+        Vec::from_iter(Mutant::ALL.into_iter().filter(|mutant| !FOUND_BY_SCENARIOS.contains(mutant)));
+    search::all_are_found("array (double parity)", &mutants, |mutant| {
         let scenario: fn() = match mutant {
             Mutant::SecondParityClaimedTooEarly => a_conversion_covers_one_old_disk_and_the_new_one,
             Mutant::EitherHalfOpens => two_of_four_disks_do_not_open_a_pool_that_went_on_with_the_others,
             Mutant::SecondRebuildForgotten => two_rebuilds_resume_after_a_power_failure,
+            _ => return None,
         };
         with(mutant, || Found::by_test(scenario))
     });
@@ -313,7 +317,7 @@ fn add_parity(pool: &mut Pool) -> Result<(), ExpandError> {
 }
 
 fn survives_without(pool: &mut Pool, slots: [Slot; 2]) {
-    slots.into_iter().for_each(|slot| pool.block_on(pool.store.array().fail(slot, "test")).unwrap());
+    slots.into_iter().for_each(|slot| pool.block_on(pool.store.array().remove_disk(slot, "test")).unwrap());
     pool.restart();
     pool.read(0..BLOCKS);
 }

@@ -22,6 +22,7 @@ use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 
 use super::pool::{Pool, SCATTERED, options_with_tree};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::pool::PoolError;
 use crate::services::recovery::RecoveryError;
@@ -185,15 +186,8 @@ fn corruption_is_repaired_before_a_retired_disk_is_released() {
         }
         let spare = SimulatedMedium::new("spare", pool.media[0].size_bytes(), 99);
         let disk: Rc<dyn Disk> = SimulatedDisk::open(&spare, pool.world.clone());
-        pool.block_on(pool.store.array().add_spare_for(
-            gemel_array::Tier::Capacity,
-            disk,
-            Uuid([9; 16]),
-            false,
-        ))
-        .unwrap();
-        pool.block_on(pool.store.retire_disk(Slot(0), "it is not trusted")).unwrap();
-        wait_until_rebuilt(&pool);
+        pool.block_on(pool.store.array().begin_replacement(Slot(0), disk, Uuid([9; 16]), false)).unwrap();
+        pool.block_on(pool.store.array().changed().until(|| !pool.store.array().is_replacing()));
         pool.media[0] = spare;
         for index in (0..60).map(SegmentIndex) {
             let report = pool.block_on(pool.store.scrub_segment(index)).unwrap();
@@ -306,7 +300,7 @@ fn a_disk_may_leave_while_what_another_one_lacked_is_cleaned() {
         while !array.is_whole() {
             pool.world.sleep(Duration::from_millis(100)).await;
         }
-        array.fail(Slot(1), "somebody wanted it").await.unwrap();
+        array.remove_disk(Slot(1), "somebody wanted it").await.unwrap();
     };
     pool.block_on(join(pool.store.parts().relocator.clean(vec![full]), leaving));
     pool.read(0..200);
@@ -550,7 +544,7 @@ fn write_while_degraded(pool: &Pool) {
 }
 
 pub(super) fn fail(pool: &Pool, slot: u8) {
-    pool.block_on(pool.store.array().fail(Slot(slot), "somebody wanted it")).unwrap();
+    pool.block_on(pool.store.array().remove_disk(Slot(slot), "somebody wanted it")).unwrap();
 }
 
 /// Replaces a failed disk with a new one, and waits until it is rebuilt.

@@ -23,6 +23,7 @@ use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
 
 use super::pool::{Pool, options_with_tree};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::io::image::SegmentImage;
 use crate::pool::Store;
@@ -251,7 +252,7 @@ pub(super) fn a_narrow_stripe_is_reconstructed_without_the_blocks_beside_it() {
         check(&pool, "slow");
         assert!(pool.store.array().counters().reconstructed_rows.get() > 0);
         medium.clear_faults();
-        pool.block_on(pool.store.array().fail(slot, "it was removed")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(slot, "it was removed")).unwrap();
         check(&pool, "failed");
         clean(&pool);
         check(&pool, "cleaned");

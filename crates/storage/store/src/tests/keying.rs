@@ -27,6 +27,7 @@ use gemel_testkit::medium::SimulatedMedium;
 use super::audit::Audit;
 use super::hostile::overwrite;
 use super::pool::{OTHER, Pool, SECRET, VOLUME, options_with_tree};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::services::relocation::{self, Round};
 
@@ -73,7 +74,7 @@ fn an_old_page_does_not_enter_a_reconstruction_or_a_rebuild() {
         (blocks(&pool, VOLUME)[5], row_of(&pool, 5).into_iter().find(|other| *other != 5).unwrap());
     let slot = blocks(&pool, VOLUME)[other as usize].place.slot();
     assert_ne!(own.place.slot(), slot);
-    pool.block_on(pool.store.array().fail(slot, "test")).unwrap();
+    pool.block_on(pool.store.array().remove_disk(slot, "test")).unwrap();
     assert_pages(&pool, VOLUME, &[5, other]);
     let new =
         SimulatedDisk::open(&SimulatedMedium::new("new", pool.media[0].size_bytes(), 99), pool.world.clone());
@@ -168,7 +169,7 @@ pub(super) fn a_pool_without_spare_segments_is_converted_and_restriped() {
     pool.block_on(pool.store.expand(new)).unwrap();
     pool.wait(Duration::from_secs(60));
     assert_eq!(pool.store.restripe_progress(), None);
-    pool.block_on(pool.store.array().fail(Slot(0), "test")).unwrap();
+    pool.block_on(pool.store.array().remove_disk(Slot(0), "test")).unwrap();
     assert_pages(&pool, VOLUME, &[]);
 }
 
@@ -244,7 +245,7 @@ fn a_read_of_an_old_frame_gives_the_right_page_and_has_it_repaired() {
 fn without_a_key_and_a_disk_the_mac_finds_an_old_page() {
     for slot in (0..4).map(Slot) {
         let [pool, _] = confirming_pools();
-        pool.block_on(pool.store.array().fail(slot, "test")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(slot, "test")).unwrap();
         assert_eq!(unreadable(&pool), [0; 0]);
         drop_write(&pool, 5);
         assert_eq!(unreadable(&pool).contains(&5), slot != blocks(&pool, VOLUME)[5].place.slot());
@@ -257,7 +258,7 @@ pub(super) fn without_a_key_and_a_disk_no_part_of_a_dropped_write_is_read() {
     for address in [0, 5] {
         let [pool, _] = confirming_pools();
         let place = blocks(&pool, VOLUME)[address].place;
-        pool.block_on(pool.store.array().fail(Slot((place.slot().0 + 1) % 4), "test")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(Slot((place.slot().0 + 1) % 4), "test")).unwrap();
         drop_write(&pool, address);
         overwrite(
             &pool,
@@ -287,7 +288,7 @@ fn a_conversion_does_not_bring_back_earlier_data_of_a_version() {
         let version = write_all(&pool, OLD);
         pool.block_on(pool.store.append(VOLUME, version, writes(0)[..100].to_vec())).unwrap();
         // The task that converts pauses.
-        pool.block_on(pool.store.array().fail(Slot(0), "test")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(Slot(0), "test")).unwrap();
         pool.block_on(pool.store.use_keyed_checksums(SECRET));
         let round =
             pool.block_on(Round::collect(&pool.store.parts().relocator, pool.full_segments(), None)).unwrap();

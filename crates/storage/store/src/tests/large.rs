@@ -13,6 +13,7 @@ use gemel_store_api::BlockStore;
 use gemel_testkit::fault::{Effect, Fault};
 
 use super::pool::{Pool, SCATTERED, options_with_tree};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::state::segments::SegmentState;
 
@@ -114,7 +115,7 @@ fn a_long_read_without_one_disk_reads_each_row_of_the_others_once() {
         let mut pool = Pool::new(4, 300, 30, StoreOptions::default());
         pool.write(VOLUME, 0..256).unwrap();
         let healthy = pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 256)).unwrap().concat();
-        pool.block_on(pool.store.array().fail(gemel_array::Slot(slot), "test")).unwrap();
+        pool.block_on(pool.store.array().remove_disk(gemel_array::Slot(slot), "test")).unwrap();
         pool.wait(Duration::from_secs(1));
         pool.read(0..256); // caches the map
         let reads = pool.store.array().counters().reads.get();

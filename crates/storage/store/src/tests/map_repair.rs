@@ -13,6 +13,7 @@ use gemel_testkit::fault::{Effect, Fault};
 
 use super::hostile::overwrite;
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::pool::damage::{abandon_lost_rows, merges_blocked_for};
 use crate::services::relocation::Round;
@@ -70,7 +71,7 @@ fn lost_rows_of_a_local_volume_cost_only_their_blocks() {
 #[test]
 fn rows_are_not_abandoned_while_a_disk_is_missing() {
     let (pool, _) = with_lost_rows();
-    pool.block_on(pool.store.array().fail(gemel_array::Slot(0), "test")).unwrap();
+    pool.block_on(pool.store.array().remove_disk(gemel_array::Slot(0), "test")).unwrap();
     pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
     assert!(pool.store.parts().map_repair.has_lost_rows());
 }

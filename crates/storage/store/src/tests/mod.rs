@@ -21,6 +21,8 @@ mod pool;
 mod pressure;
 mod recovery;
 mod released;
+#[path = "../../../../testing/store-sim/src/removal.rs"]
+mod removal;
 mod restore;
 mod scrub;
 pub(crate) mod small_pool;

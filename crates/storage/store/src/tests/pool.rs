@@ -273,6 +273,7 @@ async fn open(
     let (disks, buffers) = (disks_of(media, world), BufferPool::new(1 << 20));
     let (array, _) = Array::open(disks, world.clone(), buffers, sink.clone()).await?;
     array.allow_format(max_format);
+    super::removal::RemoveDisk::remove_former_disks(&array);
     Ok(Store::open(array, world.clone(), options.clone(), sink).await?.0)
 }
 

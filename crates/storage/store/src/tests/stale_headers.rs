@@ -14,6 +14,7 @@ use gemel_disk::Disk;
 use gemel_testkit::disk::SimulatedDisk;
 
 use super::pool::{Pool, options_with_tree};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::state::segments::SegmentState;
 
@@ -75,7 +76,7 @@ fn after_rejoining(
     pool.media.iter().zip(&before).for_each(|(medium, copy)| medium.put_back(copy));
     pool.restart();
 
-    pool.block_on(pool.store.array().fail(Slot(slot), "it was removed")).unwrap();
+    pool.block_on(pool.store.array().remove_disk(Slot(slot), "it was removed")).unwrap();
     kept(&pool);
     pool.store.array().let_go(Slot(slot));
     let disk: Rc<dyn Disk> = SimulatedDisk::open(&medium, pool.world.clone());

@@ -233,6 +233,36 @@ fn thinning_for_a_replica_keeps_the_start_of_the_window() {
 }
 
 #[test]
+fn a_stay_at_another_site_is_a_gap_from_the_last_sign_of_use() {
+    for (replicated_unix_ms, last_write, last_known) in [
+        (Some(1500), 50_000, 2000),
+        (Some(2500), 50_000, 2500),
+        (None, 50_000, 50_000),
+        (Some(1500), 3000, 2000),
+    ] {
+        with_volume(|mut volume| async move {
+            // The last write follows the outage. A short one is known by the restart.
+            for at in [1000, 2000, last_write] {
+                if at == 3000 {
+                    volume = reopened(&volume);
+                }
+                volume.write(0, block(1)).await.unwrap();
+                volume.take_recovery_point(at, &[]).await.unwrap();
+            }
+            let absence = crate::Absence { replicated_unix_ms, max_pause_ms: 10_000 };
+            crate::VolumeControl(&volume).begin_gap(absence, &[]).await.unwrap();
+            let volume = reopened(&volume);
+            assert_eq!(volume.take_recovery_point(90_000, &[]).await, Ok(true));
+            let is_known = |at| !recovery_point_at(&volume.window().unwrap(), at).unwrap().times.begins_gap();
+            assert_eq!(
+                [1000, last_known, last_known + 1, 89_999, 90_000].map(is_known),
+                [true, true, false, false, true]
+            );
+        });
+    }
+}
+
+#[test]
 fn a_rollback_leaves_a_gap() {
     with_volume(|volume| async move {
         volume.write(0, block(1)).await.unwrap();

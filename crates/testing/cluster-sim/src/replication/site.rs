@@ -226,7 +226,7 @@ impl Site for SimSite {
         }
     }
 
-    async fn pressure(&self, _: VolumeId) -> Pressure {
+    async fn pressure(&self, _: VolumeId, _: Option<Pressure>) -> Pressure {
         self.sites.pressure.get()
     }
 
@@ -332,6 +332,10 @@ impl SiteVolume for Served {
 
     async fn roll_back(&self, to: Version, before: SnapshotRecord) -> Result<(), Failure> {
         Ok(self.0.roll_back(to, &before).await.map(drop)?)
+    }
+
+    async fn begin_gap(&self, absence: gemel_volume::Absence) -> Result<(), Failure> {
+        Ok(gemel_volume::VolumeControl(&self.0).begin_gap(absence, &[]).await?)
     }
 
     async fn ranges(

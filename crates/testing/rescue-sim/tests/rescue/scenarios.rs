@@ -54,6 +54,37 @@ fn a_pool_with_double_parity_is_whole_without_any_two_disks() {
 }
 
 #[test]
+fn a_pool_is_whole_without_any_one_disk_while_a_disk_is_replaced() {
+    let mut pool = Writer::new('a', 4, StoreOptions::default());
+    pool.put_volume(1, None);
+    (0..40).for_each(|part| pool.write(1, part * 40..part * 40 + 40));
+    pool.begin_replacement(1);
+    pool.write(1, 10..30);
+    let images = pool.images();
+    for missing in [&[][..], &[0], &[1], &[4], &[0, 4], &[1, 4]] {
+        let verdict = check(&without(&images, missing), &pool.expected, Trust::Checksums);
+        assert_eq!(verdict.outcome, Outcome::Whole, "{missing:?}: {}", verdict.report);
+        assert_eq!(states(&verdict).contains(&"rebuilding"), !missing.contains(&4), "{}", verdict.report);
+    }
+}
+
+#[test]
+fn a_disk_that_has_left_gives_what_its_replacement_and_parity_lack() {
+    let mut pool = Writer::new('a', 4, StoreOptions::default());
+    pool.put_volume(1, None);
+    (0..10).for_each(|part| pool.write(1, part * 40..part * 40 + 40));
+    pool.checkpoint();
+    pool.fail(1);
+    let mut images = pool.replace(1);
+    let blocks = Vec::from_iter(pool.expected["v1"].iter().map(|(address, number)| block(*address, *number)));
+    let data = images[2].blocks.iter().filter(|(_, data)| blocks.iter().any(|block| block[..] == data[..]));
+    images[2].unreadable = data.map(|(offset, _)| *offset).collect();
+    assert_ne!(check(&without(&images, &[1]), &pool.expected, Trust::Checksums).outcome, Outcome::Whole);
+    let verdict = check(&images, &pool.expected, Trust::Checksums);
+    assert!(verdict.lost["v1"].is_empty(), "{}", verdict.report);
+}
+
+#[test]
 fn each_tier_may_lack_a_disk() {
     let sample = Shape::Expanded.sample();
     let verdict = check(&without(&sample.images, &[1, 7]), &sample.expected, Trust::Checksums);

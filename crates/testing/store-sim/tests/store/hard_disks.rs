@@ -19,6 +19,7 @@ use gemel_store::map::lsm::TreeOptions;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::pool::TierPolicy;
 use gemel_store_api::{BlockStore, BlockWrite};
+use gemel_store_sim::RemoveDisk;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::SimulatedMedium;
@@ -163,7 +164,7 @@ fn a_lone_write_goes_to_three_disks_and_survives_the_loss_of_any() {
                 pool.write(address, 1).await;
             }
             assert_eq!(written() - before, 64 * 3 * BLOCK_SIZE as u64);
-            pool.store.array().fail(Slot(lost), "pulled").await.unwrap();
+            pool.store.array().remove_disk(Slot(lost), "pulled").await.unwrap();
             pool.read(0, 64).await;
         });
     }
@@ -263,11 +264,11 @@ fn writes_outlast_a_fast_tier_that_fills_up_and_then_loses_both_disks() {
         };
         rewrite().await;
         let array = pool.store.array();
-        array.fail(Slot(8), "pulled").await.unwrap();
-        assert!(array.fail(Slot(9), "pulled").await.is_err(), "it holds the only copy of some data");
+        array.remove_disk(Slot(8), "pulled").await.unwrap();
+        assert!(array.remove_disk(Slot(9), "pulled").await.is_err(), "it holds the only copy of some data");
         pool.world.sleep(Duration::from_secs(10)).await;
-        array.fail(Slot(9), "pulled").await.unwrap();
-        array.fail(Slot(0), "pulled").await.unwrap();
+        array.remove_disk(Slot(9), "pulled").await.unwrap();
+        array.remove_disk(Slot(0), "pulled").await.unwrap();
         pool.scan(256, 1).await;
         rewrite().await;
         assert!(!pool.store.fast_tier().unwrap().is_writable);

@@ -1,6 +1,8 @@
 //! Random runs of the store simulator, and runs that once failed. `gemel_test_support::search` selects the seeds.
 
-use gemel_store_sim::{Feature, IMPOSSIBLE_PAIRS, Report, Theme, feature_names, run_features, run_theme};
+use gemel_store_sim::{
+    ACCIDENTS, Feature, IMPOSSIBLE_PAIRS, Report, Theme, feature_names, run_features, run_theme,
+};
 use gemel_test_support::search::{Exercised, Search};
 
 #[test]
@@ -9,7 +11,11 @@ fn random_seeds_lose_nothing() {
         let (report, features) = run_features(seed, Theme::of(seed), &Feature::of(seed))?;
         Ok(Exercised {
             counts: counts(&report, &features),
-            features: features.into_iter().map(String::from).collect(),
+            features: features
+                .into_iter()
+                .filter(|name| !ACCIDENTS.contains(name))
+                .map(String::from)
+                .collect(),
         })
     };
     let search = Search {
@@ -27,7 +33,20 @@ fn random_seeds_lose_nothing() {
 fn counts(report: &Report, features: &[&str]) -> Vec<(&'static str, u64)> {
     let is_typical = ["double parity", "hard disks"].iter().all(|name| features.contains(name));
     let typical = ("pools with double parity on hard disks", u64::from(is_typical));
-    [&report.counts()[..], &report.growth_counts(), &[typical]].concat()
+    let accidents = ACCIDENTS.map(|name| (name, u64::from(features.contains(&name))));
+    [&report.counts()[..], &report.growth_counts(), &[typical], &accidents].concat()
+}
+
+/// `SEEDS` and `FIRST` choose other seeds.
+#[test]
+fn pools_that_change_their_disks_survive_a_second_accident() {
+    use gemel_test_support::mutant_search::{first, seeds};
+    let run = |seed| {
+        let features = [Feature::of(seed), vec![Feature::Retirement]].concat();
+        run_features(seed, Theme::Healing, &features).err()
+    };
+    let failures = Vec::from_iter((first()..first() + seeds().unwrap_or(4)).filter_map(run));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]

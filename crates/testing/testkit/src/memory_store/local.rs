@@ -25,7 +25,7 @@ impl Restore for MemoryStore {
         data: Bytes,
     ) -> Result<bool, StoreError> {
         self.shared.delay().await;
-        let at = self.shared.view(volume, Some(at))?;
+        let at = self.shared.view(volume, Some(at).filter(|at| *at != Version::GREATEST))?;
         let mut blocks = self.shared.blocks.borrow_mut();
         let shown = blocks.get_mut(&(volume, address)).and_then(|block| block.range_mut(..=at).next_back());
         let Some((version, Some(held))) = shown else { return Ok(false) };

@@ -12,6 +12,7 @@ import re
 import secrets
 import socket
 import ssl
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -95,6 +96,11 @@ class Run:
         self.before: Fields = {}
         self.after: Fields = {}
 
+    @cached_property
+    def deleted(self) -> set[str]:
+        """The names of the volumes that can still be restored."""
+        return {volume["name"] for volume in self.api.gemel("volume", "list", "--deleted")}
+
     def note(self, path: str, before: Any, after: Any) -> None:
         if before != after and path not in self.before:
             self.before[path], self.after[path] = before, after
@@ -117,6 +123,14 @@ class Run:
     def declare(self, collection: str, name: str, fields: Fields) -> None:
         path = f"{collection}/{quote(name, safe='')}"
         current = self.api.send("GET", path)
+        if collection == "volumes" and (not current or current.get("deleted_ms")) and name in self.deleted:
+            # Its hosts would take an empty volume of that name for the old one.
+            self.api.module.warn(f"deleted volume {name} is restored: to get an empty one, purge it first")
+            self.note(path, "deleted", "present")
+            if self.is_dry:
+                return
+            self.api.gemel("volume", "undelete", name)
+            current = self.api.send("GET", path)
         if not current:
             if not self.is_dry:
                 current = self.create(collection, name, fields)

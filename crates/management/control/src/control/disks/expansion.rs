@@ -22,6 +22,7 @@ impl Disks {
             is_dry_run: request.dry_run,
         };
         let _change_lock = self.core.change_lock().await;
+        self.check_not_source(wanted.paths.clone()).await?;
         let expand = |reply| Request::ExpandPool(wanted, request.parity, reply);
         let (plan, (parity_before, parity_after)) = self.data_plane.ask(expand).await?;
         let limiting = peer.filter(|pool| pool.limits(plan.capacity_bytes.1)).unwrap_or_default();

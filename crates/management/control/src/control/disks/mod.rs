@@ -21,7 +21,9 @@ use crate::pool_watch::Forecast;
 use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
 use gemel_node::disks::Priority;
-use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport, RebuildReport, Request};
+use gemel_node::engine::{
+    DiskChange, DiskReport, DiskState, EngineReport, PoolReport, RebuildReport, Request,
+};
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
 
@@ -58,12 +60,15 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Takes a disk out of service.
+    /// Takes a disk out of service. For a disk that is to replace a working one, that cancels the replacement.
     pub async fn fail_disk(&self, request: messages::FailDiskRequest) -> Result<messages::Disk, Refusal> {
         let _change_lock = self.core.change_lock().await;
         let before = self.data_plane.report().await?;
         let disk = find(&before, &request.disk)?;
         let id = &disk.id;
+        if replaced_by(&before.pool, disk).is_some() {
+            return self.cancel_replacement(&before, &request.disk).await;
+        }
         if matches!(disk.state, DiskState::Failed | DiskState::Missing) {
             let already = message!("disk-already-out-of-service", disk = request.disk, reason = disk.reason);
             return if request.force {
@@ -71,6 +76,10 @@ impl Disks {
             } else {
                 Err(Refusal::Impossible(already))
             };
+        }
+        if let Some(other) = self.failing_beside(&before.pool, disk).filter(|_| !request.force) {
+            let (disk, other, path) = (request.disk, other.slot.unwrap_or_default(), &other.path);
+            return Err(Refusal::Impossible(message!("disk-fail-beside-failing-disk", disk, other, path)));
         }
         let change = DiskChange::Fail { disk: id.clone(), force: request.force };
         self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
@@ -85,8 +94,43 @@ impl Disks {
         Ok(self.disk_message(find(&after, id).unwrap_or(&failed)))
     }
 
-    /// Takes a failing disk out of service so that a spare replaces it. If `is_read`, data that the spare does not have
-    /// yet is still read from the disk. Returns whether the disk was retired.
+    /// Ends the replacement in the slot of `disk`, which may be the old or the new one. Returns the new one.
+    async fn cancel_replacement(&self, report: &EngineReport, disk: &str) -> Result<messages::Disk, Refusal> {
+        let (pool, slot) = (&report.pool, find(report, disk)?.slot);
+        let mut in_slot = pool.disks.iter().filter(|new| new.slot == slot);
+        let (old, new) = in_slot
+            .find_map(|new| Some((replaced_by(pool, new)?, new)))
+            .ok_or_else(|| Refusal::Impossible(message!("disk-not-being-replaced", disk)))?;
+        let change = DiskChange::Replace { disk: Some(new.id.clone()), path: PathBuf::new(), force: false };
+        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
+        let reason = message!("disk-replacement-cancelled", old = old.path);
+        self.core.events.log_info("disk-replacement-cancelled", reason.clone(), &[]);
+        Ok(self.disk_message(&DiskReport { state: DiskState::Failed, rebuild: None, reason, ..new.clone() }))
+    }
+
+    /// Another failing disk of the same tier, if no parity would be left for its bad blocks without `disk`.
+    fn failing_beside<'a>(&self, pool: &'a PoolReport, disk: &DiskReport) -> Option<&'a DiskReport> {
+        let is_failing = |other: &&DiskReport| {
+            (other.state, other.is_fast) == (DiskState::Ok, disk.is_fast)
+                && other.id != disk.id
+                && matches!(self.health_of(other), Some(Health::Failing(_)))
+        };
+        let failing = Vec::from_iter(pool.disks.iter().filter(is_failing));
+        failing
+            .first()
+            .copied()
+            .filter(|_| disk.state == DiskState::Ok && failing.len() >= pool.redundancy as usize)
+    }
+
+    /// Refuses disks that a migration still reads.
+    async fn check_not_source(&self, paths: Vec<PathBuf>) -> Result<(), Refusal> {
+        let state = self.core.state();
+        let checked = tokio::task::spawn_blocking(move || gemel_source::check_unused(&state, &paths)).await;
+        checked.map_err(|error| Refusal::Broken(Message::plain(error)))?.map_err(Refusal::Impossible)
+    }
+
+    /// Has a spare replace a failing disk. If that `is_read`, it stays in service until the spare is complete. Returns whether the
+    /// replacement has begun.
     pub async fn retire_disk(&self, disk: &DiskReport, reason: &Message, is_read: bool) -> bool {
         let _change_lock = self.core.change_lock().await;
         let DiskReport { id, path, .. } = disk;
@@ -115,8 +159,12 @@ impl Disks {
         request: messages::ReplaceDiskRequest,
     ) -> Result<messages::Disk, Refusal> {
         let _change_lock = self.core.change_lock().await;
+        if request.path.is_empty() && !request.disk.is_empty() {
+            return self.cancel_replacement(&*self.data_plane.report().await?, &request.disk).await;
+        }
         let path = absolute(&request.path)?;
         let mut old = None;
+        self.check_not_source(vec![path.clone()]).await?;
         if !request.disk.is_empty() {
             let before = self.data_plane.report().await?;
             old = Some(find(&before, &request.disk)?.id.clone());
@@ -124,7 +172,23 @@ impl Disks {
         let change = DiskChange::Replace { disk: old, path: path.clone(), force: request.force };
         self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
         let report = self.data_plane.report().await?;
-        Ok(self.disk_message(find(&report, &request.path)?))
+        // Only a former member that has found its slot taken is not listed.
+        let reason = message!("disk-former-member-is-read");
+        let former = DiskReport {
+            path: request.path.clone(),
+            state: DiskState::Failed,
+            reason,
+            ..DiskReport::default()
+        };
+        let is_it = |disk: &&DiskReport| std::path::Path::new(&disk.path) == path;
+        let successor = || {
+            report
+                .pool
+                .disks
+                .iter()
+                .find(|disk| !request.disk.is_empty() && replaced_by(&report.pool, disk).is_some())
+        };
+        Ok(self.disk_message(report.pool.disks.iter().find(is_it).or_else(successor).unwrap_or(&former)))
     }
 
     /// Adds or removes a spare.
@@ -133,6 +197,9 @@ impl Disks {
         request: messages::ChangeSpareRequest,
     ) -> Result<messages::Pool, Refusal> {
         let path = absolute(&request.path)?;
+        if request.keep {
+            self.check_not_source(vec![path.clone()]).await?;
+        }
         let change = if request.keep { DiskChange::AddSpare(path) } else { DiskChange::RemoveSpare(path) };
         self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
         self.pool().await
@@ -224,15 +291,29 @@ impl Disks {
             Health::Failing(detail) => Some((disk, detail)),
             _ => None,
         });
+        let is_being_replaced = |disk: &DiskReport| {
+            pool.disks.iter().any(|new| {
+                new.state == DiskState::Rebuilding
+                    && replaced_by(pool, new).is_some_and(|old| old.id == disk.id)
+            })
+        };
+        let spare_for = |disk: &DiskReport| {
+            let mut spares = pool
+                .disks
+                .iter()
+                .filter(|_| disk.state == DiskState::Ok && outlook.disks_with_spare.contains(&disk.id));
+            spares.find(|spare| (spare.state, spare.is_fast) == (DiskState::Spare, disk.is_fast))
+        };
         let alert = |(disk, detail): (&DiskReport, Message)| {
             let DiskReport { id, path, .. } = disk;
             let message = message!("status-disk-failing", disk = id, path, node = self.core.node, detail);
             let action = match disk.state {
                 DiskState::Spare => message!("action-replace-failing-spare", path),
-                _ if outlook.needed_disks.contains(id) => message!("action-keep-needed-disk"),
-                _ if outlook.disks_with_spare.contains(id) => {
-                    message!("action-fail-disk-to-spare", disk = id)
+                _ if is_being_replaced(disk) => message!("no-action-replacement"),
+                _ if let Some(spare) = spare_for(disk) => {
+                    message!("action-replace-disk-with-spare", disk = id, spare = spare.path)
                 }
+                _ if outlook.needed_disks.contains(id) => message!("action-keep-needed-disk"),
                 _ => message!("action-fail-and-replace-disk", disk = id),
             };
             self.core.own_alert(Kind::DiskFailing.item(messages::Severity::Warning, id, message, action))
@@ -265,6 +346,16 @@ impl Disks {
     pub fn set_disk_health(&self, health: HealthByPath) {
         *self.disk_health.lock() = health;
     }
+}
+
+/// The working disk that `disk` is to replace, or was until it failed. It has the same slot, and is listed first.
+pub(crate) fn replaced_by<'a>(pool: &'a PoolReport, disk: &DiskReport) -> Option<&'a DiskReport> {
+    pool.disks.iter().find(|old| disk.slot.is_some() && old.slot == disk.slot).filter(|old| old.id != disk.id)
+}
+
+/// Whether a disk was to replace a working one, and has failed. The pool lacks nothing then.
+pub(crate) fn is_failed_successor(pool: &PoolReport, disk: &DiskReport) -> bool {
+    disk.state != DiskState::Rebuilding && replaced_by(pool, disk).is_some()
 }
 
 /// The protocol message for the progress of a rebuild or a restripe.

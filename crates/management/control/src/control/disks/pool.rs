@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::expansion::fast_tier_message;
-use super::{Disks, rebuild_message};
+use super::{Disks, is_failed_successor, rebuild_message};
 use crate::control::Refusal;
 use crate::control::core::clamp;
 use crate::pool_watch::Forecast;
@@ -113,7 +113,9 @@ pub(super) fn scrub_message(node: &NodeName, pool: &PoolReport) -> messages::Scr
 }
 
 pub(crate) fn pool_state(pool: &PoolReport) -> PoolState {
-    let is_any = |state: DiskState| pool.disks.iter().any(|disk| disk.state == state);
+    let is_any = |state: DiskState| {
+        pool.disks.iter().any(|disk| disk.state == state && !is_failed_successor(pool, disk))
+    };
     if pool.offline {
         PoolState::Offline
     } else if is_any(DiskState::Failed) || is_any(DiskState::Missing) {

@@ -35,7 +35,10 @@ pub(crate) fn pool_alerts(
         ));
     }
     items.extend(pool.disks.iter().filter_map(|disk| {
-        let (severity, message, action) = describe_disk_problem(node, disk, next_failure)?;
+        let (severity, message, action) = match super::replaced_by(pool, disk) {
+            Some(old) => describe_replacement(node, old, disk),
+            None => describe_disk_problem(node, disk, next_failure)?,
+        };
         let action = if is_rebuild_stalled { message!("action-see-stalled-rebuild") } else { action };
         Some(item(Kind::DiskOutOfService, severity, &disk.id, message, action))
     }));
@@ -86,6 +89,18 @@ fn describe_full_pool(
         false => message!("status-pool-full", node),
     };
     (message, message!("action-free-space-now"))
+}
+
+/// The severity, message and action for a disk that is to replace the working disk `old`.
+fn describe_replacement(node: &NodeName, old: &DiskReport, new: &DiskReport) -> (Severity, Message, Message) {
+    let (disk, old) = (old.slot.unwrap_or_default(), &old.path);
+    if new.state != DiskState::Rebuilding {
+        let message = message!("status-replacement-failed", old, node, reason = new.reason);
+        return (Severity::Warning, message, message!("action-repeat-replacement", disk, node));
+    }
+    let percent = new.rebuild.map_or(0, |rebuild| rebuild.done_bytes * 100 / rebuild.total_bytes.max(1));
+    let message = message!("status-disk-being-replaced", old, new = new.path, node, percent);
+    (Severity::Warning, message, message!("no-action-replacement"))
 }
 
 /// The severity, message and action for a disk that is out of service or being rebuilt.

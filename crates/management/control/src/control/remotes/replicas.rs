@@ -97,22 +97,38 @@ impl Remotes {
             .min(quota_bytes.saturating_sub(self.core.look(|state| used_bytes(state, remote, &report)))))
     }
 
-    /// How short of space a volume or its pool is.
-    pub async fn space_pressure(&self, id: VolumeId) -> Pressure {
+    /// How short of space a volume or its pool is. From the level `acted_on`, the answer rests on counts that are certain.
+    pub async fn space_pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure {
         if matches!(self.data_plane.ask(|reply| Request::PollStarved(id, reply)).await, Ok(true)) {
             return Pressure::Critical;
         }
+        let estimate = self.pressure_without(id, 0).await;
+        if acted_on.is_none_or(|level| estimate < level) {
+            return estimate;
+        }
+        match self.data_plane.overcount_bytes().await {
+            Some(overcount_bytes) => self.pressure_without(id, overcount_bytes).await,
+            None => Pressure::None,
+        }
+    }
+
+    /// The pressure if `bytes` of the used space were free.
+    async fn pressure_without(&self, id: VolumeId, bytes: u64) -> Pressure {
         let in_pool = match self.data_plane.ask(Request::FreeSpace).await {
-            Ok(Some(room)) if self.data_plane.shortage_bytes(room.margin_bytes() * 3 + 1).await > 0 => {
+            Ok(Some(room)) if self.data_plane.shortage_bytes(room.margin_bytes() * 3 + 1).await > bytes => {
                 Pressure::Critical
             }
-            _ if self.data_plane.is_pool_short_of_space().await => Pressure::Short,
+            _ if self.data_plane.excess_bytes().await > bytes => Pressure::Short,
             _ => Pressure::None,
         };
         if self.core.state().volume_by_id(id).is_none_or(|record| record.limits.quota_bytes == 0) {
             return in_pool;
         }
-        let Ok(report) = self.data_plane.report().await else { return in_pool };
+        let Ok(mut report) = self.data_plane.report().await else { return in_pool };
+        report
+            .volumes
+            .iter_mut()
+            .for_each(|own| own.snapshot_bytes = own.snapshot_bytes.saturating_sub(bytes));
         // A volume that fills its quota by itself gains nothing from deleting snapshots.
         let has_snapshots = report.volume(id).is_some_and(|volume| volume.snapshot_bytes > 0);
         let quota =
@@ -226,6 +242,11 @@ impl SiteVolume for ServedVolume {
 
     async fn roll_back(&self, to: Version, before: SnapshotRecord) -> Result<(), Failure> {
         self.ask(|reply| Request::RollBack(self.id, to, before, reply)).await.map(drop)
+    }
+
+    async fn begin_gap(&self, absence: gemel_volume::Absence) -> Result<(), Failure> {
+        let cloned = self.remotes.snapshots.cloned_snapshots(self.id);
+        self.ask(|reply| Request::BeginGap(self.id, absence, cloned, reply)).await
     }
 
     async fn ranges(

@@ -253,14 +253,20 @@ impl Retention {
 
     /// Whether recovery points must be dropped so that hosts can keep writing.
     async fn is_short_of_space(&self, kept: &VolumeWindow, report: &EngineReport) -> bool {
-        let is_above = |used: u64, all: u64, percent: u64| {
-            all > 0 && u128::from(used) * 100 >= u128::from(all) * u128::from(percent)
+        let excess = |used: u64, all: u64, percent: u64| match all {
+            0 => 0,
+            _ => (used + 1).saturating_sub((u128::from(all) * u128::from(percent)).div_ceil(100) as u64),
         };
+        let over_quota = |report: &EngineReport| {
+            let own = report.volume(kept.id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
+            excess(own, kept.quota_bytes, QUOTA_PERCENT)
+        };
+        let over_quota_now =
+            || async { self.data_plane.report().await.map_or(0, |report| over_quota(&report)) };
         let (_, error) = self.core.state().settings().space_thresholds_percent();
-        let own = report.volume(kept.id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
-        is_above(report.pool.used_bytes, report.pool.capacity_bytes, u64::from(error))
-            && self.data_plane.is_pool_short_of_space().await
-            || is_above(own, kept.quota_bytes, QUOTA_PERCENT)
+        excess(report.pool.used_bytes, report.pool.capacity_bytes, u64::from(error)) > 0
+            && self.data_plane.certain_excess_bytes().await > 0
+            || over_quota(report) > 0 && self.data_plane.certain(over_quota_now).await > 0
     }
 
     /// Deletes a snapshot of a volume that this node serves.

@@ -58,7 +58,9 @@ fn select_recovery_point(
         Refusal::NotFound(message!("recovery-time-before-window", volume, since = show_seconds(since_ms)))
     })?;
     if let Some(other) = ambiguous_recovery_point(points, shown, at_ms, now_ms) {
-        shown = named(points, at_ms).ok_or_else(|| ambiguous_time(volume, at_ms, other, shown))?;
+        // A gap may begin before points that were taken while the volume was in use elsewhere.
+        let gap = Some(shown).filter(|shown| shown.times.begins_gap());
+        shown = named(points, at_ms).or(gap).ok_or_else(|| ambiguous_time(volume, at_ms, other, shown))?;
     }
     if !shown.times.begins_gap() {
         return Ok(shown);

@@ -60,7 +60,7 @@ impl Volumes {
         let is_kept = !request.purge
             && is_worth_keeping
             && self.core.check_lifecycle_format().is_ok()
-            && !self.data_plane.is_pool_short_of_space().await;
+            && self.data_plane.certain_excess_bytes().await == 0;
         // No host could remove the registrations of a retired volume.
         let (force, deleted_unix_ms) = (request.force || record.is_retired(), now_ms());
         let needed_by = self.core.state().descendant_in_use(id).map(|clone| clone.name.to_string());

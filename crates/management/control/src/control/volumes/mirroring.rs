@@ -12,6 +12,7 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_node::damage::{MAX_RANGES, VolumeDamage};
 use gemel_node::engine::Request;
+use gemel_node::volume_names::furthest_copy;
 use gemel_pair::ReplicaState;
 use gemel_rpc::management::{Plan, Pool, SetMirrorRequest, Verification};
 use gemel_rpc::size::show;
@@ -103,6 +104,16 @@ impl Volumes {
                 return Err(Refusal::Impossible(message!(
                     "mirror-off-may-lose-snapshots",
                     volume = record.name
+                )));
+            }
+            if let Some(other) =
+                furthest_copy(&self.core.state(), record).filter(|other| !is_on && *other != node)
+            {
+                return Err(Refusal::Impossible(message!(
+                    "mirror-copy-incomplete",
+                    volume = record.name,
+                    node,
+                    other
                 )));
             }
             let is_bad_source = |own: &VolumeDamage| {

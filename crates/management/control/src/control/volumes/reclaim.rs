@@ -2,6 +2,9 @@
 //! for it in the store.
 //!
 //! Guarantees: incoming copies go before any of them. The oldest go first, and none is purged that the others would make unnecessary.
+//! The threshold counts only after a recount. A waiting write would fail, so it cannot wait for a long one.
+
+use std::time::Duration;
 
 use super::Volumes;
 use crate::control::Refusal;
@@ -12,8 +15,16 @@ use gemel_rpc::management::DeleteVolumeRequest;
 impl Volumes {
     /// Purges as many deleted volumes as the pool's shortage requires.
     pub(super) async fn reclaim_space(&self) -> Result<(), Refusal> {
+        let excess_bytes = self.data_plane.certain_excess_bytes().await;
         let mut space = self.data_plane.ask_outlook().await?.space;
-        let lacking_bytes = space.lacking_bytes.max(self.data_plane.excess_bytes().await);
+        if excess_bytes == 0 && space.lacking_bytes + space.lacking_mirrored_bytes > 0 {
+            self.data_plane.overcount_bytes().await;
+            if space.lacking_bytes == 0 {
+                tokio::time::sleep(PEER_RECOUNT_DELAY).await;
+            }
+            space = self.data_plane.ask_outlook().await?.space;
+        }
+        let lacking_bytes = space.lacking_bytes.max(excess_bytes);
         let (needed_bytes, is_own) = match (lacking_bytes, space.lacking_mirrored_bytes) {
             (0, 0) => return Ok(()),
             (0, mirrored_bytes) => (mirrored_bytes, false),
@@ -100,6 +111,9 @@ fn choose(sizes: &[u64], needed_bytes: u64) -> Option<Vec<usize>> {
     chosen.sort_by_key(|index| std::cmp::Reverse(sizes[*index]));
     Some(chosen)
 }
+
+/// Enough for the other node to recount a small pool, and to report the result.
+const PEER_RECOUNT_DELAY: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

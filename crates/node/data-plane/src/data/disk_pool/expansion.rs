@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::discovery::is_same_file;
+use super::super::blocking;
 use super::super::disk_changes::{new_uuid, with_hint};
 use super::super::new_pool;
 use super::super::pool::PoolError;
@@ -32,13 +32,18 @@ impl DiskPool {
             NewDisks { tier, disks: Vec::new(), overwrite_foreign: force, unused_bytes: DATA_START };
         let mut to_wipe = Vec::new();
         for (index, path) in paths.iter().enumerate() {
-            if paths[..index].iter().any(|earlier| is_same_file(earlier, path)) {
+            let earlier = Vec::from_iter(paths[..index].iter().map(|path| path.display().to_string()));
+            if blocking::find_same(earlier, path).await.is_some() {
                 return Err(message!("pool-expand-disk-twice", path = path.display()).into());
             }
-            self.refuse_own(path)?;
-            let (disk, has_contents) = self.open_unchanged(path, force).await?;
-            to_wipe.extend(has_contents.then(|| disk.properties().path.clone()));
-            new.disks.push((disk, new_uuid()?));
+            self.refuse_own(path).await?;
+            let offered = self.open_offered(path, force).await?;
+            to_wipe.extend(offered.has_contents.then(|| path.display().to_string()));
+            new.disks.push((self.ready_to_join(offered, None, force).await?, new_uuid()?));
+        }
+        // The sizes of files are then taken from the kernel's cache.
+        for member in self.store.array().status().into_iter().filter_map(|disk| disk.path) {
+            blocking::metadata(Path::new(&member)).await;
         }
         let properties: Vec<_> = new.disks.iter().map(|(disk, _)| disk.properties().clone()).collect();
         let refusal = |error: ExpandError| match error {
@@ -65,7 +70,9 @@ impl DiskPool {
                 pages.optional.extend(paths.iter().cloned());
             });
             recorded.await.map_err(PoolError::Failed)?;
-            to_wipe.iter().try_for_each(|path| new_pool::wipe_signatures(path))?;
+            for path in &to_wipe {
+                new_pool::wipe_signatures(path).await?;
+            }
             self.store.expand_with_parity(new, adds_parity).await.map_err(refusal)?;
             self.drop_outgrown_spares();
             // If this fails, the paths stay optional, and are still found.
@@ -127,12 +134,13 @@ impl DiskPool {
     }
 
     /// Refuses a disk that is a member or a spare.
-    fn refuse_own(&self, path: &Path) -> Result<(), PoolError> {
-        let (array, is_it) = (self.store.array(), |other: &String| is_same_file(Path::new(other), path));
-        if array.status().iter().filter_map(|disk| disk.path.as_ref()).any(is_it) {
+    async fn refuse_own(&self, path: &Path) -> Result<(), PoolError> {
+        let array = self.store.array();
+        let members = array.status().into_iter().chain(array.successor_status()).filter_map(|disk| disk.path);
+        if blocking::find_same(members, path).await.is_some() {
             return Err(message!("pool-expand-disk-is-member", path = path.display()).into());
         }
-        match array.spares().iter().any(|spare| is_it(&spare.path)) {
+        match blocking::find_same(array.spares().into_iter().map(|spare| spare.path), path).await.is_some() {
             true => Err(message!("pool-expand-disk-is-spare", path = path.display()).into()),
             false => Ok(()),
         }

@@ -70,6 +70,7 @@ impl DiskPool {
             saved_bytes: self.store.saved_bytes_by_volume(),
             damage: self.damage.report(),
             damaged_maps: self.store.volumes_with_damaged_map(),
+            is_stopped_on_request: self.is_stopped_on_request.get(),
         }
     }
 
@@ -85,7 +86,10 @@ impl DiskPool {
     }
 
     fn disks(&self) -> Vec<DiskReport> {
-        let members = self.store.array().status();
+        // A successor follows the members, and has the slot of the disk that it replaces.
+        let members = Vec::from_iter(
+            self.store.array().status().into_iter().chain(self.store.array().successor_status()),
+        );
         let spares = self.store.array().spares().into_iter().map(|spare| DiskReport {
             id: spare.path.clone(),
             is_fast: self.store.array().tier_of_spare(&spare.path) == Some(Tier::Fast),
@@ -110,7 +114,8 @@ impl DiskPool {
 
     fn disk(&self, status: &DiskStatus) -> DiskReport {
         let segment_bytes = u64::from(self.store.array().geometry().rows) * BLOCK_SIZE as u64;
-        let progress = self.store.rebuild_progress_of(status.slot);
+        let progress =
+            self.store.rebuild_progress_of(status.slot).filter(|_| status.state == DiskState::Rebuilding);
         let stalled = self.store.array().stalled_disks();
         let departure = self.departures.of(status);
         DiskReport {

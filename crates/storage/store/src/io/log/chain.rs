@@ -205,6 +205,14 @@ impl Chain {
         self.moves.iter().map(|pending| pending.entries).sum()
     }
 
+    /// Whether appends have yet to settle, and a number that grows when any does.
+    pub(super) fn append_progress(&self) -> (bool, u64) {
+        (
+            !self.appends.is_empty() || self.last_foreground > self.durable,
+            self.last_foreground.min(self.durable),
+        )
+    }
+
     /// Whether nothing is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
         !self.has_batches_in_flight()

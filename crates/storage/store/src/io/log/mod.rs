@@ -28,6 +28,8 @@ use std::sync::Arc;
 use gemel_base::histogram::Histogram;
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
+use gemel_budget::pacing::Pacing;
+use gemel_budget::stall::{Progress, WriteStall};
 use gemel_format::batch::{Content, Entry, HEADS};
 use gemel_format::block::Item;
 use gemel_format::mac::{Authenticator, KeyRecord};
@@ -43,7 +45,6 @@ use crate::state::copies::PinnedBlocks;
 use crate::state::segments::Segments;
 use crate::state::space::Space;
 use crate::state::tiers::Tiers;
-use pacing::Pacing;
 use pending::{Pending, Tracker};
 
 pub(crate) use chain::Chain;
@@ -70,6 +71,7 @@ part! {
         /// No batch may start.
         is_paused: Cell<bool>,
         pacing: Pacing,
+        stall: WriteStall,
         /// In nanoseconds.
         flush_latency: RefCell<Histogram>,
         log_bytes: Cell<u64>,
@@ -143,6 +145,14 @@ impl Log {
     /// Whether `head` waits for a free segment.
     pub(crate) fn is_stalled(&self, head: usize) -> bool {
         self.stalled[head].get()
+    }
+
+    /// See [`crate::Store::poll_write_stall`].
+    pub(crate) fn poll_stall(&self) -> bool {
+        let ((is_waiting, settled), array) = (self.chain.borrow().append_progress(), &self.env.array);
+        let progress = (is_waiting || array.is_starved())
+            .then(|| Progress { settled, disk_writes: array.completed_writes() });
+        self.stall.observe(progress, self.env.runtime.now())
     }
 
     /// Whether hosts are throttled to the cleaner's rate, or wait for it.

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::future::join_all;
 
-use gemel_array::{Location, MemberSet, Slot};
+use gemel_array::{Array, Location, MemberSet, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
@@ -77,7 +77,17 @@ impl BlockReader {
 
     /// Reads one block, reconstructs it if that fails, and then writes its sectors back. Its segment must be pinned.
     pub(crate) async fn repair_frame(&self, place: Location, checksum: Crc32) -> Option<Bytes> {
-        let (array, segment) = (&self.env.array, place.segment());
+        let mut block = self.repair_frame_from(&self.env.array, place, checksum).await;
+        for fallback in self.env.array.fallbacks(place.segment()) {
+            if block.is_none() {
+                block = self.repair_frame_from(&fallback, place, checksum).await;
+            }
+        }
+        block
+    }
+
+    async fn repair_frame_from(&self, array: &Array, place: Location, checksum: Crc32) -> Option<Bytes> {
+        let segment = place.segment();
         let members = self.segments.get(segment).members;
         let mut locks = Vec::new();
         for offset in 0..place.rows() {
@@ -88,20 +98,18 @@ impl BlockReader {
         let rows: Vec<_> = join_all(rows).await.into_iter().collect::<Result<_, _>>().ok()?;
         let blocks = |slot: Slot, row: u32| rows.get((row - place.row()) as usize)?.get(&slot).cloned();
         let good = recover(&HeaderSearch::new(array, segment), &blocks, members, (place, checksum))?.concat();
-        let (own, mut was_corrupt) = (bytes_of(place, place.row()), false);
+        let own = bytes_of(place, place.row());
         for (row, start) in (place.row()..).zip((0..good.len()).step_by(BLOCK_SIZE)) {
             let (stored, own) =
                 (blocks(place.slot(), row), own.start.max(start)..own.end.min(start + BLOCK_SIZE));
             let mut block =
                 array.buffers().copy_of(stored.as_deref().unwrap_or(&good[start..][..BLOCK_SIZE]));
             block[own.start - start..own.end - start].copy_from_slice(&good[own]);
-            if stored.as_deref() != Some(&block[..]) {
-                was_corrupt |= stored.is_some();
+            // A fallback's other sectors may be older than the member's.
+            if stored.as_deref() != Some(&block[..]) && !array.is_fallback_for(place.slot(), segment) {
+                array.note_bad_block(Location::of_row(segment, place.slot(), row));
                 array.repair_rows(segment, place.slot(), row, block.freeze()).await;
             }
-        }
-        if was_corrupt {
-            array.note_corrupt_block(segment, place.slot());
         }
         Frames::one(place, checksum).decode(&good, array.block_key(), array.buffers())
     }

@@ -7,17 +7,17 @@ mod degraded;
 mod elevator;
 mod fetch;
 mod plan;
-mod row_locks;
 mod uncopied;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
 use gemel_array::{Array, Location, MemberSet};
+use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::event::Severity;
 use gemel_base::read_plan::{Fetched, Outcome, ReadMode, ReadPlan};
@@ -38,8 +38,8 @@ use crate::state::damage::KnownDamage;
 use crate::state::segments::Segments;
 use crate::state::tiers::Tiers;
 use ahead::ReadAhead;
+use gemel_array::row_locks::RowLocks;
 use plan::{Part, Plan};
-use row_locks::RowLocks;
 
 part! {
     /// Reads and verifies the blocks of volumes.
@@ -53,6 +53,8 @@ part! {
         spare_runs: Cell<Vec<Run>>,
         spare_parts: RefCell<Vec<Vec<Part>>>,
         pub(crate) row_locks: RowLocks,
+        /// The lost blocks that were reported, each with its segment's generation.
+        reported: RefCell<BTreeSet<(Location, u64)>>,
     }
     uses {
         env: Env, contents: RefCell<Contents>, segments: Segments, damage: KnownDamage, tiers: Tiers,
@@ -229,6 +231,17 @@ impl BlockReader {
             return StoreError::Offline;
         }
         self.damage.note(volume, address);
+        let (segment, mut reported) = (place.segment(), self.reported.borrow_mut());
+        if reported.len() == MAX_REPORTED {
+            reported.clear();
+        }
+        if !reported.insert((place, self.segments.get(segment).generation)) {
+            return StoreError::Medium { volume, address };
+        }
+        if self.segments.table().sharers().of(segment).next().is_some() {
+            // A scrub finds the other volumes that have the block.
+            self.damage.note_segment(segment);
+        }
         add(&self.env.statistics.lost_blocks, 1);
         let lost = self.env.statistics.lost_blocks.get();
         if lost > MAX_LOST_BLOCK_EVENTS && !lost.is_power_of_two() {
@@ -243,8 +256,8 @@ impl BlockReader {
     }
 }
 
-/// Reads one block and verifies it against the checksum of its plain data. If that fails, reconstructs it from its row
-/// and writes it back.
+/// Reads one block and verifies it against the checksum of its plain data. If that fails, reconstructs it from its row, or
+/// takes it from a fallback, and writes it back.
 pub(crate) async fn read_verified(
     array: &Array,
     members: MemberSet,
@@ -252,23 +265,50 @@ pub(crate) async fn read_verified(
     checksum: Crc32,
 ) -> Option<Bytes> {
     let (segment, slot, row) = (place.segment(), place.slot(), place.row());
-    if let Ok(block) = array.read_rows(segment, slot, row, 1).await {
-        if array.block_key().matches(&block, checksum) {
-            return Some(block.freeze());
-        }
-        array.note_corrupt_block(segment, slot);
-    }
-    let block = match narrow::reconstruct(array, None, members, (place, vec![checksum])).await {
-        Ok(block) => block?.freeze(),
-        // Since the first read, this column may have been rebuilt and another disk may have failed.
-        Err(_) => {
-            let block = array.read_rows(segment, slot, row, 1).await.ok()?;
-            return array.block_key().matches(&block, checksum).then(|| block.freeze());
-        }
+    let read = async |from: &Array| Some(from.read_rows(segment, slot, row, 1).await.ok()?.freeze());
+    let is_good = |block: &Bytes| array.block_key().matches(block, checksum);
+    let from_parity = async |from: &Array, checksum| {
+        narrow::reconstruct(from, None, members, (place, vec![checksum])).await
     };
-    array.repair_rows(segment, slot, row, block.clone()).await;
-    Some(block)
+    let stored = read(array).await;
+    if stored.as_ref().is_some_and(is_good) {
+        return stored;
+    }
+    let mut block = match from_parity(array, checksum).await {
+        Ok(block) => block.map(AlignedBuf::freeze),
+        // Since the first read, this column may have been rebuilt and another disk may have failed.
+        Err(_) => match read(array).await.filter(is_good) {
+            None => None,
+            block => return block,
+        },
+    };
+    if block.is_none() {
+        for fallback in array.fallbacks(segment) {
+            block = match block {
+                None if fallback.is_fallback_for(slot, segment) => read(&fallback).await.filter(is_good),
+                block => block,
+            };
+            if block.is_none() {
+                block = from_parity(&fallback, checksum).await.ok().flatten().map(AlignedBuf::freeze);
+            }
+        }
+    }
+    // A rebuild gives a disk what parity says of a lost block, or zeros. That is no error of the disk.
+    let is_as_rebuilt =
+        async |stored: &Bytes| match from_parity(array, array.block_key().checksum(stored)).await {
+            Ok(same) => same.is_some(),
+            Err(_) => members.width() > 1 && stored.iter().all(|byte| *byte == 0),
+        };
+    if let Some(stored) = &stored
+        && (block.is_some() || !is_as_rebuilt(stored).await)
+    {
+        array.note_bad_block(place);
+    }
+    array.repair_rows(segment, slot, row, block.clone()?).await;
+    block
 }
 
+/// Lost blocks are forgotten beyond this number, and may then be reported again.
+const MAX_REPORTED: usize = 1 << 16;
 /// This many lost blocks are reported individually. After that, only each doubling of the count is reported.
 const MAX_LOST_BLOCK_EVENTS: u64 = 16;

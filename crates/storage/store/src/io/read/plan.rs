@@ -9,7 +9,7 @@ use bytes::Bytes;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Tier};
 use gemel_base::checksum::Checksums;
-use gemel_base::read_plan::{self, Failure, Outcome, ReadMode, Transfer};
+use gemel_base::read_plan::{self, Outcome, ReadMode, Transfer};
 use gemel_format::runs::{Run, Source};
 use gemel_format::stripe::zero_block;
 use gemel_store_api::StoreError;
@@ -106,17 +106,12 @@ impl Plan {
                 index += part.in_memory().count();
                 continue;
             };
-            match outcome {
-                Ok(read) => {
-                    env.array.note_portable_read(place.slot(), read.elapsed);
-                    if let Some(data) = read.pieces.get(index) {
-                        self.offer(&part.run, || data.clone());
-                    }
+            // After an error the store reads the run itself, and counts it then.
+            if let Ok(read) = outcome {
+                env.array.note_portable_read(place.slot(), read.elapsed);
+                if let Some(data) = read.pieces.get(index) {
+                    self.offer(&part.run, || data.clone());
                 }
-                Err(failure) if *failure == Failure::Unreadable(index) => {
-                    env.array.note_read_error(place.slot())
-                }
-                Err(_) => {}
             }
             index += 1;
         }

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use futures::future::join_all;
 
-use gemel_array::{Location, SegmentIndex};
+use gemel_array::{Array, Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
 use gemel_base::signal::Signal;
@@ -73,7 +73,18 @@ impl UnkeyedReads {
 
     /// The same for blocks in adjacent rows, in ascending order.
     async fn read_adjacent(&self, blocks: Vec<Wanted>) -> Vec<Option<Confirmed>> {
-        let (array, segment, start) = (&self.env.array, blocks[0].0.segment(), blocks[0].0.row());
+        let mut all = self.read_from(&self.env.array, &blocks).await;
+        if all.iter().any(Option::is_none) {
+            for fallback in self.env.array.fallbacks(blocks[0].0.segment()) {
+                let more = Box::pin(self.read_from(&fallback, &blocks)).await;
+                all = all.into_iter().zip(more).map(|(first, other)| first.or(other)).collect();
+            }
+        }
+        all
+    }
+
+    async fn read_from(&self, array: &Array, blocks: &[Wanted]) -> Vec<Option<Confirmed>> {
+        let (segment, start) = (blocks[0].0.segment(), blocks[0].0.row());
         let end = blocks.iter().fold(start, |end, (place, _)| end.max(place.row() + place.rows()));
         let (info, all_rows) = (self.segments.get(segment), 0..array.geometry().rows);
         self.last_segment.set(Some(segment));
@@ -85,7 +96,7 @@ impl UnkeyedReads {
             let image = SegmentImage::read_rows(array, (segment, rows.clone()), waits_for_slow_disks).await;
             let lacks_slow_disk =
                 info.members.iter().any(|slot| !image.has_column(slot) && !array.lacks_column(slot, segment));
-            let (wanted, is_whole) = (blocks.clone(), rows == all_rows || array.is_offline());
+            let (wanted, is_whole) = (blocks.to_vec(), rows == all_rows || array.is_offline());
             let examine = move || verdicts::examine(&image, &info, &wanted);
             let found = compute(&*self.env.runtime, bytes, examine).await;
             if found.needs_more_rows && !is_whole {

@@ -31,6 +31,9 @@ pub(crate) struct RangeMerges {
     inexact_since: Cell<Option<Instant>>,
     flushed_at: Cell<Option<Instant>>,
     had_last_turn: Cell<bool>,
+    /// The blocks that writes have taken, and the last pass over the map with the time of its end.
+    allocated: Cell<u64>,
+    last_pass: Cell<Option<(Pass, Instant)>>,
 }
 
 #[derive(Clone, Copy)]
@@ -39,6 +42,8 @@ struct Pass {
     is_urgent: bool,
     /// The map's inexact changes before its flush.
     covers: u64,
+    /// When it was requested, and the allocated blocks before its flush.
+    began: (Instant, u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,6 +104,38 @@ impl Compaction {
         while !is_over() && self.env.runtime.now().since(began) < MAX_WAIT {
             self.env.runtime.sleep(POLL).await;
         }
+    }
+
+    pub(crate) fn note_allocation(&self, blocks: u64) {
+        self.ranges.allocated.update(|allocated| allocated + blocks);
+    }
+
+    /// See [`crate::Store::overcount_bytes`]. The counts were exact when the last pass began. That holds for a few times as long as
+    /// the pass took, which limits the share of time that passes take.
+    pub(crate) async fn overcount_blocks(&self) -> Option<u64> {
+        let (runtime, asked) = (&self.env.runtime, self.env.runtime.now());
+        let known = || {
+            let (Pass { began: (began, allocated), .. }, ended) = self.ranges.last_pass.get()?;
+            let is_recent = asked.since(ended) <= (3 * ended.since(began)).max(MIN_INTERVAL / 2);
+            if self.is_inexact() {
+                is_recent.then(|| self.ranges.allocated.get() - allocated)
+            } else {
+                Some(0)
+            }
+        };
+        if known().is_none() && !self.map_repair.has_failed() {
+            let is_slow = self
+                .ranges
+                .passes
+                .borrow()
+                .get(&None)
+                .is_some_and(|pass| asked.since(pass.began.0) > MAX_WAIT);
+            self.request_pass(true);
+            while known().is_none() && !is_slow && runtime.now().since(asked) < MAX_WAIT / 2 {
+                runtime.sleep(POLL).await;
+            }
+        }
+        known()
     }
 
     /// Records that no segment seems worth cleaning. A pass follows in due time, if it may find overwritten blocks.
@@ -221,11 +258,14 @@ impl Compaction {
         let reached = match stage {
             Stage::New | Stage::Flushing => {
                 stage = Stage::Flushing;
-                ranges
-                    .passes
-                    .borrow_mut()
-                    .entry(scope)
-                    .and_modify(|pass| *pass = Pass { stage, covers: tree.inexact_changes(), ..*pass });
+                ranges.passes.borrow_mut().entry(scope).and_modify(|pass| {
+                    *pass = Pass {
+                        stage,
+                        covers: tree.inexact_changes(),
+                        began: (pass.began.0, ranges.allocated.get()),
+                        ..*pass
+                    }
+                });
                 self.flush().await?;
                 Stage::At(keys.start)
             }
@@ -243,6 +283,7 @@ impl Compaction {
         if reached == Stage::At(keys.end) {
             if scope.is_none() {
                 ranges.exact_through.set(pass.covers);
+                ranges.last_pass.set(Some((*pass, self.env.runtime.now())));
                 ranges.inexact_since.take();
             }
             passes.remove(&scope);
@@ -260,7 +301,11 @@ impl Compaction {
 
     /// Starts a pass, or restarts it.
     fn begin_pass(&self, scope: Option<VolumeId>, is_urgent: bool) {
-        self.ranges.passes.borrow_mut().insert(scope, Pass { stage: Stage::New, is_urgent, covers: 0 });
+        let began = (self.env.runtime.now(), 0);
+        self.ranges
+            .passes
+            .borrow_mut()
+            .insert(scope, Pass { stage: Stage::New, is_urgent, covers: 0, began });
         self.env.progress.notify();
     }
 

@@ -6,7 +6,8 @@
 //! is proven in memory once its column is written, and durably once that is flushed and the cursor in the superblock
 //! has passed it. A restart therefore repeats a few segments, but never trusts one that was not rebuilt.
 //!
-//! With double parity, two disks are rebuilt in the same pass. `segment` computes their columns.
+//! With double parity, two disks are rebuilt in the same pass, and so is the successor of a working disk. `segment` computes
+//! their columns.
 //!
 //! A read error on another disk may be transient. The segment is retried after the others, and again for as long as the
 //! disks are completely unreadable.
@@ -27,7 +28,7 @@ use futures::future::join;
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{RebuildRecord, Uuid};
-use gemel_array::{ArrayError, MemberSet, SegmentIndex, Slot};
+use gemel_array::{MemberSet, SegmentIndex, Slot};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
@@ -41,7 +42,7 @@ use crate::services::relocation::Relocator;
 use crate::services::scrub::Scrubber;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
-use crate::state::segments::{Segment, SegmentState, Segments};
+use crate::state::segments::{SegmentState, Segments};
 use crate::state::space::Space;
 use gemel_budget::Share;
 use segment::Outcome;
@@ -78,31 +79,6 @@ struct Run {
 }
 
 impl Rebuilder {
-    pub(crate) async fn retire_disk(
-        self: &Rc<Self>,
-        slot: Slot,
-        reason: gemel_message::Message,
-    ) -> Result<(), ArrayError> {
-        // Open segments are not read from a retired disk, so repair any corruption in them first.
-        let heads = self.log.position().heads;
-        for open in heads.iter().filter_map(|head| head.current) {
-            self.scrubber.scrub_segment(open.segment).await.map_err(|_| ArrayError::Offline)?;
-        }
-        // With this lock, no checkpoint is half written and no segment is freed.
-        let _no_release = self.checkpoints.lock().await;
-        let durable = self.log.durable();
-        let has: Vec<bool> = {
-            let has = |(index, segment): (SegmentIndex, &Segment)| match segment.state {
-                SegmentState::Sealed => segment.last_batch <= durable,
-                SegmentState::Checkpoint => true,
-                SegmentState::Table => !self.contents.borrow().is_table_begun(index),
-                SegmentState::Open | SegmentState::Free => false,
-            };
-            self.segments.table().iter().map(has).collect()
-        };
-        self.env.array.retire(slot, reason, |segment| has[segment.index()]).await
-    }
-
     pub(crate) fn rebuild_progress_of(&self, slot: Slot) -> Option<RebuildProgress> {
         let (_, disk) = self.env.array.rebuilds().find(|(rebuild, _)| rebuild.slot == slot)?;
         let left = self.env.array.unproven_count_on(MemberSet::EMPTY.with(slot)) as u64;
@@ -197,8 +173,7 @@ impl Rebuilder {
                 SegmentState::Open | SegmentState::Sealed => segment.last_batch > replay_from,
                 SegmentState::Free | SegmentState::Table => false,
             };
-            let is_unproven = || array.unproven_on(index).intersection(segment.members) != MemberSet::EMPTY;
-            is_needed && (segment.members.difference(live) != MemberSet::EMPTY || is_unproven())
+            is_needed && segment.members.iter().any(|slot| array.lacks_column(slot, index))
         })
     }
 
@@ -270,7 +245,11 @@ impl Rebuilder {
     /// Tries each unproven segment once. `unread` has the segments in which another disk has had read errors.
     async fn pass(self: &Rc<Self>, unread: &mut BTreeSet<SegmentIndex>) -> Option<()> {
         let (mut from, mut unsaved, mut is_waiting, mut is_any_unread) = (SegmentIndex(0), 0, false, false);
+        let mut live = self.env.array.live();
         loop {
+            if self.env.array.is_settled() && std::mem::replace(&mut live, self.env.array.live()) != live {
+                self.protect_restart().await;
+            }
             // A later disk joins the pass where it is, so that the first is complete soonest. Its progress is then durable only
             // from the next pass on, which is too late if they have joined together.
             if self.adopt_disks().await && from.0 < self.env.array.geometry().segment_count / 8 {
@@ -321,12 +300,17 @@ impl Rebuilder {
         self.env.array.flush().await.ok()?;
         for (RebuildRecord { slot, .. }, disk) in rebuilt {
             if self.disks().iter().any(|(_, other)| *other == disk) {
-                self.env.array.finish_rebuild(slot, disk).await.ok()?;
-                self.env.report(
-                    Severity::Info,
-                    "disk-rebuilt",
-                    message!("store-disk-rebuilt", slot = slot.0, next = self.env.array.next_failure()),
-                );
+                let (array, is_successor) = (&self.env.array, !self.env.array.rebuilding().contains(slot));
+                let in_slot = || array.status().into_iter().find(|status| status.slot == slot);
+                let old = in_slot().and_then(|status| status.path).filter(|_| is_successor);
+                array.finish_rebuild(slot, disk).await.ok()?;
+                let message = match old {
+                    // It has failed at the last moment.
+                    _ if in_slot().is_none_or(|status| status.uuid != disk) => continue,
+                    Some(old) => message!("store-disk-replaced", slot = slot.0, old),
+                    None => message!("store-disk-rebuilt", slot = slot.0, next = array.next_failure()),
+                };
+                self.env.report(Severity::Info, "disk-rebuilt", message);
             }
         }
         Some(())

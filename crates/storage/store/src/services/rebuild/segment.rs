@@ -1,7 +1,7 @@
 //! Rebuilds one segment on the disks that lack it.
 //!
-//! The segment is scrubbed, and each row that passes gives the new disks their blocks. A retired disk or a second parity thus
-//! corrects errors on the other disks. A row that fails is written as reconstructed, which makes its parity consistent again,
+//! The segment is scrubbed, and each row that passes gives the new disks their blocks. The disk that is being replaced, a former one or
+//! a second parity thus corrects errors on the other disks. A row that fails is written as reconstructed, which makes its parity consistent again,
 //! and its blocks are reported. Reading them stays an error and never returns wrong data.
 
 use std::cell::RefCell;
@@ -22,7 +22,7 @@ use super::Rebuilder;
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::statistics::add;
 use crate::io::image::SegmentImage;
-use crate::services::scrub::{Scope, ScrubReport};
+use crate::services::scrub::{Scope, Scrubbed, Verified};
 use crate::state::segments::{Segment, SegmentState};
 
 /// The result of an attempt to rebuild one segment.
@@ -103,15 +103,14 @@ impl Rebuilder {
     ) -> Option<Outcome> {
         let scope = Scope::of(&self.scrubber, index).await?;
         let (array, info) = (&self.env.array, self.segments.get(index));
-        let image = SegmentImage::read_beside_hosts(&self.env, index, &|_| ()).await.ok()?;
+        let image = SegmentImage::read_beside_hosts(&self.env, array, index, &|_| ()).await.ok()?;
         // Unreadable rows would be rebuilt as zeros permanently.
-        if image.is_partial() {
-            let is_permanent =
-                disks.iter().any(|(slot, _)| array.has_predecessor(*slot, index)) || !array.is_silent().await;
-            if !(was_unread && is_permanent) {
-                return Some(Outcome::Unread { is_permanent });
-            }
+        let is_permanent = !image.is_partial() || !array.is_silent().await;
+        let has_fallback = array.fallbacks(index).next().is_some();
+        if image.is_partial() && !(was_unread && is_permanent || has_fallback) {
+            return Some(Outcome::Unread { is_permanent });
         }
+        let may_give_up = !image.is_partial() || was_unread && is_permanent;
         let rows = array.geometry().rows as usize;
         let blank = |&(slot, disk)| Column {
             slot,
@@ -119,9 +118,8 @@ impl Rebuilder {
             data: AlignedBuf::zeroed(rows * BLOCK_SIZE),
             is_verified: vec![false; rows],
         };
-        let (columns, mut report) =
-            (RefCell::new(Vec::from_iter(disks.iter().map(blank))), ScrubReport::default());
-        let on_block = |place: Location, block: &[u8]| {
+        let columns = RefCell::new(Vec::from_iter(disks.iter().map(blank)));
+        let on_block = |place: Location, block: &[u8], _: Verified| {
             let is_ignored =
                 mutant::is(Mutant::NarrowStripeRebuiltAsFull) || is_own(OwnMutant::RebuildIgnoresSpareParity);
             if let Some(column) =
@@ -131,7 +129,12 @@ impl Rebuilder {
                 column.is_verified[place.row() as usize] = true;
             }
         };
-        if !scope.scrub(&image, &mut report, &on_block).await.ok()? {
+        let Scrubbed { image, mut report, is_complete, is_whole, .. } =
+            scope.scrub(image, &on_block).await.ok()?;
+        if !is_whole && !may_give_up {
+            return Some(Outcome::Unread { is_permanent });
+        }
+        if !is_complete {
             scope.scrub_later(&image, &mut report, &on_block).await;
             self.damage.note_segment(index);
         }
@@ -176,7 +179,7 @@ impl Column {
         self.data[row as usize * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(block);
     }
 
-    /// Fills the rows that could not be verified: from the retired disk, or else from parity. The others stay zeros.
+    /// Fills the rows that could not be verified: from the disk that is being replaced, or else from parity. The others stay zeros.
     fn reconstruct_the_rest(&mut self, image: &SegmentImage, index: SegmentIndex, info: &Segment) {
         if !self.is_verified.contains(&false) {
             return;

@@ -322,6 +322,8 @@ impl<'a> Walk<'a> {
             let expected = expected_column(header, *slot, &columns);
             if found.as_ref() != Some(&expected) && !mutant::is(Mutant::TailNotRepaired) {
                 array.repair_rows(segment, *slot, first_row, expected).await;
+            } else {
+                array.repair_successor(Location::of_row(segment, *slot, first_row), expected).await;
             }
         }
         Ok(Some(true))

@@ -51,7 +51,7 @@ impl Relocator {
         let victim = Victim { array, segment, info, on_progress };
         let end = End { last_batch: info.last_batch, incarnation: self.log.position().incarnation };
         let read_whole = async || {
-            let image = SegmentImage::read_beside_hosts(&self.env, segment, on_progress).await;
+            let image = SegmentImage::read_beside_hosts(&self.env, array, segment, on_progress).await;
             image.map(Arc::new).map_err(|_| StoreError::Offline)
         };
         let header_bytes = array.data_blocks(info.members) as usize * ENTRY_COST_BYTES;
@@ -112,18 +112,21 @@ impl Relocator {
                 None => read_whole().await?,
             },
         };
-        let unconverted = Vec::from_iter(live.extract_if(.., |block| is_unkeyed(block.place)));
-        let (mut moves, mut lost) = self.copy_out(&image, info.members, &live).await;
-        for (block, moved) in unconverted.iter().zip(self.convert(&image, info, &unconverted).await) {
-            match moved {
-                Some(item) => moves.push(item),
-                None => lost.push(*block),
-            }
-        }
+        let (mut moves, mut lost) = self.copy_or_convert(&image, info, live, &is_unkeyed).await;
         // The order in which they will be written.
         referenced.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address));
         let (more, unverified) = self.copy_out(&image, info.members, &referenced).await;
         lost.extend(self.look_up(&unverified).await?.0);
+        for fallback in array.fallbacks(segment) {
+            if lost.is_empty() {
+                break;
+            }
+            let other = SegmentImage::read_beside_hosts(&self.env, &fallback, segment, &|_| ()).await;
+            let other = Arc::new(other.map_err(|_| StoreError::Offline)?);
+            let (found, rest) = self.copy_or_convert(&other, info, lost, &is_unkeyed).await;
+            moves.extend(found);
+            lost = rest;
+        }
         moves.extend(more.into_iter().chain(lost.iter().map(|block| block.item(Content::Lost, None))));
         Ok(Collected { moves, not_looked_up, older, may_be_more: !lost.is_empty() && image.is_partial() })
     }
@@ -205,6 +208,25 @@ impl Relocator {
             self.env.runtime.give_way().await;
         }
         Ok((live, older))
+    }
+
+    /// Like [`Self::copy_out`], and converts the blocks without keyed checksums.
+    async fn copy_or_convert(
+        &self,
+        image: &Arc<SegmentImage>,
+        info: Segment,
+        mut blocks: Vec<Block>,
+        is_unkeyed: &dyn Fn(Location) -> bool,
+    ) -> (Vec<Item>, Vec<Block>) {
+        let unconverted = Vec::from_iter(blocks.extract_if(.., |block| is_unkeyed(block.place)));
+        let (mut moves, mut lost) = self.copy_out(image, info.members, &blocks).await;
+        for (block, moved) in unconverted.iter().zip(self.convert(image, info, &unconverted).await) {
+            match moved {
+                Some(item) => moves.push(item),
+                None => lost.push(*block),
+            }
+        }
+        (moves, lost)
     }
 
     /// Verifies and copies blocks. Returns their moves, and the blocks that are unrecoverable.

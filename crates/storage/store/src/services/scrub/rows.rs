@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Location, SegmentIndex, Slot, parity};
+use gemel_array::{Array, Location, SegmentIndex, Slot, parity};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::stripe::reconstruct;
@@ -15,18 +15,29 @@ use super::{ScrubReport, Scrubber};
 use crate::io::image::SegmentImage;
 
 /// Receives the right contents of a location.
-pub(crate) type OnBlock<'a> = &'a dyn Fn(Location, &[u8]);
+pub(crate) type OnBlock<'a> = &'a dyn Fn(Location, &[u8], Verified);
+
+/// How much was verified with a block.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verified {
+    /// Its whole row, which has the right parity.
+    Row,
+    /// Only the block itself. Others in its row are lost.
+    Block,
+}
 
 /// The rows of a segment.
 pub(super) struct Rows<'a> {
     pub(super) scrubber: &'a Rc<Scrubber>,
+    /// What the image was read from: the pool's array, or one of its fallbacks.
+    pub(super) array: &'a Array,
     pub(super) image: &'a SegmentImage,
     pub(super) segment: SegmentIndex,
     pub(super) on_block: OnBlock<'a>,
 }
 
 impl Rows<'_> {
-    /// Scrubs a row, and adds unrecoverable locations to `lost`. `is_right` verifies the block of a column by its
+    /// Scrubs a row, and adds unrecoverable locations to `lost`; the caller counts those that are in use. `is_right` verifies the block of a column by its
     /// checksum. `exact` gives that block by a slower check, which a host's old block cannot pass.
     pub(super) async fn scrub(
         &self,
@@ -40,8 +51,10 @@ impl Rows<'_> {
         let mut right = match self.data((layout, row), &is_right) {
             Ok(data) => with_parity(layout, data),
             Err(bad) => {
-                // If only missing disks have lost blocks, the error is in the parity.
-                report.found += bad.iter().filter(|slot| self.image.has_column(**slot)).count().max(1) as u64;
+                for slot in layout.slots().take(layout.data_columns()).filter(|slot| !bad.contains(slot)) {
+                    let block = self.image.raw(slot, row).expect("it has passed its checksum");
+                    (self.on_block)(at(slot), &block, Verified::Block);
+                }
                 return lost.extend(bad.into_iter().map(at));
             }
         };
@@ -58,13 +71,12 @@ impl Rows<'_> {
                 Vec::from_iter(layout.slots().take(layout.data_columns()).enumerate().filter(has_rival));
             if !disputed.is_empty() {
                 // One of these may be an old page with the right CRC, and new parity would hide that.
-                report.found += disputed.len() as u64;
                 return lost.extend(disputed.into_iter().map(|(_, slot)| at(slot)));
             }
             right = data.map_or(right, |data| with_parity(layout, data));
         }
         for (slot, block) in layout.slots().zip(right) {
-            (self.on_block)(at(slot), &block);
+            (self.on_block)(at(slot), &block, Verified::Row);
             if self.image.raw(slot, row).is_none_or(|stored| stored != block) && !self.is_absent(slot, row) {
                 self.scrubber.repair(report, at(slot), block).await;
             }
@@ -93,11 +105,10 @@ impl Rows<'_> {
         data.ok_or(bad)
     }
 
-    /// Whether a block's disk is missing or not yet rebuilt, which is not an error. A retired disk is not repaired.
+    /// Whether a block's disk is missing or not yet rebuilt, which is not an error. A fallback is not repaired.
     fn is_absent(&self, slot: Slot, row: u32) -> bool {
-        let array = &self.scrubber.env.array;
-        (self.image.raw(slot, row).is_none() && array.lacks_column(slot, self.segment))
-            || array.has_predecessor(slot, self.segment)
+        (self.image.raw(slot, row).is_none() && self.array.lacks_column(slot, self.segment))
+            || self.array.is_fallback_for(slot, self.segment)
     }
 }
 
@@ -117,7 +128,7 @@ impl Scrubber {
     pub(super) async fn repair(&self, report: &mut ScrubReport, place: Location, block: Bytes) {
         report.found += 1;
         if self.env.array.live().contains(place.slot()) {
-            self.env.array.note_corrupt_block(place.segment(), place.slot());
+            self.env.array.note_bad_block(place);
             let _lock = self.reader.row_locks.lock(place).await;
             self.env.array.repair_rows(place.segment(), place.slot(), place.row(), block).await;
             report.repaired += 1;

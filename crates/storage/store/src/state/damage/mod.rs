@@ -71,6 +71,13 @@ impl KnownDamage {
         self.to_scrub.borrow_mut().insert(segment);
     }
 
+    /// Whether any of these blocks may be unreadable.
+    pub(crate) fn has_any(&self, volume: VolumeId, blocks: Range<u64>) -> bool {
+        let (noted, checking, checked) = (self.noted.borrow(), self.checking.borrow(), self.checked.borrow());
+        let known = [noted.get(&volume), checking.get(&volume), checked.get(&volume).map(|own| &own.blocks)];
+        known.into_iter().flatten().any(|known| known.overlaps(&blocks))
+    }
+
     /// All blocks that may be unreadable.
     pub(crate) fn suspects(&self) -> BTreeMap<VolumeId, BlockRanges> {
         let (mut all, checking, checked) =

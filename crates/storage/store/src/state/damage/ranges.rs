@@ -17,6 +17,10 @@ impl BlockRanges {
         self.0.range(..=block).next_back().is_some_and(|(_, end)| block < *end)
     }
 
+    pub(crate) fn overlaps(&self, blocks: &Range<u64>) -> bool {
+        self.0.range(..blocks.end).next_back().is_some_and(|(_, end)| blocks.start < *end)
+    }
+
     pub(crate) fn insert(&mut self, Range { mut start, mut end }: Range<u64>) {
         while let Some((&first, &last)) = self.0.range(..=end).next_back().filter(|(_, last)| **last >= start)
         {

@@ -4,8 +4,6 @@
 //! by cleaning the oldest fast segments into the capacity tier. `promotion` moves hot and pinned data up. While the fast
 //! tier has no space or no redundancy, writes go to the capacity tier, which can hold all data (`space`).
 
-mod heat;
-
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,9 +19,9 @@ use crate::base::part;
 use crate::base::statistics::add;
 use crate::state::segments::Segments;
 use crate::state::space::FastTierSpace;
-use heat::Heat;
+use gemel_read_cache::heat::Heat;
 
-pub(crate) use heat::{REGION_BLOCKS, Region};
+pub(crate) use gemel_read_cache::heat::{REGION_BLOCKS, Region};
 
 part! {
     /// The state of tiering.

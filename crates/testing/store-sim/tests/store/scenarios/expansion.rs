@@ -58,7 +58,7 @@ pub(super) fn an_unused_fast_tier_is_not_needed_after_a_power_cut() {
         rig.wait(Duration::from_secs(1));
         (0..20).for_each(|part| rig.write(&store, part * 8, 8, 1));
         assert!(rig.find_block(159, 1).iter().all(|(disk, _)| *disk >= 4), "the write went to flash");
-        rig.block_on(store.array().fail(Slot(4), "failed by the test")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(4), "failed by the test")).unwrap();
         while !store.array().is_fast_unused() {
             rig.wait(Duration::from_micros(20));
         }
@@ -123,7 +123,7 @@ fn a_restripe_that_waits_for_a_disk_has_no_estimate() {
     };
     assert!((0..10_000).any(has_estimate));
     let slot = store.array().all_slots().iter().next().unwrap();
-    rig.block_on(store.array().fail(slot, "failed by the test")).unwrap();
+    rig.block_on(store.array().remove_disk(slot, "failed by the test")).unwrap();
     rig.wait(Duration::from_secs(5));
     let progress = store.restripe_progress().unwrap();
     assert!(progress.done_bytes > 0);

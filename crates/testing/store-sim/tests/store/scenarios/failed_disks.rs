@@ -11,6 +11,7 @@ fn scenario_20_a_latent_error_besides_a_dead_disk_harms_one_block_and_no_new_dat
     rig.write(&store, 200, 1, 2); // the write that meets the failure
     rig.write(&store, 100, 40, 2);
     assert_eq!(store.array().live().width(), 3);
+    store.array().let_go(Slot(0));
     // Old data is striped over four disks and has no redundancy left. In a pair it would be fetched from the peer.
     let (slot, offset) = rig.find_block(0, 1).into_iter().find(|(slot, _)| *slot != 0).unwrap();
     rig.media[slot].make_unreadable(offset..offset + BLOCK_SIZE as u64);

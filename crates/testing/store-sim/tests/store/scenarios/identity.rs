@@ -67,7 +67,7 @@ fn an_older_copy_of_one_disk_is_not_used() {
     rig.media[1].put_back(&copy);
     let store = rig.open();
     assert!(!store.array().live().contains(Slot(1)));
-    assert!(rig.block_on(store.array().fail(Slot(2), "a second one")).is_err());
+    assert!(rig.block_on(store.array().remove_disk(Slot(2), "a second one")).is_err());
     assert_rounds(&rig, &store, 0..200, 2);
 }
 
@@ -100,7 +100,7 @@ fn a_copy_of_one_disk_from_after_the_last_commit_is_repaired() {
         rig.media[disk].put_back(&copy);
         let store = rig.open();
         if store.array().is_whole() {
-            rig.block_on(store.array().fail(Slot((disk as u8 + 1) % 4), "another one")).unwrap();
+            rig.block_on(store.array().remove_disk(Slot((disk as u8 + 1) % 4), "another one")).unwrap();
         }
         assert_rounds(&rig, &store, 0..200, 2);
     }
@@ -124,7 +124,7 @@ fn a_disk_that_was_absent_takes_only_what_it_missed() {
     rig.wait_until_rebuilt(&store);
     let written = rig.media[1].counters().bytes_written - before;
     assert!(written < at_first / 3, "{written} bytes of {at_first}");
-    rig.block_on(store.array().fail(Slot(0), "another one")).unwrap();
+    rig.block_on(store.array().remove_disk(Slot(0), "another one")).unwrap();
     assert_rounds(&rig, &store, 0..160, 2);
     assert_rounds(&rig, &store, 160..1600, 1);
 }

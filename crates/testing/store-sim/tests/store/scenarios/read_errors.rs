@@ -13,7 +13,7 @@ fn a_failed_disk_and_its_replacement_count_no_read_errors() {
         pool.write(VOLUME, 0..4000).unwrap();
         pool.rig.block_on(pool.store.merge_map()).unwrap();
         let array = pool.store.array();
-        pool.rig.block_on(array.fail(slot, "on request")).unwrap();
+        pool.rig.block_on(array.remove_disk(slot, "on request")).unwrap();
         read_all();
         for (segment, _) in pool.store.segments() {
             assert_eq!(pool.rig.block_on(pool.store.scrub_segment(segment)).unwrap().found, 0);

@@ -10,7 +10,7 @@ fn a_checkpoint_in_fresh_segments_is_rebuilt_onto_a_new_disk_after_a_restart() {
     rig.block_on(store.close());
     let store = rig.restart(store);
     // The segment table in the checkpoint is older than the segments that the checkpoint itself took.
-    rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
+    rig.block_on(store.array().remove_disk(Slot(1), "failed by the test")).unwrap();
     rig.replace(&store, 1, SimulatedMedium::new("new", DISK_BYTES, 4499));
     rig.cut_power();
     drop(store);
@@ -23,7 +23,7 @@ fn a_checkpoint_from_before_a_disk_was_replaced_survives_the_loss_of_another_one
     for lost in [0, 2] {
         let mut rig = Rig::new(45, 3);
         let store = rig.open();
-        rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(1), "failed by the test")).unwrap();
         rig.write(&store, 0, 40, 1);
         rig.block_on(store.renew_checkpoint()).unwrap(); // striped over the other two disks
         let medium = SimulatedMedium::new("new", DISK_BYTES, 4599);
@@ -42,13 +42,13 @@ fn a_second_replacement_during_a_rebuild_gets_all_data() {
         let mut rig = Rig::new(48, 4);
         let store = rig.open();
         (0..24).for_each(|part| rig.write(&store, part * 40, 40, 1));
-        rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(1), "failed by the test")).unwrap();
         rig.join(&store, 1, &SimulatedMedium::new("first", DISK_BYTES, 4898));
         // The rebuild stalls in a read. Writes in the meantime rely on the first new disk.
         rig.media[0].inject(Fault::always(Operation::Read, Effect::Stall(Duration::from_millis(200))));
         let writes = (24..48).map(|part| rig.append(&store, part * 40, 40, 1));
         rig.block_on(futures::future::try_join_all(writes)).unwrap();
-        rig.block_on(store.array().fail(Slot(1), "it fails as well")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(1), "it fails as well")).unwrap();
         let second = SimulatedMedium::new("second", DISK_BYTES, 4899);
         rig.join(&store, 1, &second);
         rig.media[1] = second;
@@ -60,7 +60,7 @@ fn a_second_replacement_during_a_rebuild_gets_all_data() {
         }
         let store = rig.restart(store);
         rig.wait_until_rebuilt(&store);
-        rig.block_on(store.array().fail(Slot(0), "a third one")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(0), "a third one")).unwrap();
         (0..1920).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1), "{address}"));
     }
 }
@@ -74,7 +74,7 @@ fn a_rebuild_copies_what_is_in_use_at_the_pace_that_was_set() {
         rig.write(&store, 200, 200, 1);
         let segments = store.segments();
         let in_use = segments.iter().filter(|(_, segment)| segment.state != SegmentState::Free).count();
-        rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(1), "failed by the test")).unwrap();
         store.set_rebuild_priority(priority);
         let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_millis(200)));
         rig.media[0].inject(slow);
@@ -98,7 +98,7 @@ fn a_rebuild_resumes_after_a_power_cut() {
     (0..256).for_each(|n| rig.write(&store, n * 37 % 256, 1, 1));
     rig.wait(Duration::from_secs(60));
     (0..24).for_each(|part| rig.write(&store, 256 + part * 80, 80, 1));
-    rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
+    rig.block_on(store.array().remove_disk(Slot(1), "failed by the test")).unwrap();
     let new = SimulatedMedium::new("new", DISK_BYTES, 5399);
     // The heads' next segments are no part of the total. Only a restart after their first batch makes them due.
     let mut segments = store.segments();
@@ -114,7 +114,7 @@ fn a_rebuild_resumes_after_a_power_cut() {
     segments.retain(|(index, _)| store.array().unproven_on(*index).contains(Slot(1)));
     assert!(segments.len() as u64 <= total - done + 8, "{done} of {total} were done, but not {segments:?}");
     rig.wait_until_rebuilt(&store);
-    rig.block_on(store.array().fail(Slot(0), "another one")).unwrap();
+    rig.block_on(store.array().remove_disk(Slot(0), "another one")).unwrap();
     (0..2176).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1), "{address}"));
 }
 
@@ -143,10 +143,10 @@ fn a_retired_disk_is_read_until_its_replacement_is_rebuilt() {
         assert_eq!(damaged.len(), 3);
         let spare = SimulatedMedium::new("spare", DISK_BYTES, seed * 100 + 99);
         let disk: Rc<dyn Disk> = SimulatedDisk::open(&spare, rig.world.borrow().clone());
-        assert!(rig.block_on(store.retire_disk(Slot(1), "disk is unhealthy")).is_err(), "there is no spare");
+        assert!(!rig.block_on(store.array().replace_with_spare(Slot(1), None)).unwrap(), "there is no spare");
         rig.block_on(store.array().add_spare_for(gemel_array::Tier::Capacity, disk, Uuid([9; 16]), false))
             .unwrap();
-        rig.block_on(store.retire_disk(Slot(1), "disk is unhealthy")).unwrap();
+        assert!(rig.block_on(store.array().replace_with_spare(Slot(1), None)).unwrap());
         rig.wait_until_rebuilt(&store);
         rig.media[1] = spare;
         assert!(!rig.events.borrow().iter().any(|event| event.kind == "rebuild-damage"));
@@ -157,7 +157,7 @@ fn a_retired_disk_is_read_until_its_replacement_is_rebuilt() {
             assert!(rig.block_on(store.scrub_segment(segment)).unwrap().unrecoverable.is_empty());
         }
         let store = rig.restart(store);
-        rig.block_on(store.array().fail(Slot(0), "failed by the test")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(0), "failed by the test")).unwrap();
         (0..320).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1), "{address}"));
     }
 }

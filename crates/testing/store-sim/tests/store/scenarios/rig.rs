@@ -10,6 +10,8 @@ pub(super) struct Rig {
     pub(super) events: Rc<RefCell<Vec<Event>>>,
     pub(super) sequence: Cell<u64>,
     pub(super) options: StoreOptions,
+    /// Whether the disks that have left the pool are still connected after a restart.
+    pub(super) keeps_former_disks: bool,
     joined: Cell<u8>,
 }
 
@@ -26,7 +28,8 @@ impl Rig {
         let (events, sequence, joined) = Default::default();
         // The options that nodes use.
         let options = StoreOptions { defragment: Some(IdleThreshold::default()), ..StoreOptions::default() };
-        let rig = Self { executor, world, media, events, sequence, options, joined };
+        let rig =
+            Self { executor, world, media, events, sequence, options, keeps_former_disks: false, joined };
         let options = FormatOptions {
             segment_bytes: Some(SEGMENT_BYTES),
             overwrite_foreign: false,
@@ -50,7 +53,7 @@ impl Rig {
     }
 
     pub(super) fn wait_until_rebuilt(&self, store: &Store) {
-        while !store.array().is_whole() {
+        while !store.array().is_whole() || store.array().is_replacing() {
             self.wait(Duration::from_millis(100));
         }
     }
@@ -80,10 +83,13 @@ impl Rig {
     ) -> impl Future<Output = Result<Store, PoolError>> + 'static {
         let (disks, world, events) = (self.disks(missing), self.world.borrow().clone(), self.events.clone());
         let sink = Rc::new(move |event| events.borrow_mut().push(event));
-        let options = self.options.clone();
+        let (options, keeps_former_disks) = (self.options.clone(), self.keeps_former_disks);
         async move {
             let (array, _) =
                 Array::open(disks, world.clone(), BufferPool::new(1 << 20), sink.clone()).await?;
+            if !keeps_former_disks {
+                array.remove_former_disks();
+            }
             Ok(Store::open(array, world, options, sink).await?.0)
         }
     }

@@ -114,3 +114,26 @@ fn only_live_copies_count_towards_the_sharing_limit() {
     assert!((200..=256).contains(&shared), "{shared}");
     assert_eq!((rig.read_round(&store, 0), rig.block_on(store.audit())), (Ok(1), Ok(())));
 }
+
+#[test]
+fn known_damage_is_not_shared_and_damage_found_later_follows_the_copy() {
+    for is_known in [true, false] {
+        let (rig, copy) = (Rig::new(53, 4), VolumeId(2));
+        let store = rig.open();
+        rig.block_on(store.put_volume(copy, rig.version(), b"copy")).unwrap();
+        rig.write(&store, 0, 256, 1);
+        let (_, at) = rig.find_block(100, 1)[0];
+        rig.media.iter().for_each(|medium| medium.rot(at..at + BLOCK_SIZE as u64));
+        if !is_known {
+            rig.share(&store, copy, 0, 256);
+        }
+        assert!(rig.read_round(&store, 100).is_err());
+        if is_known {
+            assert!(!matches!(rig.block_on(store.share(VOLUME, BlockAddress(0), 256)), Ok(Some(_))));
+            continue;
+        }
+        rig.block_on(store.drop_volume(VOLUME)).unwrap();
+        (0..3).for_each(|_| rig.block_on(store.check_damage(false)).unwrap());
+        assert_eq!(Vec::from_iter(store.unreadable_blocks().into_keys()), [copy]);
+    }
+}

@@ -34,7 +34,7 @@ fn a_disk_that_the_pool_needs_is_waited_for() {
         let rig = Rig::new(72, 4);
         let store = rig.open();
         (0..10).for_each(|part| rig.write(&store, part * 40, 40, 1));
-        rig.block_on(store.array().fail(Slot(1), "it is dead")).unwrap();
+        rig.block_on(store.array().remove_disk(Slot(1), "it is dead")).unwrap();
         rig.media[2].inject(Fault::once(operation, Effect::Stall(Duration::from_secs(300))));
         if is_rebuilding {
             rig.join(&store, 1, &SimulatedMedium::new("new", DISK_BYTES, 7299));

@@ -6,24 +6,28 @@
 use gemel_base::units::{BlockAddress, VolumeId};
 
 /// The unit of promotion: 1 MiB.
-pub(crate) const REGION_BLOCKS: u64 = 256;
+pub const REGION_BLOCKS: u64 = 256;
 
 /// [`REGION_BLOCKS`] blocks of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Region {
-    pub(crate) volume: VolumeId,
-    pub(crate) first: BlockAddress,
+pub struct Region {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The first block.
+    pub first: BlockAddress,
 }
 
 impl Region {
-    pub(crate) fn of(volume: VolumeId, address: BlockAddress) -> Self {
+    /// The region of a block.
+    #[must_use]
+    pub fn of(volume: VolumeId, address: BlockAddress) -> Self {
         Self { volume, first: BlockAddress(address.0 / REGION_BLOCKS * REGION_BLOCKS) }
     }
 }
 
 /// The read counts.
 #[derive(Default)]
-pub(crate) struct Heat {
+pub struct Heat {
     /// Each region has two of them.
     counters: Vec<u8>,
     /// The number of regions that fit on the fast tier.
@@ -35,7 +39,7 @@ pub(crate) struct Heat {
 
 impl Heat {
     /// Starts over if the number of regions that fit on the fast tier has changed.
-    pub(crate) fn resize(&mut self, regions: u64) {
+    pub fn resize(&mut self, regions: u64) {
         let capacity = regions.max(1);
         if capacity != self.capacity {
             let length = (capacity * 16).next_power_of_two().clamp(1 << 10, 1 << 25) as usize;
@@ -44,7 +48,7 @@ impl Heat {
     }
 
     /// Counts a read. Returns whether the region is hot.
-    pub(crate) fn note_read(&mut self, region: Region) -> bool {
+    pub fn note_read(&mut self, region: Region) -> bool {
         self.reads += 1;
         if self.reads >= READS_PER_REGION * self.capacity {
             self.decay();
@@ -57,7 +61,7 @@ impl Heat {
     }
 
     /// Whether the region was hot recently. Its counters may have been halved since.
-    pub(crate) fn is_warm(&self, region: Region) -> bool {
+    pub fn is_warm(&self, region: Region) -> bool {
         self.count(region) >= self.threshold / 2
     }
 

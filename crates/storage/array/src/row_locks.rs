@@ -4,20 +4,22 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use gemel_array::Location;
+use crate::Location;
 use gemel_base::signal::Signal;
 
+/// The rows that are being repaired.
 #[derive(Default)]
-pub(crate) struct RowLocks {
+pub struct RowLocks {
     held: RefCell<BTreeSet<Location>>,
     released: Signal,
 }
 
 /// Held until it is dropped.
-pub(crate) struct RowLock<'a>(&'a RowLocks, Location);
+pub struct RowLock<'a>(&'a RowLocks, Location);
 
 impl RowLocks {
-    pub(crate) async fn lock(&self, row: Location) -> RowLock<'_> {
+    /// Waits until no other repair holds the row.
+    pub async fn lock(&self, row: Location) -> RowLock<'_> {
         self.released.until(|| !self.held.borrow().contains(&row)).await;
         self.held.borrow_mut().insert(row);
         RowLock(self, row)
