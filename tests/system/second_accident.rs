@@ -159,7 +159,7 @@ fn the_mirror_stays_on_while_only_the_other_node_has_a_migrated_volume() {
     let refused = errors(&cluster.gemel("b", &["volume", "set", "data", "--mirror", "off", "--yes"]));
     assert!(refused.contains("node a has copied more"), "{refused}");
     cluster.stop("a");
-    assert!(errors(&cluster.try_format("a", &["--force"])).contains("/only-copy"));
+    assert!(errors(&cluster.try_format("a", &["--confirm", "test/a"])).contains("/only-copy"));
 }
 
 #[test]

@@ -487,6 +487,7 @@ mod tests {
             (expected.record.rebuilds[0], expected.record.format) = (None, MIN_FORMAT);
             (expected.record.confirmed_generation, expected.record.exclusions[0], expected.record.owner) =
                 (0, None, None);
+            (expected.record.is_paired, expected.record.successor) = (false, None);
             if version == 1 {
                 expected.record.log_key = LogKey([0; 16]);
             }

@@ -101,7 +101,7 @@ fn a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery() {
     let read = pool.block_on(pool.store.read(VOLUME, BlockAddress(1), 1)).unwrap();
     assert_eq!(read.concat(), [0; BLOCK_SIZE]);
     write_alone(&pool, 1..9);
-    assert_eq!(scrub(&pool).found, 0);
+    assert!(scrub(&pool).found == 0 && is_whole(&pool));
     pool.read(0..9);
 }
 
@@ -320,6 +320,16 @@ pub(super) fn scrub(pool: &Pool) -> ScrubReport {
         report.add(pool.block_on(pool.store.scrub_segment(segment)).unwrap());
     }
     report
+}
+
+/// Whether a scrub verifies all rows, also those that no live block is in.
+pub(super) fn is_whole(pool: &Pool) -> bool {
+    let check = async |segment| {
+        let scope = crate::services::scrub::Scope::of(&pool.store.parts().scrubber, segment).await?;
+        let image = SegmentImage::read(pool.store.array(), segment).await.unwrap();
+        Some(scope.scrub(image, &|_, _, _| ()).await.unwrap().is_whole)
+    };
+    pool.store.segments().into_iter().all(|(segment, _)| pool.block_on(check(segment)) != Some(false))
 }
 
 const SLOW: Duration = Duration::from_millis(200);

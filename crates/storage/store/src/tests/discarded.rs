@@ -6,7 +6,7 @@ use gemel_format::shape::Shape;
 use gemel_space::CLEANING;
 use gemel_store_api::BlockStore;
 
-use super::dense::{destroy, headers, scrub, write_alone};
+use super::dense::{destroy, headers, is_whole, scrub, write_alone};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 
 #[test]
@@ -42,7 +42,7 @@ pub(super) fn a_discarded_stripe_that_a_checkpoint_lists_is_no_damage_after_a_se
     tear_last_stripe(&mut pool);
     pool.block_on(pool.store.parts().relocator.advance_head(CLEANING));
     pool.restart();
-    assert_eq!(scrub(&pool).found, 0);
+    assert!(scrub(&pool).found == 0 && is_whole(&pool));
 }
 
 /// Cuts the power so that only the header of the last batch is whole.

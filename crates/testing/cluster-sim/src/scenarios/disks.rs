@@ -103,6 +103,7 @@ fn scenario_20_snapshot_blocks_are_repaired_from_the_other_node() {
 pub(super) async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
     let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
     data.store.array().fail(Slot(0), "the disk is dead").await.unwrap();
+    data.store.array().let_go(Slot(0));
     let medium = &cluster.rooms[node].media[1];
     let (array, mut start) = (data.store.array(), 1 << 20);
     for (table, _) in data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table) {

@@ -118,6 +118,8 @@ fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mi
         in_slot.into_iter().for_each(|disk| rig.join(&store, OLD.0, &rig.media[disk]));
         rig.wait(Duration::from_millis(20));
         assert!(!store.array().is_whole());
+        // A power failure could also tear the rows that the rebuild is rewriting. No disk would have them then.
+        rig.media.iter().for_each(|medium| medium.crash_keeping(1_000_000));
         rig.cut_power();
         assert!(rig.open_without(&[2]).is_err());
         let (world, events) = (rig.world.borrow().clone(), gemel_base::event::discard());
