@@ -22,8 +22,10 @@ impl Array {
     pub fn fallbacks(&self, segment: SegmentIndex) -> impl Iterator<Item = Self> + use<> {
         let slots = self.slots(self.tier_of(segment)).iter();
         let count = slots.map(|slot| self.other_disks(slot, segment).len()).max().unwrap_or(0);
-        let (array, count) = (self.clone(), if own::is(Mutant::FormerDiskNotRead) { 0 } else { count });
-        (0..=u8::MAX).take(count).map(move |index| array.with_fallback(index))
+        let together = (0..FIRST_SINGLE).take(count);
+        let singly = (FIRST_SINGLE..=u8::MAX).take(self.former_of_whole_slots().len());
+        let (array, is_read) = (self.clone(), !own::is(Mutant::FormerDiskNotRead));
+        together.chain(singly).filter(move |_| is_read).map(move |index| array.with_fallback(index))
     }
 
     /// Whether this is one of the [`Self::fallbacks`], and reads the column from another disk than the member.
@@ -76,8 +78,19 @@ impl Array {
     /// The disk from which this array reads a column in place of the member.
     #[inline]
     pub(super) fn fallback_disk(&self, slot: Slot, segment: SegmentIndex) -> Option<Rc<dyn Disk>> {
-        let index = usize::from(self.fallback()?);
-        self.other_disks(slot, segment).into_iter().nth(index)
+        let index = self.fallback()?;
+        let Some(single) = index.checked_sub(FIRST_SINGLE) else {
+            return self.other_disks(slot, segment).into_iter().nth(index.into());
+        };
+        let (own, disk) = self.former_of_whole_slots().into_iter().nth(single.into())?;
+        (own == slot).then_some(disk)
+    }
+
+    /// The former disks of slots whose members should have all data, newest first. They may be long outdated, and would then spoil
+    /// the rows that other fallbacks complete. So each is tried alone.
+    fn former_of_whole_slots(&self) -> Vec<(Slot, Rc<dyn Disk>)> {
+        let (former, whole) = (self.membership().former.borrow(), self.membership().fully_rebuilt());
+        former.iter().rev().filter(|(slot, _)| whole.contains(*slot)).cloned().collect()
     }
 
     /// The disks that may have a column, other than a member that is known to. The likeliest comes first.
@@ -85,8 +98,9 @@ impl Array {
         let membership = self.membership();
         let has_it = !self.unproven_on(segment).contains(slot);
         let successor = membership.successor().filter(|open| open.slot == slot && has_it);
-        let former = membership.former.borrow();
-        let former = former.iter().rev().filter(|(own, _)| *own == slot).map(|(_, disk)| disk.clone());
+        let (former, is_whole) = (membership.former.borrow(), membership.fully_rebuilt().contains(slot));
+        let former =
+            former.iter().rev().filter(|(own, _)| *own == slot && !is_whole).map(|(_, disk)| disk.clone());
         let unproven = membership.disk(slot).filter(|_| self.lacks(slot, segment));
         successor.map(|open| open.open.disk.clone()).into_iter().chain(former).chain(unproven).collect()
     }
@@ -107,5 +121,7 @@ impl Array {
     }
 }
 
+/// The index of the first fallback that replaces a single member.
+const FIRST_SINGLE: u8 = 128;
 /// Longer than a hard disk's error recovery.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);

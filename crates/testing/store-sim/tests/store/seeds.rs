@@ -50,6 +50,11 @@ fn pools_that_change_their_disks_survive_a_second_accident() {
 }
 
 #[test]
+fn an_outdated_disk_of_another_slot_does_not_hide_the_one_that_was_failed_by_mistake() {
+    run_features(225_519_346, Theme::Healing, &[Feature::OlderMember, Feature::Encryption]).unwrap();
+}
+
+#[test]
 fn an_offline_pool_does_not_report_that_it_is_full() {
     run_features(19, Theme::Healing, &[Feature::Retirement, Feature::Defragmentation]).unwrap();
 }
