@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 
 use gemel_base::event::Severity;
-use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Operation};
+use gemel_disk::{Disk, DiskErrorKind, DiskFuture, DiskProperties, Operation};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::{Array, ArrayError};
@@ -169,11 +169,24 @@ impl Membership {
 
     /// Writes to a successor.
     pub(super) async fn write_on(&self, successor: &OpenSuccessor, offset: u64, data: Vec<Bytes>) {
+        if !self.check_size(successor, offset + data.iter().map(|piece| piece.len() as u64).sum::<u64>()) {
+            return;
+        }
         self.on_successor(successor, Operation::Write, successor.open.disk.write(offset, data)).await;
         // In case it has taken its slot meanwhile, the next flush of the slot must not be skipped either.
         [&successor.watch, self.watch(successor.slot)]
             .iter()
             .for_each(|watch| watch.written.update(|count| count + 1));
+    }
+
+    /// Whether a successor has `needed` bytes. If not, an expansion has overtaken its start, and the replacement ends.
+    fn check_size(&self, successor: &OpenSuccessor, needed: u64) -> bool {
+        let DiskProperties { path, size_bytes: bytes, .. } = successor.open.disk.properties();
+        if *bytes < needed {
+            let reason = message!("array-disk-too-small", path, bytes = *bytes, needed);
+            self.fail_successor(successor.uuid, Cause::Failed, reason);
+        }
+        *bytes >= needed
     }
 
     /// Makes the completed writes to the successor durable, if there is one.
@@ -229,6 +242,9 @@ impl Membership {
         let lock = self.lock_when_settled().await?;
         let Some(successor) = self.successor().filter(|open| open.uuid == uuid) else { return Ok(false) };
         let (slot, (mut record, _)) = (successor.slot, self.next_record(None));
+        if !self.check_size(&successor, record.needed_bytes(record.layout.tier_of_slot(slot))) {
+            return Ok(false);
+        }
         let may_join = is_complete || !record.members().contains(slot) && record.may_rebuild(slot);
         let Some(Successor { progress, .. }) =
             record.successor.take().filter(|own| may_join && own.uuid == uuid)
