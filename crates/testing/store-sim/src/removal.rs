@@ -1,4 +1,4 @@
-//! Takes a disk out of a pool for good. One that is only failed is still read, which would hide a lack of redundancy.
+//! Removes a disk from a pool permanently. One that is only failed is still read, which would hide a lack of redundancy.
 
 use gemel_array::{Array, ArrayError, Slot};
 
