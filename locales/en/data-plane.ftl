@@ -12,6 +12,7 @@ pool-stale-writes-lost = on node { $node }, { $reason }. All later writes are lo
 pool-disk-open-failed = disk { $error }
 pool-disk-problem = disk { $path }: { $error }
 pool-disk-not-used = disk { $path } is not used: { $reason }
+pool-former-disk-kept = disk { $path } is not a member: { $reason }. It may have data that the members lack, so leave it connected until the pool is redundant again
 pool-spare-unusable = spare disk { $path } cannot be used: { $error }
 pool-no-random-bytes = cannot get random bytes from the system: { $error }
 start-cannot-start-io-threads = cannot start the I/O threads: { $error }; lower io_threads in the configuration

@@ -12,6 +12,7 @@ pool-stale-writes-lost = sur le nœud { $node }, { $reason }. Toutes les écritu
 pool-disk-open-failed = disque { $error }
 pool-disk-problem = disque { $path } : { $error }
 pool-disk-not-used = le disque { $path } n’est pas utilisé : { $reason }
+pool-former-disk-kept = le disque { $path } n’est pas membre : { $reason }. Il peut contenir des données qui manquent aux membres ; le laisser branché jusqu’à ce que le pool soit de nouveau redondant
 pool-spare-unusable = le disque de secours { $path } est inutilisable : { $error }
 pool-no-random-bytes = impossible d’obtenir des octets aléatoires du système : { $error }
 start-cannot-start-io-threads = impossible de démarrer les threads d’E/S : { $error } ; réduire io_threads dans la configuration

@@ -65,6 +65,11 @@ impl Array {
         former.iter().map(|(slot, disk)| (*slot, disk.properties().path.clone())).collect()
     }
 
+    /// Whether a slot counts as complete, and a disk that has held it before is kept.
+    pub(super) fn has_former_disk(&self, slot: Slot) -> bool {
+        self.former_of_whole_slots().iter().any(|(own, _)| *own == slot)
+    }
+
     /// Closes the disk at `path` if it has left the pool, so that it can be opened again.
     pub fn let_go_of(&self, path: &str) {
         let membership = self.membership();

@@ -258,10 +258,11 @@ impl Array {
     }
 
     /// Counts a corrupt or unreadable block against its disk, unless that disk is out of service or has yet to receive the
-    /// segment. It counts once, until it is repaired.
+    /// segment, or has a predecessor whose data it may lack. It counts once, until it is repaired.
     pub fn note_bad_block(&self, place: Location) {
         let (segment, slot, row) = (place.segment(), place.slot(), place.row());
-        if self.live().contains(slot) && !self.lacks(slot, segment) && !self.is_fallback_for(slot, segment) {
+        let may_lack = self.lacks(slot, segment) || self.has_former_disk(slot);
+        if self.live().contains(slot) && !may_lack && !self.is_fallback_for(slot, segment) {
             self.membership().watch(slot).read_errors.note(segment, row..row + 1);
         }
     }

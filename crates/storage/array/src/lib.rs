@@ -54,6 +54,7 @@ pub use format::FormatOptions;
 pub use geometry::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 pub use hints::read_hints;
 pub use layout::Tier;
+pub use rebuilds::RebuildProgress;
 pub use redundancy::Parity;
 pub use replacement::ReplaceError;
 

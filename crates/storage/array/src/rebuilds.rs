@@ -2,11 +2,26 @@
 //!
 //! A successor is filled in the same way. Its slot's member is complete meanwhile.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::disks::{Array, ArrayError};
 use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::superblock::{PoolRecord, RebuildRecord, Uuid};
+
+/// The progress of a rebuild.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RebuildProgress {
+    /// The disk.
+    pub slot: Slot,
+    /// The total segments of this run, and how many of them are done.
+    pub segments: (u64, u64),
+    /// Bytes written to the disk per second.
+    pub bytes_per_second: u64,
+    /// Estimated time remaining at that rate; `None` until there is an estimate.
+    pub remaining: Option<Duration>,
+}
 
 impl Array {
     /// The disk that is being rebuilt, or the first of two, and its committed progress.

@@ -115,9 +115,13 @@ impl DiskPool {
         drop(disks);
         let verified = ownership::verify(&array, &registry, node, state).await?;
         array.set_stall_limit(Duration::from_secs(config.disk_timeout_s.get()));
+        let former = array.former_disks();
         for (path, reason) in found.unused {
             match returned.iter().find(|disk| disk.properties().path == path) {
                 Some(spare) => spares.push(spare.clone()),
+                None if former.iter().any(|(_, own)| *own == path) => {
+                    events.log_warning("disk-unused", message!("pool-former-disk-kept", path, reason), &[]);
+                }
                 None => events.log_warning("disk-unused", message!("pool-disk-not-used", path, reason), &[]),
             }
         }

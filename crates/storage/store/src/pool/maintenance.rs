@@ -17,8 +17,8 @@ use gemel_store_api::pool::{MapDamage, RebuildPriority, TierPolicy};
 use super::Store;
 use crate::policies::restripe::RestripeProgress;
 use crate::policies::tiering::FastTierUsage;
-use crate::services::rebuild::RebuildProgress;
 use crate::services::scrub::ScrubReport;
+use gemel_array::RebuildProgress;
 use gemel_budget::Share;
 
 impl Store {

@@ -28,7 +28,7 @@ use futures::future::join;
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{RebuildRecord, Uuid};
-use gemel_array::{MemberSet, SegmentIndex, Slot};
+use gemel_array::{MemberSet, RebuildProgress, SegmentIndex, Slot};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
@@ -46,19 +46,6 @@ use crate::state::segments::{SegmentState, Segments};
 use crate::state::space::Space;
 use gemel_budget::Share;
 use segment::Outcome;
-
-/// The progress of a rebuild.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RebuildProgress {
-    /// The disk.
-    pub slot: Slot,
-    /// The total segments of this run, and how many of them are done.
-    pub segments: (u64, u64),
-    /// Bytes written to the disk per second.
-    pub bytes_per_second: u64,
-    /// Estimated time remaining at that rate; `None` until there is an estimate.
-    pub remaining: Option<Duration>,
-}
 
 part! {
     /// The state of the rebuild.

@@ -32,6 +32,8 @@ pub(super) struct Rows<'a> {
     /// What the image was read from: the pool's array, or one of its fallbacks.
     pub(super) array: &'a Array,
     pub(super) image: &'a SegmentImage,
+    /// What the members have. A fallback reads some columns from other disks.
+    pub(super) members: &'a SegmentImage,
     pub(super) segment: SegmentIndex,
     pub(super) on_block: OnBlock<'a>,
 }
@@ -77,7 +79,7 @@ impl Rows<'_> {
         }
         for (slot, block) in layout.slots().zip(right) {
             (self.on_block)(at(slot), &block, Verified::Row);
-            if self.image.raw(slot, row).is_none_or(|stored| stored != block) && !self.is_absent(slot, row) {
+            if self.needs_repair(slot, row, &block) {
                 self.scrubber.repair(report, at(slot), block).await;
             }
         }
@@ -105,10 +107,11 @@ impl Rows<'_> {
         data.ok_or(bad)
     }
 
-    /// Whether a block's disk is missing or not yet rebuilt, which is not an error. A fallback is not repaired.
-    fn is_absent(&self, slot: Slot, row: u32) -> bool {
-        (self.image.raw(slot, row).is_none() && self.array.lacks_column(slot, self.segment))
-            || self.array.is_fallback_for(slot, self.segment)
+    /// Whether a member should have `block` and does not. A disk that is missing or not yet rebuilt is no error.
+    fn needs_repair(&self, slot: Slot, row: u32, block: &Bytes) -> bool {
+        let image = if self.array.is_fallback_for(slot, self.segment) { self.members } else { self.image };
+        let is_absent = || self.scrubber.env.array.lacks_column(slot, self.segment);
+        image.raw(slot, row).map_or_else(|| !is_absent(), |stored| stored != block)
     }
 }
 

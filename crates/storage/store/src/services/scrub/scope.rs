@@ -73,16 +73,16 @@ impl<'a> Scope<'a> {
         on_block: OnBlock<'_>,
     ) -> Result<Scrubbed, StoreError> {
         let (scrubber, array) = (self.scrubber, &self.scrubber.env.array);
-        let (mut last, mut has_fallen_back) = (self.scrub_once(array, image, on_block).await?, false);
-        for fallback in array.fallbacks(self.index) {
-            if last.is_whole {
-                break;
+        let mut last = self.scrub_once(array, (image, None), on_block).await?;
+        if !last.is_whole && array.fallbacks(self.index).next().is_some() {
+            let members = self.read(array).await?;
+            for fallback in array.fallbacks(self.index) {
+                if !last.is_whole {
+                    let images = (self.read(&fallback).await?, Some(&members));
+                    last = self.scrub_once(&fallback, images, on_block).await?.after(&last);
+                }
             }
-            last = self.scrub_once(&fallback, self.read(&fallback).await?, on_block).await?.after(&last);
-            has_fallen_back = true;
-        }
-        if has_fallen_back {
-            last = self.scrub_once(array, self.read(array).await?, on_block).await?.after(&last);
+            last = self.scrub_once(array, (self.read(array).await?, None), on_block).await?.after(&last);
         }
         if let Some((table, _)) = &self.stripes {
             scrubber.map_repair.note_scrubbed(self.index, !last.is_whole);
@@ -96,10 +96,11 @@ impl<'a> Scope<'a> {
     async fn scrub_once(
         &self,
         array: &Array,
-        image: SegmentImage,
+        (image, members): (SegmentImage, Option<&SegmentImage>),
         on_block: OnBlock<'_>,
     ) -> Result<Scrubbed, StoreError> {
-        let rows = Rows { scrubber: self.scrubber, array, image: &image, segment: self.index, on_block };
+        let (scrubber, members) = (self.scrubber, members.unwrap_or(&image));
+        let rows = Rows { scrubber, array, image: &image, members, segment: self.index, on_block };
         let (mut report, mut lost) = (ScrubReport::default(), Vec::new());
         let is_complete = match &self.stripes {
             Some((table, stripes)) => {
@@ -160,7 +161,7 @@ impl<'a> Scope<'a> {
         on_block: OnBlock<'_>,
     ) {
         let (scrubber, array) = (self.scrubber, &self.scrubber.env.array);
-        let rows = Rows { scrubber, array, image, segment: self.index, on_block };
+        let rows = Rows { scrubber, array, image, members: image, segment: self.index, on_block };
         for header in self.later_batches(image, self.chain(image).last()).await {
             scrub_batch(&rows, &header, report, &mut Vec::new()).await;
             self.scrubber.note_lost_blocks(&header.entries).await;

@@ -126,7 +126,13 @@ fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mi
         let opening =
             Array::open_accepting((rig.disks(&[2]), true), world.clone(), BufferPool::new(0), events.clone());
         let (array, _) = rig.block_on(opening).unwrap();
-        check(&rig, &rig.block_on(Store::open(array, world, rig.options.clone(), events)).unwrap().0, 0);
+        let store = rig.block_on(Store::open(array, world, rig.options.clone(), events)).unwrap().0;
+        for segment in (0..store.array().geometry().segment_count).map(SegmentIndex) {
+            assert_eq!(rig.block_on(store.scrub_segment(segment)).unwrap().unrecoverable, []);
+        }
+        assert!(store.array().status().iter().all(|status| status.read_errors == 0));
+        store.array().former_disks().iter().for_each(|(_, path)| store.array().let_go_of(path));
+        check(&rig, &store, 0);
     }
 }
 
