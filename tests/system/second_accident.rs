@@ -117,6 +117,38 @@ fn an_export_goes_past_unreadable_blocks_and_lists_them() {
 }
 
 #[test]
+fn an_export_of_a_thin_volume_goes_past_a_damaged_map() {
+    const STEP: u64 = 8 << 20;
+    let (mut service, data) = (Service::serving(), noise(2, 600 * 4096));
+    let [image, saved] = ["thin.raw", "saved.raw"].map(|name| service.folder.path().join(name));
+    let file = File::create(&image).unwrap();
+    (0..).zip(data.chunks(4096)).for_each(|(index, block)| file.write_all_at(block, index * STEP).unwrap());
+    run(&service, &format!("volume import {} thin", image.display()));
+    service.end("-TERM");
+    // A block of the map begins with its checksum, its format, its number of rows and its volume.
+    let is_of_map = |disk: &PathBuf, at: u64| {
+        let mut head = [0; 12];
+        File::open(disk).unwrap().read_exact_at(&mut head, at).unwrap();
+        matches!(head, [_, _, _, _, 1 | 2, 0, 2.., _, 1..10, 0, 0, 0])
+    };
+    let mut rows = (256..96 * 256).map(|row| row * 4096);
+    let row = rows.rfind(|at| service.disks.iter().any(|disk| is_of_map(disk, *at))).unwrap();
+    service.disks.iter().for_each(|disk| corrupt(disk, [row]));
+    service.start();
+    let report = service.json(&["volume", "export", "thin", saved.to_str().unwrap(), "--skip-unreadable"]);
+    let ranges = report[0]["unreadable"].as_array().unwrap().iter();
+    let ranges =
+        Vec::from_iter(ranges.map(|range| ["offset", "length"].map(|name| range[name].as_u64().unwrap())));
+    assert!((1..4).contains(&ranges.len()), "{ranges:?}");
+    let (saved, mut read) = (File::open(&saved).unwrap(), [0; 4096]);
+    for (at, block) in (0..).map(|index| index * STEP).zip(data.chunks(4096)) {
+        saved.read_exact_at(&mut read, at).unwrap();
+        let is_listed = ranges.iter().any(|[offset, length]| (*offset..offset + length).contains(&at));
+        assert!(read == if is_listed { &[0; 4096] } else { block }, "{at}");
+    }
+}
+
+#[test]
 fn no_pool_takes_the_source_of_a_migration() {
     let (mut service, outside) = (Service::serving(), tempfile::tempdir().unwrap());
     let [source, link] = ["old", "link"].map(|name| outside.path().join(name));

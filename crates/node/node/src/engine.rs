@@ -178,6 +178,8 @@ pub enum Request {
     DropSetAside(VolumeId, Version, Reply<()>),
     /// Find block runs in a view of a volume that this node serves.
     LookAtRanges(RangeQuery, Reply<RangeQueryResult>),
+    /// Find the runs of a snapshot that hold data (`mapped`), and those that damage to the map hides.
+    Salvage(VolumeId, Version, Range<u64>, Reply<Vec<BlockRun>>),
     /// Check whether shrinking a volume that this node serves has cut off data that a snapshot has at or after the
     /// given block, which is the volume's end.
     IsCutOff(VolumeId, Version, u64, Reply<bool>),

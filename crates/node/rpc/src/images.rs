@@ -12,6 +12,8 @@ pub const OUTLASTS_NODE: u64 = 1;
 pub const OUTLASTS_CLIENT: u64 = 2;
 /// As the `zeros` of that message: a later message with `clear` gives the offset from which to clear.
 pub const CLEARS_LATER: u64 = 1;
+/// As the `granularity` of a read: go on past unreadable ranges, and return them as not mapped.
+pub const SKIPS_UNREADABLE: u32 = 1;
 /// How long a node and the command line wait for each other after an import was interrupted.
 pub const FAILOVER_WAIT: Duration = Duration::from_secs(60);
 /// A node deletes an export's temporary snapshot that nothing has read for this long.

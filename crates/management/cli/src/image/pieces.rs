@@ -24,14 +24,11 @@ impl Pieces {
 
     /// The next piece; none at the end.
     pub async fn next(&mut self) -> Result<Option<VolumePiece>, CliError> {
-        Ok(self.next_or_status(false).await?)
+        Ok(self.next_or_status().await?)
     }
 
-    /// The same with the node's error. If the caller `expects_damage`, unreadable data is not tried again.
-    pub async fn next_or_status(
-        &mut self,
-        expects_damage: bool,
-    ) -> Result<Option<VolumePiece>, tonic::Status> {
+    /// The same with the node's error.
+    pub async fn next_or_status(&mut self) -> Result<Option<VolumePiece>, tonic::Status> {
         loop {
             match self.try_next().await {
                 Ok(Some(piece)) => {
@@ -42,9 +39,7 @@ impl Pieces {
                 Err(status) => {
                     self.stream = None;
                     self.failures += 1;
-                    if RETRY_DELAY * self.failures > retry_timeout(&status)
-                        || expects_damage && is_unreadable(&status)
-                    {
+                    if RETRY_DELAY * self.failures > retry_timeout(&status) {
                         return Err(status);
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -60,11 +55,6 @@ impl Pieces {
         };
         stream.message().await
     }
-}
-
-/// Whether the error is about a block or a part of the map that is lost.
-pub fn is_unreadable(status: &tonic::Status) -> bool {
-    matches!(gemel_rpc::error::code(status), "device-medium-error" | "store-block-unrecoverable")
 }
 
 /// How long to retry after this error.

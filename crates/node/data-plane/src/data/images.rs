@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::DataThread;
 use super::pool::Pool;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
 use gemel_store_api::outlook::CopyTarget;
-use gemel_store_api::{BlockRun, BlockStore, StoreError};
+use gemel_store_api::{BlockRun, BlockStore};
 use gemel_volume::SnapshotError;
 use gemel_volume::device::BlockDevice;
 
@@ -19,35 +19,19 @@ impl<P: Pool> DataThread<P> {
         &self,
         RangeQuery { volume, at, since, blocks }: RangeQuery,
     ) -> Result<RangeQueryResult, EngineError> {
-        let listed = self.device(volume)?.ranges(at, since, blocks.clone()).await;
-        // A run is measured to its end, which may lie in a damaged part of the map. Lookups need only their own blocks.
-        let is_damaged = matches!(listed, Err(SnapshotError::Store(StoreError::Medium { .. })));
-        let may_look_up =
-            is_damaged && at.is_some() && since.is_none() && blocks.end - blocks.start <= MAX_LOOKUP_BLOCKS;
-        let Some(store) =
-            self.pool.disk_store().filter(|store| may_look_up && store.source_link(volume).is_none())
-        else {
-            return Ok(listed?);
-        };
-        let mapped =
-            store.blocks_with_data(volume, at, BlockAddress(blocks.start), blocks.end - blocks.start).await;
-        let (mut runs, mut next) = (Vec::new(), blocks.start);
-        for data in
-            mapped.map_err(SnapshotError::Store)?.into_iter().chain(std::iter::once(blocks.end..blocks.end))
-        {
-            let run = |blocks: Range<u64>, mapped| BlockRun {
-                address: BlockAddress(blocks.start),
-                count: blocks.end - blocks.start,
-                mapped,
-            };
-            runs.extend(
-                [run(next..data.start, false), run(data.clone(), true)]
-                    .into_iter()
-                    .filter(|run| run.count > 0),
-            );
-            next = data.end;
-        }
-        Ok((runs, None))
+        Ok(self.device(volume)?.ranges(at, since, blocks).await?)
+    }
+
+    /// Lists the data of a snapshot where the map is damaged.
+    pub(super) async fn salvage(
+        &self,
+        id: VolumeId,
+        at: Version,
+        blocks: Range<u64>,
+    ) -> Result<Vec<BlockRun>, EngineError> {
+        self.device(id)?;
+        let store = self.pool.disk_store().ok_or(EngineError::NoSuchVolume(id))?;
+        Ok(store.readable_runs(id, at, blocks).await.map_err(SnapshotError::Store)?)
     }
 
     /// Reads blocks from a snapshot.
@@ -79,6 +63,3 @@ impl<P: Pool> DataThread<P> {
         Ok(())
     }
 }
-
-/// What an export asks for at once.
-const MAX_LOOKUP_BLOCKS: u64 = 1 << 16;

@@ -471,6 +471,9 @@ impl<P: Pool> DataThread<P> {
                 Request::LookAtRanges(wanted, reply) => {
                     self.spawn_on(reply, async move |thread| thread.ranges(wanted).await);
                 }
+                Request::Salvage(id, at, blocks, reply) => {
+                    self.spawn_on(reply, async move |thread| thread.salvage(id, at, blocks).await);
+                }
                 Request::IsCutOff(id, snapshot, end, reply) => {
                     self.spawn_on(reply, async move |thread| {
                         Ok(thread.device(id)?.is_cut_off(snapshot, end).await?)

@@ -4,6 +4,7 @@
 //! was applied, flushed or merged during the reads. Only runs that have the block are read, and none that is older than
 //! needed ([`super::collector`]).
 
+mod salvage;
 mod scans;
 
 use std::cell::RefCell;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use gemel_array::SegmentIndex;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
-use gemel_store_api::{ChangedRun, Changes, StoreError};
+use gemel_store_api::{BlockRun, ChangedRun, Changes, StoreError};
 
 use super::space::AllocationCache;
 use super::{DataEntries, Entries, Key, LsmMap, TableStorage, VisibleBlock};
@@ -38,6 +38,17 @@ impl<S: TableStorage> LsmMap<S> {
             let (all, error) = tree.show(&lineage, address, count).await?;
             error.map_or(Ok(all), Err)
         }
+    }
+
+    /// The runs among `blocks` that hold data (`mapped`), and those whose lookups fail. A failing run includes the holes between
+    /// its blocks.
+    pub fn salvage(
+        &self,
+        lineage: &Lineage,
+        blocks: Range<u64>,
+    ) -> impl Future<Output = Result<Vec<BlockRun>, StoreError>> + use<S> {
+        let (tree, lineage) = (self.tree.clone(), lineage.clone());
+        async move { tree.salvage(&lineage, blocks).await }
     }
 
     /// One attempt at [`Self::show`]. Returns false, and finds nothing, if that would have to read or would fail.

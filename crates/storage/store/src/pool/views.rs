@@ -2,6 +2,7 @@
 //! rollback falls back on the rollback's target, as a clone does on its origin.
 
 use std::future::Future;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -203,6 +204,17 @@ impl Store {
             .parent
             .map(|parent| (parent.volume, parent.at))
             .filter(|(of, _)| *of != SOURCE)
+    }
+
+    /// The runs in a snapshot that hold data (`mapped`), and those that damage to the map hides.
+    pub async fn readable_runs(
+        &self,
+        volume: VolumeId,
+        at: Version,
+        blocks: Range<u64>,
+    ) -> Result<Vec<BlockRun>, StoreError> {
+        let contents = &self.parts().contents;
+        query(contents, volume, Some(at), |map, lineage| map.tree.salvage(lineage, blocks.clone())).await
     }
 
     /// The changes in a view since a version.

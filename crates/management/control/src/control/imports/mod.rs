@@ -4,6 +4,7 @@
 mod digests;
 mod leases;
 mod resumption;
+mod salvage;
 pub mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};

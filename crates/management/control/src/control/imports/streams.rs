@@ -25,7 +25,7 @@ use gemel_message::{Message, message};
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
-use gemel_rpc::images::{CLEARS_LATER, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE};
+use gemel_rpc::images::{CLEARS_LATER, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE, SKIPS_UNREADABLE};
 use gemel_rpc::management as messages;
 use gemel_rpc::management::Allocation;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse};
@@ -59,7 +59,10 @@ impl Imports {
         if request.digests && (since.is_some() || !request.ranges_only) {
             return invalid(message!("read-digests-options-invalid"));
         }
-        let granularity = if request.granularity == 0 { BLOCK_BYTES } else { u64::from(request.granularity) };
+        let salvaged =
+            at.filter(|_| request.granularity == SKIPS_UNREADABLE && since.is_none() && !request.digests);
+        let is_default = request.granularity == 0 || salvaged.is_some();
+        let granularity = if is_default { BLOCK_BYTES } else { u64::from(request.granularity) };
         if !granularity.is_power_of_two() || !(BLOCK_BYTES..=PIECE_BYTES).contains(&granularity) {
             return invalid(message!("read-granularity-invalid"));
         }
@@ -87,10 +90,10 @@ impl Imports {
         tokio::spawn(async move {
             let _lease = lease;
             let from = request.from / BLOCK_BYTES;
-            let sent = if request.digests {
-                reading.send_digests(from, &cache).await
-            } else {
-                reading.run(from).await
+            let sent = match salvaged {
+                Some(at) => reading.salvage(at, from).await,
+                None if request.digests => reading.send_digests(from, &cache).await,
+                None => reading.run(from).await,
             };
             if let Err(StreamError::Refused(refusal)) = sent {
                 let _ = reading.sender.send(Err(status(refusal))).await;
@@ -249,7 +252,7 @@ pub(super) struct ReadStream {
     /// The granularity, in blocks.
     grain: u64,
     pub end: u64,
-    ranges_only: bool,
+    pub ranges_only: bool,
     pub sender: mpsc::Sender<Result<VolumePiece, Status>>,
 }
 
