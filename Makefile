@@ -43,7 +43,7 @@ system:
 site: MINUTES = $(if $(SEED),0,10)
 site:
 	scripts/prerequisites.sh site
-	$(foreach name,SEED MINUTES ACTS WALK REPLAYS SIGNATURE DEADLINE BINARIES OUTPUT,SITE_$(name)='$($(name))') \
+	$(foreach name,SEED MINUTES ACTS WALK REPLAYS SIGNATURE DEADLINE BINARIES RELEASED OUTPUT,SITE_$(name)='$($(name))') \
 		cargo test --locked $(if $(BINARIES),-p gemel-site,--workspace --test library) --test walks -- \
 		--ignored --nocapture --exact search
 

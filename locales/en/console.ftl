@@ -445,13 +445,13 @@ console-smtp-server = SMTP server
 console-port = Port
 console-encryption = Encryption
 console-no-encryption = None
-console-smtp-user = User name (optional)
+console-smtp-user = User name
 console-mail-from = From address
 console-mail-to = To addresses (comma-separated)
 console-webhook-url = URL (https://…)
-console-webhook-token = Bearer token (optional)
+console-webhook-token = Bearer token
 console-repeat-hours = Repeat every (hours; 0: never)
-console-daily-summary = Daily summary at (HH:MM UTC; optional)
+console-daily-summary = Daily summary at (HH:MM UTC)
 
 ## Users
 
@@ -758,6 +758,18 @@ console-reset-second-factor = Remove second factor
 console-plan = Plan
 console-start-plan = Start
 console-nothing-changed-yet = Nothing has been changed yet
+console-would-be-lost = What would be lost or stop
+console-would-be-at-risk = What would be at risk
+console-no-loss-expected = No loss of data, service or redundancy is expected.
+console-plan-stops = This loses more than was asked for.
+console-plan-destroys = Check the plan: this may not be reversible.
+console-if-failed = If { $parts } failed
+console-picture-help = Click a part to see what its failure would do.
+console-notices = Notices
+console-optional = (optional)
+console-answer-notices = Nothing urgent. See the notices below.
+console-protection = Protection
+console-from-policy = Policy { $policy }
 console-migrate-title = Take over a disk
 console-migrate-help = Stop the disk's hosts first. The source is iscsi://HOST/TARGET/LUN, or a device or raw file on the nodes.
 console-migrate-local = Keep the volume on this node only

@@ -1,12 +1,9 @@
-# The control plane: refusals of management commands, their events, and the alerts of a status.
-# An action whose identifier starts with `no-action-` tells the console that the alert clears by itself.
+# The control plane: refusals of management commands, and their events.
 
 ## General
 
 random-source-failed = cannot get random bytes from the operating system: { $error }
 quorum-ended-before-acceptance = the quorum service has stopped: see the gemeld log for the cause
-data-service-not-responding = the data service on node { $node } is not responding
-no-action-needed = no action needed
 
 ## Host access
 
@@ -32,19 +29,10 @@ named-host-not-found = there is no host { $host }: `gemel host list` shows all h
 lun-text-invalid = "{ $lun }" is not a LUN: use auto, none, or a number from 0 to { $max }
 chap-would-end = initiator { $initiator } would keep its access to volume { $volume }, but no longer need CHAP. Revoke that access, purge the volume if it is deleted, or give the initiator credentials of its own first (`gemel access chap set { $initiator }`)
 change-not-confirmed = the change is recorded, but node { $node } has not confirmed that it has taken effect for its hosts. Repeat the request
-status-host-limit = Host { $host } was turned away by node { $node }, which has reached a limit of sessions or paths
-action-host-limit = Present volumes as LUNs (`gemel access allow VOLUME host:NAME --lun auto`) or raise iscsi.max_sessions, then log the host in again
 chap-secret-required = a CHAP secret is required
-status-host-key-former = Host { $host } is connected to node { $node } with its former key or secret, which is accepted until it uses the new one on every path
-status-host-key-refused = Host { $host } is connected to node { $node } without its present key or secret, and will lose that path when it has to reconnect
-status-host-key-awaited = The former key or secret of host { $host } is still accepted, because not all its paths to node { $node } have used the new one
-action-host-key = Give the host its new key or secret, and authenticate each path again
-action-host-key-revoke = Connect the missing paths, or run `gemel access chap clear --former { $initiator }`
 chap-former-not-found = { $initiator } has no former CHAP secrets
 chap-former-revoked = the former CHAP secrets of { $initiator } are no longer accepted
 namespace-duplicate = NVMe host { $host } would have volume { $volume } in two subsystems, { $one } and { $other }. Linux uses only one, and loses the disk when that mapping is removed. Stop using the disk on that host, and remove one mapping first with `gemel access deny`
-status-duplicate-namespace = NVMe host { $host } has volume { $volume } in two subsystems, { $one } and { $other }. Linux uses only one, and loses the disk when that mapping is removed
-action-duplicate-namespace = Stop using the disk on that host, remove one mapping with `gemel access deny { $volume }`, and run `nvme ns-rescan` on the host
 chap-secrets-set = CHAP secrets were set for { $initiator }
 chap-secrets-not-found = { $initiator } has no CHAP secrets
 chap-secrets-removed = the CHAP secrets of { $initiator } were removed
@@ -123,9 +111,6 @@ volume-tier-without-fast-tier = no effect yet on node { $node }, whose pool has 
 quota-or-reservation-too-small = { $bytes } bytes is too small for a quota or a reservation: add a unit, as in 200G, or use 0 for none
 space-reservation-too-large = the pool on node { $node } has { $free } free, but the reservations would need { $needed }: reserve less, or free up space first
 space-reservation-needs-peer = cannot check the free space on the other node: try again when it is reachable
-status-quota-usage = volume { $volume } uses { $percent } % of its { $quota } quota
-status-quota-reached = volume { $volume } has reached its { $quota } quota: writes that need new space fail, and hosts pause the workloads on it
-action-raise-quota = raise the quota (`gemel volume set { $volume } --quota SIZE`), delete some of the volume's snapshots, or unmap (trim) free space on its hosts; then resume any paused virtual machines
 
 ## Failover and other decisions
 
@@ -145,170 +130,25 @@ cluster-format-raised = all members have switched to control state format { $for
 force-on-wrong-node = only node { $node } can force itself to become the primary
 force-not-confirmed = node { $node } has not become the primary of volume { $volume }: the witness must be reachable, and node { $primary } must have been down or disconnected for several seconds. `gemel cluster show` shows which members are reachable
 
-## Status: volumes that are not redundant
-
-status-volumes = { $volumes }: { $problem }
-started-after-planned-stop = started on node { $node } after a planned shutdown, with both replicas in sync
-solo-only-copy = only node { $primary } has up-to-date data
-solo-replica-unreachable = only node { $primary } has up-to-date data; node { $other } is unreachable
-solo-primary-unreachable = only node { $primary } has up-to-date data; this node cannot reach it and cannot tell whether it is serving hosts
-solo-resync-not-running = only node { $primary } has up-to-date data, and node { $other } is not resyncing
-solo-mirror-rejected = only node { $primary } has up-to-date data; the mirror connection to node { $other } was refused ({ $reason })
-solo-resyncing = node { $other } is resyncing, { $progress }
-resync-progress-so-far = { $percent } % of { $size }
-resync-progress-with-estimate = { $percent } % of { $size } at { $rate }/s, about { $left } left
-no-action-resync = no action needed: the resync completes automatically. Do not shut down node { $primary } until both nodes are in sync
-no-action-resync-pending = no action needed: node { $other } resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
-action-start-replica-node = start node { $other } or repair the network to it; it then resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
-action-repair-pair-network = repair the network between the nodes; node { $other } then resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
-action-fix-mirror-mismatch = fix the reported mismatch between the nodes; node { $other } then resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
-action-see-replica-alerts = see the other alerts about node { $other }. Do not shut down node { $primary } until both nodes are in sync
-action-check-replica-node = check node { $other }: it resyncs once it accepts writes again. Do not shut down node { $primary } until both nodes are in sync
-action-ask-primary = run `gemel status` on node { $primary } to see the resync progress. Do not shut down node { $primary } until both nodes are in sync
-
-## Status: volumes that are offline
-
-status-volumes-offline = { $volumes }: offline; { $problem }
-offline-planned-stop = stopped by a planned shutdown, with both replicas in sync
-action-start-after-stop = start a node, or wait for the running node to resume service
-offline-node-cannot-serve = node { $node } cannot serve hosts: { $problem }
-action-fix-and-restart = fix the problem that `gemel event list --node { $node }` reports, then restart gemeld on node { $node }
-action-reconnect-lost-disks = reconnect the disks that have the missing writes; `gemel event list --node { $node }` has details
-offline-pool-offline = the pool on node { $node } is offline
-action-reconnect-pool-disks = reconnect the disks of node { $node }, then restart gemeld on it
-offline-node-stopping = node { $node } is shutting down
-action-await-failover = the other node takes over if it is in sync; otherwise start gemeld on node { $node } again
-action-restart-if-hung = if this lasts more than a minute, restart gemeld on node { $node }
-offline-local-node-unreachable = the only copy is on node { $node }, which is unreachable
-action-bring-node-back = bring node { $node } back online
-offline-local-copy-unusable = the only copy was on node { $node }, and cannot be opened in its pool
-action-restore-local-volume = see the cause in `gemel event list --node { $node }`. If that node was replaced or formatted, the data is lost: delete the volume with `gemel volume delete`, and restore it from a backup
-offline-no-quorum = this node has no quorum: it cannot reach the other members, and two of the three are needed to choose a primary
-action-bring-member-back = bring the other node or the witness back online, or repair the network to them; service then resumes automatically
-offline-only-copy-unreachable = only node { $node } has all acknowledged writes, and it is unreachable
-action-bring-primary-back = bring node { $node } back online; service then resumes automatically
-offline-starting = a node is about to resume service
-action-wait-for-start = wait a few seconds; if this persists, see `gemel event list --node { $node }`
-offline-awaiting-pool-report = the cluster configuration was restored, and node { $node } has not yet reported the contents of its pool
-action-start-node-with-disks = start node { $node } with its disks
-offline-no-complete-copy = the cluster configuration was restored, and no pool has a complete copy
-action-reconnect-volume-disks = reconnect the disks that have the complete copy
-action-or-force-primary = { $action }. Last resort, only if the up-to-date copy is permanently lost: if it was on the other node, power that node off; then run `gemel force primary { $volume } --on { $node }`. This loses data: all acknowledged writes that are missing on node { $node } are permanently discarded
-action-or-force-other-copy = { $action }. Last resort, only if those disks are permanently lost: use the other node's copy with `gemel force primary { $volume } --on NODE`. This can lose data: any writes that are missing from that copy are permanently discarded
-action-or-force-incomplete-copy = { $action }. Last resort, only if those disks are permanently lost: use an incomplete copy with `gemel force primary { $volume } --on NODE`. This loses data: everything that is missing from that copy is permanently discarded
-
 ## Status: the node
 
-status-data-service-hung = the data service on node { $node } is not responding: host I/O is blocked
-status-data-service-hung-with-peer = the data service on node { $node } is not responding: volumes that are in sync fail over to the other node
-action-restart-data-service = if this lasts more than a minute, restart gemeld on node { $node } (`systemctl restart gemeld`); check `journalctl -k` on that node for a hung disk
-status-state-directory-unwritable = the state directory of node { $node } ({ $path }) is not writable: { $reason }
 state-directory-writable-again = the state directory of node { $node } is writable again
-action-repair-system-disk = free up space on the system disk of node { $node }, or repair that disk; the node then recovers automatically
-status-mirror-connection-down = node { $node } has no mirror connection to node { $peer } ({ $reason })
-action-check-mirror-network = check the network and the firewall for that address. If node { $peer } has a new address, correct pair.peers on node { $node } (see docs/manual/operation.md)
-status-resync-stalled = the resync of node { $node } has made no progress for { $duration }: { $cause }
-status-rebuild-stalled = the rebuild on node { $node } has made no progress for { $duration }: { $cause }
-status-work-stalled = { $work } has made no progress for { $duration }: { $cause }
-work-rollback = the rollback of volume { $volume }
-work-detach = the detach of clone { $volume }
-work-import = the import into volume { $volume }
-work-restripe = the restriping on node { $node }
-work-scrub = the scrub on node { $node }
-action-unblock-rollback = if space is lacking, free some on both nodes or raise the volume's quota; otherwise restore the missing disk or node. The rollback then resumes automatically
-action-unblock-detach = free some space or raise the clone's quota, and it resumes automatically; or run `gemel volume detach { $volume } --cancel`
-action-unblock-import = check the `gemel volume import` command and its source, or stop it
-action-unblock-work = fix the cause (`gemel event list --node { $node }` has details); the work then resumes automatically
 stall-no-space = a pool or the volume's quota is full
 stall-client-silent = the client sends no data
-stall-peer-slow = node { $node } is slow to respond
-stall-disk-not-responding = disk { $path } is not responding
-stall-no-space-or-unreadable = the pool is out of space, or other disks are unreadable
-action-unblock-recovery = fix the cause (`gemel event list --node { $node }` has details); the resync or rebuild then resumes automatically
 
 ## Pool and disks
 
-status-pool-offline = the pool on node { $node } is offline: the node cannot serve any volume
-action-restore-pool = find out why the disks are missing (`gemel disk list`, `gemel event list --node { $node }`), reconnect them, then restart gemeld on node { $node }
-action-restore-or-recreate-pool = find out why the disks are missing (`gemel disk list`, `gemel event list --node { $node }`), reconnect them, then restart gemeld on node { $node }. Only if they are permanently lost: stop gemeld on that node, replace them with blank disks, and start it again; the node then recreates its pool and resyncs from the other node
-status-pool-filling = the pool on node { $node } is more than { $percent } % full
-status-savings-exceed-free-space = the pool on node { $node } has { $free } free, and overwriting its compressed data would take up to { $saved }
 compression-not-chosen = no volume is compressed. Choose one with `gemel volume set VOLUME --compress on`
-action-free-space-soon = delete unneeded volumes or snapshots, unmap (trim) free space on the hosts, or add disks with `gemel pool expand`. Once the pool is full, writes that need new space fail
-status-pool-full = the pool on node { $node } is full: writes that need new space fail
-status-pool-full-in-pair = the pool on node { $node } is full: writes that need new space fail, including those to mirrored volumes that the other node serves
-status-pool-full-without-reserve = the pool on node { $node } is full: writes that need new space fail, except those to mirrored volumes that are out of sync. The resync reserve is off, so these keep growing on the other node, without redundancy
-action-free-space-now = delete unneeded data, starting with snapshots, unmap (trim) free space on the hosts, or add disks with `gemel pool expand`; then resume any paused virtual machines
-status-resync-reserve-filling = mirrored volumes use more than { $percent } % of the { $capacity } that the pool on node { $node } can hold for them
-status-resync-reserve-full = mirrored volumes fill the { $capacity } that the pool on node { $node } can hold for them: writes to them that need new space fail, so that node { $node } can still resync
-status-resync-does-not-fit = node { $node } cannot resync: mirrored volumes use { $used }, but its pool can hold only { $capacity } for them. Writes to them that need new space fail
-status-resync-outgrown = node { $node } cannot resync: mirrored volumes use { $used }, but its pool can hold only { $capacity } for them. The resync reserve is off, so they keep growing, without redundancy
-action-make-room-for-resync = delete unneeded snapshots or data of mirrored volumes, or add disks with `gemel pool expand DISK… --node { $node }`
-action-or-lift-resync-reserve = { $action }. To let the volumes grow without redundancy instead, run `gemel cluster set --resync-reserve off`
-status-data-unreadable = node { $node } cannot read { $data }
-status-copies-differ = the two nodes have different data in { $data }
-damage-ranges = bytes { $ranges } of { $views }
-damage-in-map = { $data } (damaged block map)
-damage-volume = volume { $volume }
-damage-snapshot = snapshot { $volume }@{ $snapshot }
-damage-recovery-points = recovery points of { $volume }
-damage-more = and { $count } more
-action-await-repair = keep the other node running: the data is repaired from it automatically. Check the errors in `gemel disk list`. If this alert stays, `gemel volume verify { $volume } --wait` shows what each node lacks; restore what both lack from a backup
-action-restore-unreadable = if the volume is mirrored, bring the other node back. Otherwise overwrite the ranges from a backup, and delete the affected snapshots; `gemel volume verify { $volume } --status` lists them. If its block map is damaged, restore into a new volume, and delete and purge this one
-action-rewrite-differences = do not move the volume. Check the ranges from a host, write them again or restore them from a backup, delete the affected snapshots, and let affected recovery points expire; `gemel volume verify { $volume } --wait` lists what still differs
 verify-not-in-sync = volume { $volume } can be verified only while it is served and in sync, as is any volume that it is a clone of; see `gemel status`
 verify-slow-disks = the disks of a node are slow to read the data
 verify-node-unreachable = node { $node } is unreachable
 verify-found-nothing = volume { $volume } is verified: no problems in { $size } of data
 verify-found-unreadable = the verification of volume { $volume } found unreadable data; `gemel status` lists what is not repaired yet
-status-disk-out = disk { $disk } on node { $node } is out of service: { $reason }; { $next }
-action-replace-disk = check the disk and its cable, or install a new disk; then run `gemel disk replace { $disk } PATH`
-status-disk-rebuilding = disk { $disk } on node { $node } is being rebuilt; { $next }
-status-disk-rebuilding-progress = disk { $disk } on node { $node } is being rebuilt: { $percent } % done; { $next }
-status-disk-rebuilding-estimate = disk { $disk } on node { $node } is being rebuilt: { $percent } % done, about { $left } left; { $next }
-no-action-rebuild = no action needed: the rebuild completes automatically
-status-disk-being-replaced = disk { $old } on node { $node } is being replaced by { $new }: { $percent } % done. It stays in service meanwhile
-no-action-replacement = no action needed: the replacement completes automatically. Remove the old disk only when `gemel disk list` no longer shows it
-status-replacement-failed = the disk that was to replace { $old } on node { $node } is out of service: { $reason }. The old disk has stayed in service
-action-repeat-replacement = run `gemel disk replace { $disk } PATH --node { $node }` with another disk, or keep the old one with `gemel disk replace { $disk } --cancel --node { $node }`
-action-replace-disk-with-spare = run `gemel disk replace { $disk } { $spare }`; the disk stays in service until the spare has its data
 disk-replacement-cancelled = the replacement of disk { $old } was cancelled. The new disk is no longer used, even as a spare
 disk-not-being-replaced = disk { $disk } is not being replaced: nothing was changed
 disk-former-member-is-read = another disk has taken its slot. It is read where parity is not enough: leave it connected until the next scrub has ended, which starts after any rebuild
 disk-fail-beside-failing-disk = disk { $other } ({ $path }) is failing, and its bad blocks could not be reconstructed without disk { $disk }: nothing was changed. Replace that disk first. To fail disk { $disk } anyway, add --confirm { $disk }
-mirror-copy-incomplete = volume { $volume } is being migrated, and node { $other } has copied more of its source than node { $node }: turning the mirror off would delete that. Wait until the copy is complete, or move the volume to node { $other } first
-action-see-stalled-rebuild = see the alert about the stalled rebuild
-status-disk-slow = disk { $disk } ({ $path }) on node { $node } has not responded for { $duration }
-action-check-slow-disk = check the disk, its cable and its controller (`journalctl -k`); replace the disk if this recurs
-status-disk-failing = disk { $disk } ({ $path }) on node { $node } is failing: { $detail }
-action-replace-failing-spare = remove this spare with `gemel disk spare remove { $path }`, and add another
-action-fail-and-replace-disk = install a new disk and run `gemel disk replace { $disk } PATH`. If no bay is free and all other disks are healthy, run `gemel disk fail { $disk }` first
-action-keep-needed-disk = do not fail or pull this disk yet: the pool would go offline. First restore the redundancy of the pool (`gemel pool show`), then replace it
-status-disks-unencrypted = node { $node } has unencrypted disks: { $disks }
-action-encrypt-disks = to encrypt them, replace them one at a time with `gemel disk replace DISK PATH`. Wait for each rebuild before the next, and overwrite a removed disk before you reuse it
-status-feature-unavailable = { $subject } does not work on node { $node }: { $reason }
-action-repair-feature = fix the cause; node { $node } tries again by itself. After a change of gemeld.toml, run `gemeld check-config` there and restart gemeld
 fault-alerts-not-delivered = alerts cannot be delivered to this recipient; `gemel alert list` on that node shows why
-fault-no-nvme-portal = no portal is configured, so NVMe hosts cannot reach { $volumes }
-status-certificate-expires = node { $node }: { $reason }
-action-renew-certificate = write a valid certificate to that file on node { $node }; no restart is needed
-status-start-blocked = node { $node } would not start again: { $reason }
-action-check-config = before node { $node } restarts, run `gemeld check-config` there and fix what it reports
-status-token-expires = API token { $name } of user { $user } has the expiry date { $end }
-action-renew-token = if a program still needs it, give that program a new token (`gemel user token create`). Then remove the old one with `gemel user token remove`
-status-encryption-differs = node { $without } is not encrypted, unlike node { $with }: anyone who takes its disks can read the mirrored volumes
-action-encrypt-node = on that node, create a key with `gemeld key new`, set pool.key_file and restart gemeld. Then replace its disks one at a time, or recreate its pool
-status-setting-on-one-node = { $key } is set on node { $with }, but not on node { $without }
-status-setting-differs = { $key } is { $value } on node { $node }, but { $theirs } on node { $other }
-action-align-setting = make the setting the same in gemeld.toml on both nodes, and restart the changed node while all volumes are in sync
-status-clocks-differ = the clocks of nodes { $node } and { $other } differ by { $skew }
-status-remote-on-one-node = remote { $remote } is connected to node { $with } only, so replication stops for volumes that node { $without } serves
-action-connect-remote = if the remote connects to this cluster, give it the addresses of both nodes: run `gemel remote set` with `--address` there. Also check the firewalls
-action-synchronize-clocks = check NTP on both nodes with `timedatectl`
-status-parity-differs = node { $other } has double parity, but node { $node } does not
-action-add-parity = unless this is intended, add a second parity with `gemel pool expand`
-status-version-differs = node { $node } runs version { $version }, and node { $other } runs version { $theirs }
-action-finish-upgrade = finish the upgrade with `gemel cluster upgrade`
 disk-failed-on-request = disk { $disk } was taken out of service by an administrator
 disk-already-out-of-service = disk { $disk } is already out of service: { $reason }
 disk-retired-reason = retired because it was failing: { $reason }
@@ -321,9 +161,6 @@ scrub-action-invalid = "{ $action }" is not a valid scrub action: use start, sto
 
 ## Members and quorum
 
-member-named-node = node { $name }
-member-named-witness = witness { $name }
-member-with-room = { $member } ({ $room })
 member-now-reachable = { $member } is reachable
 member-now-unreachable = { $member } is unreachable
 member-now-rejected = { $member } and this node refuse to connect to each other: { $reason }
@@ -333,26 +170,6 @@ member-link-lost =
        *[other] { $member } is no longer reachable at { $addresses }: { $links } links remain
     }
 member-link-restored = { $member } is reachable at { $addresses } again
-status-link-lost =
-    { $links ->
-        [one] node { $node } cannot reach { $member } at { $addresses }: one link remains, and if it fails the two are disconnected
-       *[other] node { $node } cannot reach { $member } at { $addresses }: { $links } links remain
-    }
-action-repair-link = repair the network path to that address (cables, switches, firewall); the link is then used again automatically
-status-member-unreachable = { $member } is unreachable ({ $reason }); { $consequence }
-member-not-connected = no connection
-status-member-rejected = { $member } and this node refuse to connect to each other ({ $reason }); { $consequence }
-member-loss-risks-quorum = if another member fails now, the cluster loses quorum: volumes may go offline, and no changes are possible
-member-needed-for-quorum = it is needed for quorum
-action-start-member = start { $member } or repair the network to it
-action-fix-member-mismatch = fix the reported mismatch; { $member } then catches up automatically
-status-no-quorum = this node has no quorum: its status may be out of date, and no changes are possible
-action-restore-quorum = bring the other members back online, or repair the network to them (see `gemel cluster show`)
-status-no-vote = this node cannot vote in the cluster: { $reason }
-action-replace-stale-log = the state directory of node { $node } is an outdated copy. On that node, stop gemeld, delete { $directory } and start gemeld; then run `gemel node replace { $node }` on the other node
-action-repair-log = if the state directory is the cause, free up space on its disk or repair that disk; otherwise check the gemeld log and restart gemeld
-status-vote-lost = { $member } has lost its log and cannot vote
-action-restore-vote = find the cause, then readmit it with `gemel node replace { $name }`
 single-node-has-no-members = a single node has no other members
 other-member-not-found = { $name } is not one of the other members: see `gemel cluster show`
 room-member-not-found = there is no node or witness named { $name }: see `gemel cluster show`
@@ -376,9 +193,6 @@ maintenance-not-in-sync = node { $node } cannot enter maintenance because it has
 maintenance-handover-incomplete = node { $node } is in maintenance but has not handed over all its volumes yet, and keeps trying: `gemel status` shows which remain and why
 maintenance-entered = node { $node } is in maintenance and serves no mirrored volumes
 maintenance-ended = node { $node } is back in service
-status-maintenance = node { $node } is in maintenance: it serves no mirrored volumes and can be shut down
-status-maintenance-still-serving = node { $node } is in maintenance but still serves mirrored volumes: do not shut it down
-action-end-maintenance = when the work is done, run `gemel node maintenance off { $node }`
 shutdown-on-wrong-node = only node { $node } can shut itself down
 shutdown-not-in-sync = node { $node } has the only up-to-date copy of { $volumes }, which would go offline: wait until both nodes are in sync (see `gemel status`), or use --force to shut it down anyway
 shutdown-for-power-failure = node { $node } is shutting down because of a power failure
@@ -401,7 +215,6 @@ volume-snapshot-exists = volume { $volume } already has a snapshot named { $snap
 volume-snapshot-limit-reached = volume { $volume } has { $max } snapshots, which is the maximum: delete some with `gemel snapshot delete { $volume }@NAME`; `gemel snapshot list { $volume }` lists them, oldest first
 snapshot-outcome-unknown = volume { $volume } went offline on this node during the operation, which may or may not have completed: check the result with `gemel snapshot list { $volume }`, and the cause with `gemel status`
 snapshot-not-quiesced = no snapshot was taken because the pre-snapshot command failed: { $reason }. Fix the command, or use --crash-consistent to take a snapshot without quiescing the hosts
-action-resume-hosts = resume (unfreeze) the hosts, then fix the command; its next successful run clears this alert
 snapshot-larger-than-volume = volume { $volume } was larger when { $volume }@{ $snapshot } was taken, so the data beyond its current end would be missing: grow the volume to its former size first
 rollback-volume-has-sessions =
     { $sessions ->
@@ -445,8 +258,6 @@ group-members-late = volumes { $volumes } were not ready in time: see `gemel sta
 group-members-awaited = waiting for { $volumes }
 group-rolled-back = volumes { $volumes } were rolled back with their group to { $snapshot }; their previous contents are saved in snapshot { $previous }
 group-rolled-back-for-good = volumes { $volumes } were rolled back with their group to { $snapshot }; their previous contents are discarded
-status-group-rollback = volumes { $volumes } are being rolled back to { $snapshot }, and their hosts wait until all are done: { $cause }
-action-group-rollback = it ends by itself once all these volumes are online. If one cannot come back, run `gemel snapshot rollback` for them with `--abandon`
 group-cloned = volumes { $clones } were created as clones of { $volumes }
 group-clones-not-online = all clones were created, but volume { $volume } is not online yet: see `gemel status`
 group-clone-names-required = name the clones in one way: with a prefix or suffix, with a Proxmox guest, or with one name for each volume
@@ -504,15 +315,12 @@ import-replacing-volume = an import is replacing the contents of volume { $volum
 import-updating-volume = an import is updating the contents of volume { $volume }
 import-piece-invalid = invalid write of { $length } bytes at offset { $offset }: the volume has { $size } bytes, and the previous write ended at { $previous }
 import-nothing-to-resume = volume { $volume } already exists and has no import to resume: to overwrite it, add --confirm { $volume }
-action-resume-import = run the same import command again, with --resume. To give it up, roll back to its `before-import-…` snapshot, or delete the volume if the import created it
 import-incomplete = the import ended before it was complete
 import-interrupted-by-failover = the import was interrupted by a failover: run it again
 import-undo-needs-upgrade = an import cannot be undone until all members are upgraded: finish the upgrade, or use --in-place
 import-undo-needs-space = to undo a failed import, volume { $volume } needs { $needed } of free space, but its pool or quota has only { $free }: free up space, or import with --in-place, which cannot be undone
 import-undone = the import into volume { $volume } did not finish: the volume's previous contents were restored
 snapshot-needed-by-import = a running import needs snapshot { $snapshot }, and deletes it when it ends
-status-import-undo-failed = hosts have no access to volume { $volume }: an interrupted import cannot be undone ({ $reason })
-action-unblock-import-undo = fix the cause; the import is then undone automatically
 
 ## Recovery of volume records
 
@@ -521,9 +329,6 @@ volume-records-recovered =
         [one] the record of 1 volume was updated from the pool
        *[other] the records of { $count } volumes were updated from the pool
     }
-status-volumes-found = the pool on node { $node } holds { $volumes }, missing from the cluster's records: the state directory was lost, or restored from an older backup
-action-adopt-volumes = run `gemel volume adopt --node { $node }`, then grant the hosts access again and delete any unneeded volumes
-action-adopt-replacements = do not use { $volumes } yet: an older volume is served under the same name. Rename the older one with `gemel volume rename` and deny its hosts. Then run `gemel volume adopt --node { $node }` and grant the hosts access again
 volume-replaced = volume { $volume } was renamed to { $new_name }, because the pool holds a newer volume of that name: deny the hosts of the older one, and run `gemel volume adopt`
 volume-adopted = volume { $volume } was adopted. No host has access yet: run `gemel access allow { $volume } IQN`
 adopt-setting-dropped = a stored setting of volume { $volume } does not apply to this cluster: { $reason }
@@ -534,17 +339,6 @@ adopt-origin-first = volume { $volume } is a clone: adopt its origin first, or a
 adopt-name-taken = volume { $taken } already exists: use `gemel volume adopt { $volume } --as NEW-NAME`
 adopt-copy-incomplete = this copy of volume { $volume } is incomplete: its resync did not finish
 adopt-size-required = the pool does not record the size of { $volume }. Specify at least its original size: `gemel volume adopt { $volume } --size 100G --as NAME`
-
-## Effect of the next failure
-
-next-loss-volumes-offline = Some volumes are offline. See the alerts above for what to do.
-next-loss-nodes-disconnected = The nodes cannot reach each other; only the witness reaches both. If a node fails, the volumes that it serves go offline. Keep both nodes running, and repair the network between them.
-next-loss-no-outage = All mirrored volumes are in sync. Service continues if either node or the witness fails.
-next-loss-witness-unreachable = All mirrored volumes are in sync, but the witness is unreachable. If a node fails, service stops until that node or the witness is back.
-next-loss-vote-missing = All mirrored volumes are in sync, but not all three members can vote. If a node fails, service may stop.
-next-loss-single-copy = Some volumes are up to date on only one node. If that node fails, they are offline until it is back. Service continues if the other node or the witness fails.
-next-loss-single-node = Node { $node } is the only node available. If it fails, all volumes are offline until it is back. Service continues if the witness fails.
-next-loss-single-member = Node { $node } is the only member available. If it stops, it cannot resume service until node { $other } or the witness is back.
 
 ## Renaming, describing, undeleting and detaching volumes
 request-fields-conflict = { $one } and { $other } contradict each other: give only one of them
@@ -573,18 +367,14 @@ snapshot-not-exported = no host has access to snapshot { $volume }@{ $snapshot }
 access-allowed-read-only = { $initiator } can now read volume { $volume }, but not write to it
 
 ## Hosts
-status-single-path = host { $host } reaches { $volumes } only through node { $node }, and hangs if that node stops
-action-add-path = log the host in to the other node too, with multipath. If one path is intended, run `gemel host acknowledge { $host }`
 single-path-alert-off = { $host } may reach only one node without an alert
 single-path-alert-on = an alert is raised again if { $host } reaches only one node
-next-loss-single-path-hosts = All mirrored volumes are in sync, but these hosts reach only one node and hang if it fails: { $hosts }.
 stop-warning-only-node = node { $node } is the only node running, so all volumes would go offline
 stop-warning-volumes = { $volumes } would go offline
 stop-warning-hosts = { $count ->
         [one] this host would lose its last path
        *[other] these hosts would lose their last path
     }: { $hosts }
-status-maintenance-still-needed = node { $node } is in maintenance, but is not safe to shut down: { $warning }
 hosts-lose-last-path = these hosts lose their last path to a volume when node { $node } stops: { $hosts }
 reservations-cleared = all reservations and registrations of volume { $volume } were cleared
 load-period-too-long = the load is kept for one day at most
@@ -601,12 +391,6 @@ remote-address-count = a remote has 1 to { $max } addresses
 bandwidth-invalid = "{ $text }" is not a bandwidth limit: use a rate such as 10M or 80Mbit, or hours and a rate such as 07:00-19:00=2M
 replication-added = replicating { $volumes } to remote { $remote }
 replication-changed = the replication of volume { $volume } to remote { $remote } was changed
-status-orphans = replicas of volumes that { $remote } has deleted ({ $count }) count toward its quota and its limit
-status-many-orphans = { $remote } reports that it has deleted many or all of its volumes ({ $count }), whose replicas are no longer updated
-action-prune-replicas = `gemel replication prune { $remote }` deletes those whose retention has ended
-action-check-deletions = ask the administrators of { $remote } whether that was intended. Only then delete the replicas with `gemel replication prune { $remote } --older-than TIME`
-status-rehearsal = the recovery rehearsal of { $label } has had clones ({ $count }) since { $time }
-action-end-rehearsal = when the test is over, run `gemel replication rehearse --label { $label } --end`
 replication-snapshots-released = the replication snapshots of volume { $volume } were deleted for lack of space; its next transfer compares all data
 replica-created = remote { $remote } created replica { $volume }
 replica-reversed = remote { $remote } reversed the replication: volume { $volume } is now its read-only replica
@@ -618,19 +402,6 @@ replica-differs = a transfer to replica { $volume } failed verification and was 
 volume-is-replica = volume { $volume } is a read-only replica: clone it (`gemel volume clone`), or promote it (`gemel replication promote`)
 volume-replica-incomplete = replica { $volume } has no complete recovery point yet
 snapshot-needed-by-replica = snapshot { $volume }@{ $snapshot } is the replica's last recovery point
-status-replication-behind = the last recovery point of volume { $volume } with remote { $remote } is { $age } old, and the objective is { $objective }: { $reason }
-status-replication-age-unknown = the last recovery point of volume { $volume } with remote { $remote } is dated in the future, so a clock was wrong and its age is unknown: { $reason }
-status-replication-no-point = volume { $volume } has no recovery point with remote { $remote } yet: { $reason }
-status-replication-failed = the replication of volume { $volume } with remote { $remote } has stopped: { $reason }
-status-replication-diverged = volume { $volume } is writable both here and on remote { $remote }: { $reason }
-status-replication-and-others = { $message } (other volumes affected: { $count })
-replication-reason-paused = the replication is paused (`gemel replication resume { $volume }`)
-replication-reason-paused-unsent = the replication is paused. If this cluster was restored without its disks, promote the volume at { $remote } and reverse it; otherwise run `gemel replication resume { $volume }`
-replication-reason-slow = the transfer is at { $percent } %
-replication-reason-none = no transfer is running
-action-check-remote = check remote { $remote }, the link and the bandwidth limit with `gemel remote list`; the transfer resumes by itself
-action-fix-replication = remove the cause; the transfer resumes within a minute
-action-resolve-divergence = choose the copy of { $volume } that hosts should use. Where the other copy is, stop the hosts and run `gemel replication accept VOLUME --from REMOTE`. If the chosen copy was promoted, also run `gemel replication reverse` for it
 volume-deleted-and-needed = volume { $volume } ({ $size }) deleted; its space is freed when its clones, including { $clone }, are gone
 volume-deleted-and-held = volume { $volume } ({ $size }) was deleted; its protected snapshots stay until { $until }
 deleted-volume-protected = the deleted volume { $volume } has snapshots that are protected until { $until }. It is purged automatically afterwards
@@ -672,16 +443,12 @@ policy-still-grouped = the volumes are still grouped by the label { $key }: `--g
 policy-replications-stay = existing replications to { $remote } go on: end them with `gemel replication remove`
 scheduled-snapshot-late = the scheduled snapshot of volume { $volume } is late
 status-schedules-failed = { $reason } (volumes affected: { $count })
-action-check-schedule = fix the cause, or change the schedule with `gemel snapshot schedule`; the node tries again by itself
-status-snapshots-not-quiesced = the last scheduled snapshot of volume { $volume } is not quiesced, because the pre-snapshot command failed: { $reason } (volumes affected: { $count })
-action-check-snapshot-command = check the hosts and the command `snapshots.before`; the next quiesced snapshot of each volume clears this alert
 policy-attachment-empty = name at least one volume or label
 policy-attached-by-label = policy { $policy } applies to volume { $volume } by a label: remove that label from the volume, or detach the label
 policy-volume-failed = volume { $volume }: { $reason }
 policy-group-failed = volume { $volume } was snapshotted without its group: { $reason }
 policy-group-not-led = the other node did not take the group's snapshots
 status-policy-failed = policy { $policy } is not fully carried out: { $reason }
-action-check-policy = fix the cause, or change the policy with `gemel policy set { $policy }`; the node tries again by itself
 scope-not-found = no token has the scope { $scope }: see `gemel user scope list`
 deleted-volume-may-be-needed = the deleted volume { $volume } cannot be purged while a volume that may be its clone is being recovered: see `gemel status`
 token-quota-needs-scope = a quota needs a scope
@@ -717,13 +484,6 @@ migration-limit-invalid = the limit must be at least 4K per second, such as 200M
 migration-bad-area = the source has an unreadable area from byte { $offset } on. Repair it, or give that data up with --force
 migration-source-differs = the source has changed at byte { $offset } since that was copied
 migration-source-written = something has written to the source
-migration-source-unknown = its copy is incomplete, and the cluster has no record of the source
-status-migrating = volume { $volume } is being migrated, and depends on { $source }
-status-migration-stopped = the migration of volume { $volume } cannot go on at node { $node }: { $cause }
-action-follow-migration = keep the source connected, and follow the progress with `gemel volume migrate { $volume }`
-action-unblock-migration = fix the cause; the copy resumes by itself. If the source has moved: `gemel volume migrate SOURCE { $volume }`
-action-decide-migration = stop what writes to the source. Then migrate it to a new volume, or accept mixed contents with `gemel volume migrate { $volume } --force`
-action-name-source = name the source again with `gemel volume migrate SOURCE { $volume }`
 mirror-setting-missing = the request must say whether the volume is mirrored
 mirror-plan-unchanged = Volume { $volume } has this setting already.
 mirror-plan-volumes = This applies to { $volumes }. WWIDs, snapshots and clones stay.
@@ -758,14 +518,8 @@ rotation-plan-tokens = That concerns the programs with these tokens of user { $u
 rotation-plan-remote = Replication with { $remote } goes on, with the same key.
 rotation-plan-secrets = Stored secrets are encrypted anew, but stay the same. After a leak, change them, and review users and tokens. Then take a new configuration backup.
 rotation-started = the certificate authority is being replaced on { $members }
-status-ca-rotation = the certificate authority is being replaced; step { $step } of 4 waits for { $members }
-action-follow-rotation = if this lasts, start or repair that member, or stop it and run `gemel cluster rotate-ca --force`
 mirror-changed-not-served = the setting is changed, but volume { $volume } is not served again yet: follow `gemel status`
 mirror-off-may-lose-snapshots = the other node is out of date, and may have protected snapshots of volume { $volume } that this one lacks: wait until it has resynced
 pairing-state-outdated = the pool has volume { $volume } as mirrored, so the state directory is from before `gemel cluster pair`. Restore a newer one, or join this machine to the pair again
-action-rejoin-member = if { $member } has missed a change of the certificate authority, make a token with `gemel cluster token`, run `gemel cluster rejoin` there, and restart it
 rotation-finished = the certificate authority is replaced, and the old one is refused
-status-no-recipient = this cluster alerts no one, so a failure can go unnoticed
-action-add-recipient = add a recipient with `gemel alert add mail` or `gemel alert add webhook`
-stall-map-unreadable = part of the pool's block map is unreadable
 shrink-plan-fast-tier = A later fast tier must be at least as large as this one.

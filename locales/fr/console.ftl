@@ -445,13 +445,13 @@ console-smtp-server = Serveur SMTP
 console-port = Port
 console-encryption = Chiffrement
 console-no-encryption = Aucun
-console-smtp-user = Nom d’utilisateur (facultatif)
+console-smtp-user = Nom d’utilisateur
 console-mail-from = Adresse de l’expéditeur
 console-mail-to = Adresses des destinataires (séparées par des virgules)
 console-webhook-url = URL (https://…)
-console-webhook-token = Jeton Bearer (facultatif)
+console-webhook-token = Jeton Bearer
 console-repeat-hours = Répéter toutes les (heures ; 0 : jamais)
-console-daily-summary = Résumé quotidien à (HH:MM UTC ; facultatif)
+console-daily-summary = Résumé quotidien à (HH:MM UTC)
 
 ## Users
 
@@ -758,6 +758,18 @@ console-reset-second-factor = Retirer le second facteur
 console-plan = Plan
 console-start-plan = Démarrer
 console-nothing-changed-yet = Rien n’a encore été modifié
+console-would-be-lost = Ce qui serait perdu ou arrêté
+console-would-be-at-risk = Ce qui serait exposé
+console-no-loss-expected = Aucune perte de données, de service ou de redondance n’est attendue.
+console-plan-stops = Cette action entraîne d’autres pertes que celles demandées.
+console-plan-destroys = Vérifier le plan : cette action peut être irréversible.
+console-if-failed = En cas de panne de { $parts }
+console-picture-help = Cliquer sur un élément pour voir l’effet de sa panne.
+console-notices = Remarques
+console-optional = (facultatif)
+console-answer-notices = Rien d’urgent. Voir les remarques ci-dessous.
+console-protection = Protection
+console-from-policy = Politique { $policy }
 console-migrate-title = Reprendre un disque
 console-migrate-help = Arrêtez d’abord les hôtes du disque. La source est iscsi://HÔTE/CIBLE/LUN, ou un périphérique ou fichier brut sur les nœuds.
 console-migrate-local = Garder le volume sur ce nœud seulement

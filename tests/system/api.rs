@@ -17,7 +17,7 @@ fn token(service: &Service, role: &str) -> String {
     service.json(&["user", "token", "create", role, "script"])[0]["token"].as_str().unwrap().to_owned()
 }
 
-fn script(service: &Service) -> impl FnMut(&str, &str, Value) -> (u16, Value) + use<> {
+pub fn script(service: &Service) -> impl FnMut(&str, &str, Value) -> (u16, Value) + use<> {
     script_of(service, "administrator")
 }
 

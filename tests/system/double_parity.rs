@@ -82,8 +82,7 @@ fn convert_a_full_pool(program: Option<PathBuf>) {
 fn the_status_follows_two_failures_and_two_spares_are_rebuilt() {
     let mut service = formatted(6);
     let says = |service: &Service, text: &str| {
-        let mut alerts = service.status()["attention"].as_array().unwrap().clone();
-        alerts.retain(|alert| alert["kind"] != "no-recipient");
+        let alerts = service.status()["attention"].as_array().unwrap().clone();
         !alerts.is_empty() && alerts.iter().all(|alert| alert["message"].as_str().unwrap().ends_with(text))
     };
     assert!(service.succeed(&["pool", "show"]).contains("double parity: any two disks may fail"));

@@ -42,6 +42,7 @@ mod identity;
 mod image_formats;
 mod image_safety;
 mod images;
+mod impact;
 mod initiator;
 mod install_guide;
 mod io_threads;

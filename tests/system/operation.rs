@@ -23,7 +23,7 @@ fn is_in_sync(pair: &Pair, asked: &str) -> bool {
 fn attention(pair: &Pair, asked: &str) -> (String, Option<i32>) {
     let output = pair.gemel(asked, &["status"]);
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let items = status["attention"].as_array().unwrap().iter().filter(|item| item["kind"] != "no-recipient");
+    let items = status["attention"].as_array().unwrap().iter();
     let text = items.map(|item| format!("{} -> {}\n", item["message"], item["action"])).collect();
     (text, output.status.code())
 }

@@ -197,8 +197,7 @@ fn the_status_says_why_each_disk_left_and_which_failure_the_pool_survives() {
         pool_of(service)["disks"].as_array().unwrap().iter().map(|disk| disk[field].clone()).collect()
     };
     let says = |service: &Service, text: &str| {
-        let mut alerts = service.status()["attention"].as_array().unwrap().clone();
-        alerts.retain(|alert| alert["kind"] != "no-recipient");
+        let alerts = service.status()["attention"].as_array().unwrap().clone();
         !alerts.is_empty() && alerts.iter().all(|alert| alert["message"].as_str().unwrap().ends_with(text))
     };
     service.succeed(&["disk", "fail", &fast[0]]);

@@ -57,6 +57,9 @@ fn a_disk_that_is_failed_beside_a_failing_one_needs_a_confirmation_and_gives_its
     service.start();
     assert!(service.contents("data") == data);
     wait_until("the disk is failing", || service.status().to_string().contains("disk-failing"));
+    service.end("-TERM");
+    service.start();
+    wait_until("it still is after a restart", || service.status().to_string().contains("disk-failing"));
     corrupt(&service.disks[1], unread.iter().copied());
     assert!(refusal(&service, "disk fail 2").contains("--confirm 2"));
     run(&service, "disk fail 2 --confirm 2");
@@ -129,7 +132,7 @@ fn an_export_of_a_thin_volume_goes_past_a_damaged_map() {
     let is_of_map = |disk: &PathBuf, at: u64| {
         let mut head = [0; 12];
         File::open(disk).unwrap().read_exact_at(&mut head, at).unwrap();
-        matches!(head, [_, _, _, _, 1 | 2, 0, 2.., _, 1..10, 0, 0, 0])
+        matches!(head, [_, _, _, _, 1 | 2, 0, 2..=255, _, 1..10, 0, 0, 0])
     };
     let mut rows = (256..96 * 256).map(|row| row * 4096);
     let row = rows.rfind(|at| service.disks.iter().any(|disk| is_of_map(disk, *at))).unwrap();
@@ -187,7 +190,12 @@ fn the_mirror_stays_on_while_only_the_other_node_has_a_migrated_volume() {
     std::fs::remove_file(&source).unwrap();
     cluster.spawn("b");
     cluster.wait_in_sync("a", "data");
-    cluster.move_volume("data", "b");
+    cluster.wait_until("node b has no source", || cluster.alerts("b").contains("cannot go on at node b"));
+    for line in ["volume move data --to b", "node maintenance on a"] {
+        let refused = errors(&cluster.gemel("a", &Vec::from_iter(line.split(' '))));
+        assert!(refused.contains("node b, which cannot read the source"), "{refused}");
+    }
+    cluster.administer("a", &["volume", "move", "data", "--to", "b", "--accept-loss"]);
     let refused = errors(&cluster.gemel("b", &["volume", "set", "data", "--mirror", "off", "--yes"]));
     assert!(refused.contains("node a has copied more"), "{refused}");
     cluster.stop("a");
@@ -237,6 +245,7 @@ fn a_node_without_space_under_its_disks_gives_way_only_to_one_that_has_some() {
     let full = ["a", "b"].map(fill);
     cluster.wait_until("node b has no space", || cluster.has_event("b", "disk-no-space", ""));
     std::thread::sleep(Duration::from_secs(6));
+    assert!(cluster.alerts("b").contains("a disk of the pool is full"));
     assert_eq!(cluster.volume("b", "idle", "state"), "in-sync");
     drop(full);
     cluster.wait_in_sync("b", "data");

@@ -104,6 +104,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let messages = unary(&management).flat_map(|call| [call.input_type(), call.output_type()]);
     let messages = Vec::from_iter(BTreeSet::from_iter(messages.map(unqualified)));
     std::fs::write(directory.join("wire.rs"), format!("wire! {{ {} }}", messages.join(" ")))?;
+    let has_dry_run = |message: &&DescriptorProto| {
+        message.name().ends_with("Request") && message.field.iter().any(|field| field.name() == "dry_run")
+    };
+    let requests =
+        Vec::from_iter(management.message_type.iter().filter(has_dry_run).map(DescriptorProto::name));
+    std::fs::write(directory.join("dry_runs.rs"), format!("dry_runs! {{ {} }}", requests.join(" ")))?;
     std::fs::write(directory.join("schema.rs"), schema(&management)?)?;
     std::fs::write(directory.join("calls.rs"), unary_calls(&management)?)?;
     Ok(())
@@ -128,7 +134,7 @@ fn with_shared_transport(mut code: String, file: &FileDescriptorProto) -> Result
         let (method, path) = (snake_case(call), format!("\"/{}.Management/{call}\"", &PACKAGE[1..]));
         let client = format!(
             "{{ let request = crate::unary::encode_request(request.into_request());
-            crate::unary::decode_response(crate::unary::call(&mut self.inner, {path}, request).await?) }}"
+            crate::unary::decode_response(crate::unary::call(&mut self.inner, ({method:?}, {path}), request).await?) }}"
         );
         code.replace_range(block_after(&code, &format!("pub async fn {method}("))?, &client);
         let server = format!(

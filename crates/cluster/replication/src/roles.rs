@@ -287,6 +287,7 @@ impl<S: Site> Replicator<S> {
         record: &VolumeRecord,
         own: &Replication,
     ) -> Result<(), Failure> {
+        self.site.before_remote_change().await;
         let deadline = self.after(REVERSAL_SECONDS);
         loop {
             match self.offer(record, own, Intent::Reverse, None).await {

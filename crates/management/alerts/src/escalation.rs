@@ -1,7 +1,7 @@
 //! A recipient of errors only is promised every loss of service or redundancy. The status shows a loss of redundancy as a
 //! warning, because hosts are still served. For such a recipient it is an error.
 
-use crate::attention::Kind;
+use gemel_model::attention::Kind;
 use gemel_rpc::management::{Attention, Severity, Status};
 
 /// The active alerts, as a recipient with the minimum severity `least` gets them. A loss of redundancy that it `has_got` lasts
@@ -26,7 +26,7 @@ fn is_redundancy_lost(alert: &Attention, status: &Status) -> Option<bool> {
             .iter()
             .any(|other| other.kind == Kind::Maintenance.name() && other.about == alert.about)
     };
-    match Kind::ALL.into_iter().find(|kind| kind.name() == alert.kind)? {
+    match Kind::named(&alert.kind)? {
         Kind::NotRedundant => Some(!is_planned()),
         Kind::MemberUnreachable => {
             Some(status.nodes.iter().any(|node| node.name == alert.about) && !is_planned())

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::attention::safe;
+use gemel_model::attention::safe;
 use gemel_node::event_log::{Event, Severity as EventSeverity};
 use gemel_rpc::management::{Attention, Severity};
 
@@ -184,10 +184,6 @@ impl RecentEvents {
 /// What to do about an event of this kind on `node`. The runbook has more detail.
 fn action(kind: &str, node: &str) -> String {
     let action = match kind {
-        "pool-stuck" => {
-            "fix the disks that have read errors (`gemel disk list`), then restart gemeld on node {}"
-        }
-        "disk-no-space" => "free up space in that file system on node {}; writes then resume automatically",
         "block-lost" | "rebuild-damage" => {
             "run `gemel pool scrub start --node {}` to repair what can be repaired, then replace the disk that has \
              errors (`gemel disk list`)"
@@ -200,7 +196,6 @@ fn action(kind: &str, node: &str) -> String {
             "if the other node serves all volumes (`gemel status`), no action is needed: node {} recreates its pool \
              automatically. Otherwise, restart gemeld on node {} and export the volumes (`gemel volume export`)"
         }
-        "chap-unreadable" => "follow the instructions in the message",
         "snapshot-failed" => "fix the cause named in the message; the snapshot is retried automatically",
         "spare-unusable" => {
             "run `gemel disk spare remove PATH --node {}`, then add another disk with `gemel disk spare add`"

@@ -1,7 +1,7 @@
 //! Authorization and auditing for the management service. The command line, the console and the REST API all enter
 //! here.
 //!
-//! Each call declares its role, audit entry, REST routes and handler in one place: its [`Call`], in [`crate::management`].
+//! Each call declares its role, purpose, audit entry, REST routes and handler in one place: its [`Call`], in [`crate::management`].
 //! The rest is derived from the list of calls in the protocol file.
 //!
 //! Guarantees:
@@ -13,19 +13,19 @@
 
 pub(crate) mod audit;
 pub(crate) mod effects;
+mod impact;
 mod pending;
+mod refusals;
 pub mod routes;
 pub(crate) mod scope;
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream, TryFutureExt};
+use futures::{FutureExt, Stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -36,10 +36,12 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::audit::audited;
 use self::effects::{Authority, Labelling};
+pub use self::impact::plan_of;
 use self::pending::{PendingVolumes, Reservation};
+use self::refusals::{Refusals, shortened, shortened_message};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
-use super::management::{ManagementService, explain_connection_error};
+use super::management::ManagementService;
 use gemel_base::sync::Mutex;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::scope::Scope;
@@ -47,20 +49,26 @@ use gemel_cluster::state::user::Role;
 use gemel_control::actor::{Actor, CallSource};
 use gemel_control::control::status;
 use gemel_message::{Message, message};
+use gemel_model::impact::Purpose;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{clear_forwarded, forwarded};
 use gemel_rpc::error;
+use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::*;
 
 /// The declaration of a call, implemented by its request message.
-pub(crate) trait Call: Rpc + Sized {
+pub(crate) trait Call: Rpc + Sized + 'static {
     /// Its routes in the REST API. A call without one cannot be made with JSON.
     const ROUTES: &[Route] = &[];
 
     /// The lowest role that can make it.
     const ROLE: Role;
+
+    /// What it may take away without being confirmed. Only a call that changes nothing has none. Its handler must reach
+    /// [`intent::before_change`] before it changes anything; the control state and the data plane do that by themselves.
+    const PURPOSE: Option<Purpose> = None;
 
     /// Whether a token with a scope can make any such request. [`Self::filter`] still applies to the answer.
     const IS_OPEN_TO_SCOPES: bool = false;
@@ -98,6 +106,15 @@ pub(crate) trait Call: Rpc + Sized {
         if let Some(volume) = (answer as &mut dyn Any).downcast_mut() {
             tenant.hide_others(volume);
         }
+    }
+
+    /// Authorizes, runs and audits it.
+    fn enter<'a>(
+        calls: &'a Calls,
+        name: &'static str,
+        request: Request<Self>,
+    ) -> BoxFuture<'a, Answer<Self::Response>> {
+        calls.run_audited(name, request)
     }
 
     /// Carries it out, on this node or by forwarding it.
@@ -248,8 +265,14 @@ impl Calls {
             let actor = actor_of(&mut request)?;
             let (required, act) = (request.get_ref().role(&actor), request.get_ref().audit());
             self.admit(&actor, required, act.as_deref(), name)?;
-            let answered = self.run(&actor, request).await;
-            self.audit_result(&actor, act, answered.as_ref().err());
+            // A node's own calls, and those of an older release, come without an intent and are not judged.
+            let given = Intent::of(&request).or((actor.way != CallSource::Member).then(Intent::default));
+            let running = self.run(&actor, request).boxed();
+            let answered = match given.filter(|_| C::PURPOSE.is_some() && intent::current().is_none()) {
+                Some(given) => given.carry_out(running).await,
+                None => running.await,
+            };
+            self.audit_result(&actor, act.filter(|_| !intent::is_dry_run()), answered.as_ref().err());
             answered
         })
     }
@@ -294,9 +317,7 @@ impl Calls {
             }
             warnings = request.get_ref().warnings(&state);
         }
-        let mut answer = C::run(&self.service, request).map_err(explain_connection_error).boxed().await?;
-        gemel_rpc::warnings::attach(&mut answer, warnings);
-        Ok(answer)
+        self.run_gated(request, scope, warnings).await
     }
 
     fn audit_result(&self, actor: &Actor, act: Option<String>, refusal: Option<&Status>) {
@@ -315,41 +336,8 @@ impl Calls {
     }
 }
 
-/// Recent refusals, counted per caller.
-#[derive(Debug, Default)]
-struct Refusals(BTreeMap<String, (Instant, u32)>);
-
-impl Refusals {
-    /// Counts a refusal. `None` if it is over the limit and must not be logged; otherwise whether it is the last one
-    /// that is logged.
-    fn count(&mut self, name: &str, now: Instant) -> Option<bool> {
-        self.0.retain(|_, (since, _)| now.duration_since(*since) < REFUSALS_TIME);
-        let (_, count) = self.0.entry(name.to_owned()).or_insert((now, 0));
-        *count = count.saturating_add(1);
-        (*count <= MAX_REFUSALS).then_some(*count == MAX_REFUSALS)
-    }
-}
-
-/// Truncates text from a refused call, which can be arbitrarily long.
-fn shortened(text: &str) -> String {
-    match text.char_indices().nth(MAX_REFUSED) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
-}
-
-/// Truncates the reason for a refusal. A truncated reason cannot be translated.
-fn shortened_message(reason: Message) -> Message {
-    if reason.chars().nth(MAX_REFUSED).is_some() { Message::plain(shortened(&reason)) } else { reason }
-}
-
 /// The origin of a call through the Unix socket.
 const THIS_MACHINE: &str = "this machine";
-/// Maximum number of refusals logged per caller within [`REFUSALS_TIME`].
-const MAX_REFUSALS: u32 = 10;
-const REFUSALS_TIME: Duration = Duration::from_secs(10 * 60);
-/// Maximum number of characters logged of a refused action, and of the reason.
-const MAX_REFUSED: usize = 300;
 
 fn source_name(source: CallSource) -> &'static str {
     match source {
@@ -421,6 +409,11 @@ macro_rules! calls {
             calls.into_iter().filter(|(_, act)| act.is_none()).map(|(name, _)| name).collect()
         }
 
+        #[cfg(test)]
+        fn declared_purposes() -> Vec<(&'static str, bool)> {
+            vec![$((stringify!($method), $Request::PURPOSE.is_some())),*]
+        }
+
         #[tonic::async_trait]
         impl Management for Calls {
             type StreamEventsStream = Pin<Box<dyn Stream<Item = Result<Event, Status>> + Send>>;
@@ -429,7 +422,7 @@ macro_rules! calls {
             type JoinSnapshotGroupStream = <ManagementService as Management>::JoinSnapshotGroupStream;
 
             $(async fn $method(&self, request: Request<$Request>) -> Answer<gemel_rpc::management::$Answer> {
-                self.run_audited(stringify!($method), request).await
+                Call::enter(self, stringify!($method), request).await
             })*
 
             async fn stream_events(
@@ -497,6 +490,22 @@ macro_rules! calls {
                 }
             }
 
+            /// Makes the call within a request as a dry run.
+            pub(crate) fn plan_encoded(&self, request: Request<PlanCallRequest>) -> BoxFuture<'_, Answer<Impact>> {
+                let wanted = Intent::of(&request).unwrap_or_default();
+                let (metadata, extensions, PlanCallRequest { call: name, request }) = request.into_parts();
+                let call = async move {
+                    match name.as_str() {
+                        $(stringify!($method) if $Request::PURPOSE.is_some() => {
+                            let request = Request::from_parts(metadata, extensions, intent::decode::<$Request>(&request)?);
+                            self.run_audited(stringify!($method), request).await.map(drop)
+                        })*
+                        _ => Err(error::status(Code::InvalidArgument, message!("call-unknown", name))),
+                    }
+                };
+                Box::pin(async move { plan_of(wanted.dry_run(call).await).map(Response::new) })
+            }
+
             /// Whether a call can be made by name.
             #[must_use]
             pub fn has(name: &str) -> bool {
@@ -542,37 +551,13 @@ mod tests {
     fn only_queries_are_left_out_of_the_audit_log() {
         let calls = calls_without_audit();
         assert!(calls.contains(&"list_volumes") && !calls.contains(&"get_backup"), "{calls:?}");
-        // With `catch_up`, a node only waits for the other. With `verify_part` and `check_source`, it has the other read.
-        // `join_cut` only times the other's recovery points.
-        let is_query = |name: &&str| {
-            name.starts_with("get_")
-                || name.starts_with("list_")
-                || ["catch_up", "check_source", "join_cut", "verify_part"].contains(name)
-        };
-        assert!(calls.iter().all(is_query), "{calls:?}");
+        assert!(calls.iter().all(|name| !intent::changes(name)), "{calls:?}");
     }
 
     #[test]
-    fn repeated_refusals_do_not_flood_the_log() {
-        let (mut refusals, start) = (Refusals::default(), Instant::now());
-        let noted = |refusals: &mut Refusals, name: &str, now| {
-            (0..10_000).filter_map(|_| refusals.count(name, now)).collect::<Vec<_>>()
-        };
-        let first = noted(&mut refusals, "mallory", start);
-        assert_eq!(first.len(), MAX_REFUSALS as usize);
-        assert!(!first[0] && first.last() == Some(&true), "{first:?}");
-        assert_eq!(refusals.count("anne", start), Some(false), "other callers are logged");
-        assert_eq!(refusals.count("mallory", start + REFUSALS_TIME), Some(false), "the limit expires");
-        assert_eq!(refusals.0.len(), 1, "idle callers are forgotten");
-    }
-
-    #[test]
-    fn refused_text_is_truncated() {
-        assert_eq!(shortened("volume delete data"), "volume delete data");
-        let long = shortened(&"é".repeat(60_000));
-        assert_eq!((long.chars().count(), long.ends_with('…')), (MAX_REFUSED + 1, true));
-        assert_eq!(shortened_message(message!("call-unknown", name = "x")).id(), "call-unknown");
-        let long = shortened_message(message!("call-unknown", name = "x".repeat(60_000)));
-        assert_eq!((long.id(), long.chars().count()), ("", MAX_REFUSED + 1));
+    fn every_changing_call_declares_its_purpose() {
+        declared_purposes()
+            .into_iter()
+            .for_each(|(name, is_declared)| assert_eq!(is_declared, intent::changes(name), "{name}"));
     }
 }

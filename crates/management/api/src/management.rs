@@ -12,6 +12,7 @@ mod events;
 mod forwarding;
 mod groups;
 mod hosts;
+mod impact;
 mod migrations;
 mod people;
 mod platforms;
@@ -57,10 +58,12 @@ use gemel_control::control::{
 use gemel_control::history::History;
 use gemel_control::opaque::Opaque;
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::impact::{Effect, Purpose};
 use gemel_node::event_log::EventLog;
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
 use gemel_peer::joining::service::JoinService;
 use gemel_rpc::error;
+use gemel_rpc::intent::before_change;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_server::Management;
 

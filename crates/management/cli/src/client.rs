@@ -49,14 +49,6 @@ pub async fn require_format(client: &mut Client, needed: Option<u32>) -> Result<
     }
 }
 
-/// Prints the warnings that came with a response.
-pub fn warned<T>(response: tonic::Response<T>) -> tonic::Response<T> {
-    for warning in gemel_rpc::warnings::of(&response) {
-        gemel_service::terminal::notice(&format!("warning: {warning}"));
-    }
-    response
-}
-
 /// Connects to the first of `endpoints` that accepts a connection.
 pub async fn connect(endpoints: &[String], identity: Option<&Path>) -> Result<Client, CliError> {
     let (mut failures, mut is_distrusted) = (Vec::new(), false);

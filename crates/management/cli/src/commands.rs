@@ -17,23 +17,35 @@ use super::error::{CliError, Context, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
 use super::{
-    RunSetup, access, alert, bench, cluster, demo, drill, event, expand, host, initiator, locate, manual,
-    policy, prompt, remote, replication, show, snapshot, top, upgrade, user, volume,
+    RunSetup, access, alert, bench, cluster, demo, drill, event, expand, host, impact, initiator, locate,
+    manual, policy, prompt, remote, replication, show, snapshot, top, upgrade, user, volume,
 };
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::{
-    ChangeSettingsRequest, ChangeSpareRequest, ControlScrubRequest, CreateAdministratorRequest,
+    Attention, ChangeSettingsRequest, ChangeSpareRequest, ControlScrubRequest, CreateAdministratorRequest,
     CreateJoinTokenRequest, FailDiskRequest, ForcePrimaryRequest, GetBackupRequest, GetClusterRequest,
-    GetPoolRequest, GetStatusRequest, Health, ListAlertsRequest, ListDisksRequest, RemoveAlertRequest,
-    RemoveMemberRequest, ReplaceDiskRequest, ReplaceMemberRequest, RevokeAdministratorRequest,
-    SetAlertRequest, SetMaintenanceRequest, SetRebuildPriorityRequest, SetRoomRequest,
-    ShutdownClusterRequest, ShutdownNodeRequest, TestAlertsRequest,
+    GetPoolRequest, GetStatusRequest, Health, ListAlertsRequest, ListDisksRequest, ListNoticesRequest,
+    RemoveAlertRequest, RemoveMemberRequest, ReplaceDiskRequest, ReplaceMemberRequest,
+    RevokeAdministratorRequest, SetAlertRequest, SetMaintenanceRequest, SetRebuildPriorityRequest,
+    SetRoomRequest, ShutdownClusterRequest, ShutdownNodeRequest, Status, TestAlertsRequest,
 };
 use gemel_service::{small_file, terminal};
 
 /// Runs a command. Returns the exit code, unless the command failed with an error.
 pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> {
+    if arguments.dry_run && !impact::has_dry_run(&arguments.noun) {
+        return Err(CliError::usage("this command has no dry run: nothing was done"));
+    }
     let output = Output { json: arguments.json };
+    impact::run(
+        (arguments.dry_run, arguments.accept_loss),
+        output,
+        Box::pin(dispatch(arguments, output, setup)),
+    )
+    .await
+}
+
+async fn dispatch(arguments: Arguments, output: Output, setup: RunSetup) -> Result<u8, CliError> {
     let endpoints = Endpoints { addresses: &arguments.cluster, identity: arguments.identity.as_deref() };
     let client = || endpoints.connect();
     match arguments.noun {
@@ -53,7 +65,12 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
             output.one(&support::run(client().await, file).await?, support::Created::text)?
         }
         Noun::Check(wanted) => return crate::check::run(&wanted, output).await,
-        Noun::Status => return status(&mut client().await?, output).await,
+        Noun::Status { failures } if failures.is_empty() => {
+            return status(&mut client().await?, output).await;
+        }
+        Noun::Status { failures } => {
+            return impact::of_failures(&mut client().await?, output, failures).await;
+        }
         Noun::Cluster(verb) => run_cluster(endpoints, output, verb).await?,
         Noun::Node(verb) => run_node(&mut client().await?, output, verb).await?,
         Noun::Force(verb) => run_force(&mut client().await?, output, verb).await?,
@@ -79,8 +96,17 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
 }
 
 async fn status(client: &mut Client, output: Output) -> Result<u8, CliError> {
+    #[derive(Serialize)]
+    struct Page<'a> {
+        #[serde(flatten)]
+        status: &'a Status,
+        notices: Vec<Attention>,
+    }
     let status = client.get_status(GetStatusRequest {}).await?.into_inner();
-    output.one(&status, show::status)?;
+    // An older release has no such call.
+    let notices = client.list_notices(ListNoticesRequest {}).await.map(|own| own.into_inner().notices);
+    let page = Page { status: &status, notices: notices.unwrap_or_default() };
+    output.one(&page, |page| show::status(page.status) + &crate::health::notices(&page.notices))?;
     Ok(match status.health() {
         Health::Ok => 0,
         Health::Degraded => 1,

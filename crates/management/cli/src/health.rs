@@ -1,11 +1,11 @@
 //! What the active alerts mean for redundancy, and for stopping a member on purpose.
 
+use gemel_model::attention::{Kind, Risk};
 use gemel_rpc::management::{Attention, Health, PoolState, Severity, Status, VolumeState};
 
 /// The health, with its meaning.
 pub fn headline(status: &Status) -> &'static str {
-    let is_reduced =
-        !is_whole(status) || problems(status).any(|alert| REDUCE_REDUNDANCY.contains(&alert.kind.as_str()));
+    let is_reduced = !is_whole(status) || problems(status).any(|alert| risk(alert) == Risk::Redundancy);
     match status.health() {
         Health::Ok => "ok",
         Health::Degraded if is_reduced => "degraded: data is available, but redundancy is reduced",
@@ -17,12 +17,7 @@ pub fn headline(status: &Status) -> &'static str {
 /// The first alert that speaks against stopping a member, unless its kind is `ignored`. An unknown kind does.
 pub fn obstacle<'a>(status: &'a Status, ignored: &[String]) -> Option<&'a Attention> {
     let is_harmless = |alert: &Attention| match alert.kind.as_str() {
-        "volume-quota"
-        | "certificate-expires"
-        | "token-expires"
-        | "policy-failed"
-        | "replication-behind"
-        | "ups-silent" => true,
+        _ if risk(alert) == Risk::None => true,
         // A resync needs space.
         "pool-filling" => alert.severity() == Severity::Warning,
         // To take over, a node needs the floating addresses, and the key for CHAP secrets.
@@ -51,17 +46,15 @@ fn problems(status: &Status) -> impl Iterator<Item = &Attention> {
     status.attention.iter().filter(|alert| alert.severity() != Severity::Info)
 }
 
-/// The alerts about a missing copy, vote or path, other than those that the states of volumes and pools show.
-const REDUCE_REDUNDANCY: [&str; 8] = [
-    "not-redundant",
-    "member-unreachable",
-    "link-lost",
-    "no-majority",
-    "no-vote",
-    "vote-lost",
-    "single-path",
-    "data-service-silent",
-];
+fn risk(alert: &Attention) -> Risk {
+    Kind::named(&alert.kind).map_or(Risk::Other, Kind::risk)
+}
+
+/// The end of the status page.
+pub fn notices(notices: &[Attention]) -> String {
+    let lines = notices.iter().map(|notice| format!("  {}\n    -> {}\n", notice.message, notice.action));
+    if notices.is_empty() { String::new() } else { format!("\nNotices\n{}", String::from_iter(lines)) }
+}
 
 #[cfg(test)]
 mod tests {

@@ -25,6 +25,7 @@ mod group_members;
 mod health;
 mod host;
 mod image;
+mod impact;
 mod initiator;
 mod local_socket;
 mod locate;

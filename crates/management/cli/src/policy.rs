@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::client::{Client, require_format, warned};
+use super::client::{Client, require_format};
 use super::commands::Output;
 use super::error::CliError;
 use super::host;
@@ -127,7 +127,7 @@ pub async fn run(client: &mut Client, output: Output, verb: PolicyVerb) -> Resul
             return output.done("removed", &name);
         }
     };
-    output.row(&warned(policy).into_inner(), policies)
+    output.row(&policy.into_inner(), policies)
 }
 
 impl Rules {

@@ -2,10 +2,14 @@
 #![allow(clippy::print_stderr)] // the questions are escaped here
 
 use super::error::{CliError, Context};
+use gemel_rpc::intent::is_dry_run;
 use gemel_service::{small_file, terminal};
 
 /// Asks a question that must be answered with yes.
 pub fn confirm(question: &str) -> Result<(), CliError> {
+    if is_dry_run() {
+        return Ok(());
+    }
     eprint!("{} [y/N] ", terminal::page(question, &()));
     match read_line()?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
@@ -32,6 +36,7 @@ pub fn confirm_typed(
 ) -> Result<(), CliError> {
     let given = match given {
         Some(given) => given,
+        None if is_dry_run() => return Ok(()),
         None => {
             eprintln!("{}\nType the {what} to continue:", terminal::page(&warning(), &()));
             read_line()?

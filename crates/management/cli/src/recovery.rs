@@ -20,8 +20,8 @@ use gemel_service::terminal;
 
 #[derive(Debug, Args)]
 pub struct PromoteOptions {
-    /// With --label: only show each machine's disks, the age of their data, and what is missing.
-    #[arg(long, conflicts_with = "volume")]
+    /// Change nothing. With --label: show each machine's disks, the age of their data, and what is missing.
+    #[arg(long)]
     dry_run: bool,
     /// With --label: promote what is there, although disks are missing.
     #[arg(long, conflicts_with = "volume")]

@@ -106,7 +106,7 @@ pub async fn run(client: &mut Client, output: Output, verb: RemoteVerb) -> Resul
             output.row(client.set_remote(request).await?.get_ref(), remotes)
         }
         RemoteVerb::Remove { name } => {
-            super::client::warned(client.remove_remote(RemoveRemoteRequest { name: name.clone() }).await?);
+            client.remove_remote(RemoveRemoteRequest { name: name.clone() }).await?;
             output.done("removed", &name)
         }
     }

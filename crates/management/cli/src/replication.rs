@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use tonic::Response;
 
-use super::client::{Client, warned};
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::image::progress::Progress;
@@ -193,7 +193,7 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
         ReplicationVerb::Pause { volume } => client.set_replication(pause(volume, true)).await?,
         ReplicationVerb::Resume { volume } => client.set_replication(pause(volume, false)).await?,
         ReplicationVerb::Remove { volume } => {
-            warned(client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?);
+            client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?;
             return output.done_with_text("removed", &volume, &format!("{volume} is no longer replicated"));
         }
         ReplicationVerb::Prune(options) => return recovery::prune(client, output, options).await,
@@ -227,7 +227,7 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
             client.accept_replication(AcceptReplicationRequest { volume, remote }).await?
         }
     };
-    output.list(&warned(listed).get_ref().replications, replications)
+    output.list(&listed.get_ref().replications, replications)
 }
 
 pub(super) type Listed = Response<ListReplicationsResponse>;

@@ -33,8 +33,8 @@ pub struct RollbackArguments {
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<SystemTime>,
     /// Repeat the volume name to confirm. For a group: the label, the names with commas, or the number of volumes.
-    #[arg(long, value_name = "VOLUME")]
-    confirm: String,
+    #[arg(long, value_name = "VOLUME", required_unless_present = "dry_run")]
+    confirm: Option<String>,
     /// Roll back even if hosts are logged in (may corrupt their file systems).
     #[arg(long)]
     force: bool,
@@ -166,10 +166,11 @@ pub(super) async fn roll_back(
         && label.is_empty()
         && !abandon
     {
-        if confirm != *volume {
+        if confirm.is_some_and(|confirm| confirm != *volume) {
             return Err(CliError::Usage(format!("--confirm must be {volume}: nothing was done")));
         }
-        let request = RollBackSnapshotRequest { volume: confirm, name: snapshot, force, at_ms, discard };
+        let request =
+            RollBackSnapshotRequest { volume: volume.clone(), name: snapshot, force, at_ms, discard };
         return roll_back_one(client, output, request).await;
     }
     let volumes =
@@ -178,7 +179,8 @@ pub(super) async fn roll_back(
         Vec::from_iter(typed.into_iter().chain(label.iter().map(|(key, value)| format!("{key}={value}"))));
     let (selection, count, names) =
         (selection.join(",").replace("label:", ""), volumes.len().to_string(), volumes.join(","));
-    if ![&selection, &count, &names].contains(&&confirm.replace("label:", "")) {
+    if confirm.is_some_and(|confirm| ![&selection, &count, &names].contains(&&confirm.replace("label:", "")))
+    {
         return Err(CliError::Usage(format!(
             "--confirm must be {selection}, or {count} for the volumes {names}: nothing was done"
         )));

@@ -3,6 +3,7 @@
 use super::client::Client;
 use super::error::CliError;
 use super::{host, volume};
+use gemel_rpc::intent;
 use gemel_rpc::management::ListVolumesRequest;
 use gemel_service::terminal;
 
@@ -43,9 +44,13 @@ pub async fn each(
     names: Vec<String>,
     mut act: impl AsyncFnMut(String) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let (count, mut refused) = (names.len(), 0);
+    let (count, mut refused, mut is_planned) = (names.len(), 0, false);
     for name in names {
-        match act(name.clone()).await {
+        let Some(outcome) = intent::step(act(name.clone())).await else {
+            is_planned = true;
+            continue;
+        };
+        match outcome {
             Err(CliError::Refused(reason)) if count > 1 => {
                 terminal::notice(&format!("{name}: {}", gemel_message::Message::plain(reason)));
                 refused += 1;
@@ -54,8 +59,11 @@ pub async fn each(
         }
     }
     if refused > 0 {
-        Err(CliError::Refused(format!("refused for {refused} of {count} volumes")))
-    } else {
-        Ok(())
+        return Err(CliError::Refused(format!("refused for {refused} of {count} volumes")));
     }
+    if is_planned {
+        // What follows would take the changes for granted.
+        intent::before_change().await;
+    }
+    Ok(())
 }

@@ -57,9 +57,6 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         VolumeVerb::Set { names, mirror: Some(setting), plan, .. } => {
             return set_mirror(client, output, &names, setting.eq_ignore_ascii_case("on"), plan).await;
         }
-        VolumeVerb::Set { plan, .. } if plan.dry_run => {
-            return Err(CliError::usage("--dry-run needs --mirror"));
-        }
         VolumeVerb::Set {
             names,
             mirror: None,
@@ -226,10 +223,7 @@ pub async fn for_each(
     let names = selection::names(client, typed, deleted).await?;
     let text =
         if names.len() == 1 { show::volume } else { |volume: &Volume| format!("{}: done\n", volume.name) };
-    selection::each(names, async |name| {
-        output.one(super::client::warned(act(client, name).await?).get_ref(), text)
-    })
-    .await
+    selection::each(names, async |name| output.one(act(client, name).await?.get_ref(), text)).await
 }
 
 /// Moves the volumes one by one, so that the progress shows.

@@ -16,10 +16,13 @@ use gemel_api::calls::Calls;
 use gemel_api::calls::JsonAnswer;
 use gemel_control::accounts::{Notice, RefusedForm, Session};
 use gemel_message::{Message, ToMessage, message};
+use gemel_rpc::intent::Intent;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{GetVolumeRequest, TestAlertsRequest};
 use gemel_rpc::schema::{self, Call, ReadError};
 
+/// The field with which a plan accepts its losses.
+pub const ACCEPT_LOSS: &str = "accept_loss";
 /// The number of results that the notice of a bulk action lists.
 const LISTED_RESULTS: usize = 8;
 /// The last parts of the names of fields that are never kept.
@@ -115,8 +118,7 @@ impl Submission {
     pub fn refuse(&self, refusal: &Refusal) -> Response {
         let typed: Vec<_> = self.fields.request().collect();
         let field = refusal.field.as_deref().or_else(|| field_at_fault(&refusal.message, &typed));
-        let is_kept = |name: &str| !SECRETS.contains(&name.rsplit('.').next().unwrap_or(name));
-        let values = typed.iter().filter(|(name, _)| is_kept(name));
+        let values = typed.iter().filter(|(name, _)| !is_secret(name));
         let form = RefusedForm {
             id: self.fields.get(FORM_ID).to_owned(),
             field: field.unwrap_or_default().to_owned(),
@@ -128,9 +130,14 @@ impl Submission {
     }
 
     async fn run_one(&self, call: &Call) -> Result<Response, Refusal> {
-        let mut request = self.read(call)?;
-        if let Some(name) =
-            confirmation::missing(&self.console, call.name, &request, self.fields.get("confirm")).await
+        let (request, accepts_loss) = (self.request(call).await?, self.fields.get(ACCEPT_LOSS) == "on");
+        if let Some(name) = confirmation::missing(
+            &self.console,
+            (call.name, accepts_loss),
+            &request,
+            self.fields.get("confirm"),
+        )
+        .await
         {
             return Err(Refusal::at("confirm", message!("console-confirmation-required", name)));
         }
@@ -139,11 +146,9 @@ impl Submission {
             let (is_delivered, results) = self.test_alerts().await?;
             return Ok(self.finish(is_delivered, results, page));
         }
-        if call.name == "set_volume" && self.fields.all("description").next().is_some() {
-            self.complete_description(&mut request).await?;
-        }
         let request = Value::Object(request);
-        let answer = self.call(call.name, request.clone()).await?;
+        let answer =
+            Intent { accepts_loss, warn: None }.carry_out(self.call(call.name, request.clone())).await?;
         let notice = success::notice(call.name, &request, &answer, self.language);
         let page = success::page(call.name, &request, &answer.value).unwrap_or_else(|| page.to_owned());
         Ok(self.finish(true, notice, &page))
@@ -163,7 +168,10 @@ impl Submission {
         let names: Vec<_> = schema::list(self.fields.get(EACH)).collect();
         if self.fields.get("confirm").trim() != names.len().to_string() {
             for name in &names {
-                if confirmation::missing(&self.console, call.name, &request_for(name), "").await.is_some() {
+                if confirmation::missing(&self.console, (call.name, false), &request_for(name), "")
+                    .await
+                    .is_some()
+                {
                     return Err(Refusal::at(
                         "confirm",
                         message!("console-confirmation-required", name = names.len()),
@@ -196,10 +204,21 @@ impl Submission {
         Ok(self.finish(failed.is_empty(), notice, back(self.fields.get("back"), true)))
     }
 
+    /// The request that the form stands for.
+    pub async fn request(&self, call: &Call) -> Result<Map<String, Value>, Refusal> {
+        let mut request = self.read(call)?;
+        if call.name == "set_volume" && self.fields.all("description").next().is_some() {
+            self.complete_description(&mut request).await?;
+        }
+        Ok(request)
+    }
+
     pub(crate) fn read(&self, call: &Call) -> Result<Map<String, Value>, ReadError> {
-        let fields = self.fields.request().map(|(name, value)| match value.trim().strip_prefix('+') {
-            Some(growth) if call.name == "resize_volume" && name == "size_bytes" => ("add_bytes", growth),
-            _ => (name, value),
+        let fields = self.fields.request().filter(|(name, _)| *name != ACCEPT_LOSS).map(|(name, value)| {
+            match value.trim().strip_prefix('+') {
+                Some(growth) if call.name == "resize_volume" && name == "size_bytes" => ("add_bytes", growth),
+                _ => (name, value),
+            }
         });
         schema::read(call.request, fields)
     }
@@ -236,6 +255,11 @@ impl Submission {
     }
 }
 
+/// Whether a field's value must not be kept, or written into a page.
+pub fn is_secret(name: &str) -> bool {
+    SECRETS.contains(&name.rsplit('.').next().unwrap_or(name))
+}
+
 /// The field that an error of the management service is about: the one whose value it quotes, or else the one whose
 /// name occurs in its identifier (`size_bytes` for `volume-size-too-small`). A form's visible fields come last.
 fn field_at_fault<'a>(error: &Message, fields: &[(&'a str, &str)]) -> Option<&'a str> {
@@ -255,7 +279,7 @@ fn field_at_fault<'a>(error: &Message, fields: &[(&'a str, &str)]) -> Option<&'a
 }
 
 /// The page to return to, always within this console. `PAGE#OTHER` means `OTHER` on success, for when `PAGE` is deleted.
-fn back(wanted: &str, is_done: bool) -> &str {
+pub fn back(wanted: &str, is_done: bool) -> &str {
     let (page, after) = wanted.split_once('#').unwrap_or((wanted, ""));
     own_page(if is_done && after.starts_with('/') { after } else { page })
 }

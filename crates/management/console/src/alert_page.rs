@@ -70,7 +70,7 @@ pub fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Markup
 }
 
 /// Marks what a text has in backticks as code.
-fn with_code(text: &Markup) -> Markup {
+pub fn with_code(text: &Markup) -> Markup {
     html! {
         @for (index, part) in text.0.split('`').enumerate() {
             @if index % 2 == 1 { code { (PreEscaped(part)) } } @else { (PreEscaped(part)) }

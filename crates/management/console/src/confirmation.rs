@@ -8,10 +8,10 @@ use super::snapshot_part::snapshots_of;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{GetVolumeRequest, ListNamedHostsRequest, NamedHost, Snapshot};
 
-/// The name that had to be typed to confirm this call, if it was not.
+/// The name that had to be typed to confirm this call, if it was not. Accepting a loss always takes one.
 pub async fn missing(
     console: &Console,
-    call: &str,
+    (call, accepts_loss): (&str, bool),
     request: &Map<String, Value>,
     typed: &str,
 ) -> Option<String> {
@@ -20,7 +20,9 @@ pub async fn missing(
         return Some(count).filter(|count| count != typed.trim());
     }
     let is_loss = is_loss(console, call, request).await;
-    unconfirmed(call, request, &cluster(console), is_loss, typed).map(str::to_owned)
+    let cluster = cluster(console);
+    let name = unconfirmed(call, request, &cluster, is_loss, "").or(accepts_loss.then_some(&cluster))?;
+    (name.is_empty() || typed.trim() != name).then(|| name.to_owned())
 }
 
 fn cluster(console: &Console) -> String {

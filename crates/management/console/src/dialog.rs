@@ -7,9 +7,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use maud::{Markup, PreEscaped, Render, html};
 
+use super::actions::is_secret;
 use super::html::hidden;
 use super::layout::Page;
-use super::visitor::{FORM_ID, FORM_KEY};
+use super::visitor::{EACH, FORM_ID, FORM_KEY};
 use gemel_cluster::state::user::Role;
 
 /// A form that runs a management call. It renders as nothing if the user's role does not allow the call.
@@ -25,7 +26,7 @@ pub struct Dialog<'a> {
     presentation: Presentation,
     subject: String,
     back: String,
-    hidden: Vec<(&'static str, String)>,
+    hidden: Vec<(String, String)>,
     notes: Vec<Markup>,
     fields: Vec<Field>,
 }
@@ -133,14 +134,19 @@ impl Dialog<'_> {
         Self { back: format!("{refused}#{done}"), ..self }
     }
 
+    /// Returns to where an earlier form would have.
+    pub fn returning(self, back: &str) -> Self {
+        Self { back: back.to_owned(), ..self }
+    }
+
     /// The page to show after success, instead of this one.
     pub fn then(self, done: &str) -> Self {
         let here = self.page.link(&[]);
         self.back(&here, done)
     }
 
-    pub fn hidden(mut self, name: &'static str, value: impl ToString) -> Self {
-        self.hidden.push((name, value.to_string()));
+    pub fn hidden(mut self, name: &str, value: impl ToString) -> Self {
+        self.hidden.push((name.to_owned(), value.to_string()));
         self
     }
 
@@ -170,6 +176,15 @@ impl Dialog<'_> {
     pub fn danger(self, name: &str, warning: &'static str) -> Self {
         let text = self.page.label(warning);
         self.warning(text).field(Field::confirmation("console-type-to-confirm", name))
+    }
+
+    /// Where the form is sent for a dry run. A plan repeats the form, so none is offered for secrets or for several volumes.
+    fn plan_path(&self) -> Option<String> {
+        let call = self.action.strip_prefix("/act/").filter(|call| gemel_rpc::intent::changes(call))?;
+        let mut names =
+            self.fields.iter().map(|field| field.name).chain(self.hidden.iter().map(|(name, _)| &**name));
+        (!names.any(|name| is_secret(name) || name == EACH))
+            .then(|| super::plan_page::path(call, self.opener))
     }
 
     /// The same for the same dialog on every rendering of a page.
@@ -211,6 +226,9 @@ impl Render for Dialog<'_> {
                 div.buttons {
                     // The first button is the one that Enter presses.
                     button class=[style.or(self.style)] { (page.label(self.submit)) }
+                    @if let Some(path) = self.plan_path().filter(|_| is_dialog) {
+                        button formaction=(path) formnovalidate { (page.label("console-show-plan")) }
+                    }
                     @if is_dialog { button formmethod="dialog" formnovalidate { (page.label("console-cancel")) } }
                 }
             }
@@ -290,7 +308,10 @@ impl Field {
     }
 
     fn render(&self, page: &Page, form: &str, typed: Option<&str>, is_invalid: bool) -> Markup {
-        let (name, label, required) = (self.name, page.label(self.label), self.is_required);
+        let (name, required) = (self.name, self.is_required);
+        let is_optional =
+            !required && !matches!(self.kind, Kind::Check | Kind::Choice(_) | Kind::Confirmation(_));
+        let label = html! { span { (page.label(self.label)) @if is_optional { " " small { (page.label("console-optional")) } } } };
         let value = typed.unwrap_or(&self.value);
         let invalid = is_invalid.then_some("true");
         let error = is_invalid.then(|| format!("{form}-error"));

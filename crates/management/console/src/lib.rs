@@ -110,6 +110,7 @@ pub fn router(console: Console) -> Router {
         .route("/disks", get(disk_page::disks))
         .route("/disks/expand", get(expansion_page::leave).post(expansion_page::preview))
         .route("/plan/{call}", get(plan_page::leave).post(plan_page::preview))
+        .route("/if", get(plan_page::failure))
         .route("/nodes", get(node_page::nodes))
         .route("/policies", get(policy_page::policies))
         .route("/download/{what}", post(downloads::download))

@@ -19,6 +19,11 @@ impl Language {
         label.unwrap_or(id)
     }
 
+    /// The same for an identifier that a request has supplied.
+    pub(crate) fn known_label(self, id: &str) -> Option<&'static str> {
+        self.catalog().label(id)
+    }
+
     /// The label of a protocol value, such as `in-sync`.
     pub(crate) fn protocol_label(self, word: &str) -> Option<&'static str> {
         self.catalog().label(&format!("console-word-{word}"))
@@ -78,6 +83,7 @@ static FRENCH: Catalog = Catalog::new(
         include_str!("../../../../locales/fr/rpc.ftl"),
         include_str!("../../../../locales/fr/peer.ftl"),
         include_str!("../../../../locales/fr/mirror-stream.ftl"),
+        include_str!("../../../../locales/fr/model.ftl"),
         include_str!("../../../../locales/fr/node.ftl"),
         include_str!("../../../../locales/fr/data-plane.ftl"),
         include_str!("../../../../locales/fr/control.ftl"),

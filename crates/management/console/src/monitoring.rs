@@ -38,8 +38,9 @@ pub async fn metrics(
         Ok(report) => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
             let monitor = &console.control.monitor;
-            let status = monitor.status_by(&report);
-            let own = monitor.own_measurements(&status, &console.control.config).await;
+            let mut status = monitor.status_by(&report);
+            status.attention.extend(monitor.notices());
+            let own = monitor.own_measurements(&status).await;
             let checks = grade(&status, [own, monitor.cluster_measurements(&status)].concat(), None);
             let page = if is_compact { metrics::compact_page } else { metrics::page };
             ([(header::CONTENT_TYPE, kind)], page(&report, &status) + &metrics::checks(&checks))

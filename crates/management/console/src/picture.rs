@@ -42,10 +42,11 @@ pub fn draw(status: &Status, words: &Words) -> String {
             );
         }
         let class = outline(is_up);
+        shapes += &link("witness", words);
         let _ = write!(
             shapes,
             "<rect class=\"box {class}\" x=\"{}\" y=\"10\" width=\"120\" height=\"40\" rx=\"8\"/>\
-             <text x=\"{}\" y=\"35\" text-anchor=\"middle\">{} {}</text>",
+             <text x=\"{}\" y=\"35\" text-anchor=\"middle\">{} {}</text></a>",
             WIDTH / 2 - 60,
             WIDTH / 2,
             words.witness,
@@ -71,7 +72,11 @@ pub fn draw(status: &Status, words: &Words) -> String {
         };
         let y = TOP + height / 2;
         let (from, to) = (center(0, 2) + NODE / 2, center(1, 2) - NODE / 2);
+        shapes += &link("link", words);
         let _ = write!(shapes, "<line class=\"{class}\" x1=\"{from}\" y1=\"{y}\" x2=\"{to}\" y2=\"{y}\"/>");
+        // A line is too thin to click.
+        let _ =
+            write!(shapes, "<path d=\"M{from} {y}H{to}\" stroke=\"transparent\" stroke-width=\"24\"/></a>");
     }
     for (index, node) in nodes.iter().enumerate() {
         let pool = status.pools.iter().find(|pool| pool.node == node.name);
@@ -85,10 +90,11 @@ pub fn draw(status: &Status, words: &Words) -> String {
         let left = center(index, nodes.len()) - NODE / 2;
         let served = status.volumes.iter().filter(|volume| volume.primary == node.name).count();
         let name = escape(&node.name);
+        shapes += &link(&format!("node:{}", node.name), words);
         let _ = write!(
             shapes,
             "<rect class=\"box {class}\" x=\"{left}\" y=\"{TOP}\" width=\"{NODE}\" height=\"{height}\" rx=\"10\"/>\
-             <text x=\"{}\" y=\"{}\">{} {name} {}</text><text x=\"{}\" y=\"{}\">{}: {served}</text>",
+             <text x=\"{}\" y=\"{}\">{} {name} {}</text><text x=\"{}\" y=\"{}\">{}: {served}</text></a>",
             left + 12,
             TOP + 24,
             words.node,
@@ -109,10 +115,15 @@ pub fn draw(status: &Status, words: &Words) -> String {
             let x = left + 12 + DISK[1] * (place % DISKS_PER_ROW) as u32;
             let y = TOP + 56 + DISK[1] * (place / DISKS_PER_ROW) as u32;
             let title = escape(&format!("{} {}", disk.path, words.state_of::<DiskState>(disk.state)));
+            // A spare's failure changes nothing.
+            let (open, close) = match disk.slot {
+                Some(slot) => (link(&format!("disk:{}:{slot}", node.name), words), "</a>"),
+                None => (String::new(), ""),
+            };
             let _ = write!(
                 shapes,
-                "<rect class=\"box disk {class}\" x=\"{x}\" y=\"{y}\" width=\"{0}\" height=\"{0}\" rx=\"3\">\
-                 <title>{title}</title></rect>",
+                "{open}<rect class=\"box disk {class}\" x=\"{x}\" y=\"{y}\" width=\"{0}\" height=\"{0}\" rx=\"3\">\
+                 <title>{title}</title></rect>{close}",
                 DISK[0]
             );
         }
@@ -125,10 +136,18 @@ pub fn draw(status: &Status, words: &Words) -> String {
         ));
     }
     format!(
-        "<svg class=\"picture\" role=\"img\" aria-label=\"{}\" viewBox=\"0 0 {WIDTH} {}\">{shapes}</svg>",
+        "<svg class=\"picture\" role=\"group\" aria-label=\"{}\" viewBox=\"0 0 {WIDTH} {}\">{shapes}</svg>",
         described.join(", "),
         TOP + height + 26
     )
+}
+
+/// Opens a link to what the failure of a part would do.
+fn link(part: &str, words: &Words) -> String {
+    let title =
+        escape(&words.language.translate(&gemel_message::message!("console-if-failed", parts = part)));
+    let part = String::from_iter(form_urlencoded::byte_serialize(part.as_bytes()));
+    format!("<a href=\"/if?part={part}\" aria-label=\"{title}\">")
 }
 
 /// Escapes text for HTML content or for an attribute value.

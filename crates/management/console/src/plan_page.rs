@@ -1,75 +1,51 @@
-//! Calls in two steps: a dialog that asks for the plan, and a page that shows the plan for confirmation.
+//! The page of a plan: what a call would do, and what a failure would.
 //!
-//! The first step is always a dry run. The confirmation is an ordinary form, which [`super::actions`] submits.
+//! A plan is always a dry run. Its confirmation is an ordinary form, which [`super::actions`] submits. The more a call would lose,
+//! the more the form asks.
 
 use axum::body::Bytes;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tonic::Request;
 
-use super::actions::{Refusal, Submission};
+use super::actions::{self, ACCEPT_LOSS, Refusal, Submission};
+use super::alert_page::with_code;
+use super::confirmation;
 use super::dialog::{Dialog, Field};
-use super::layout::{Content, Page};
+use super::layout::{Content, Page, Unavailable};
 use super::visitor::SignedInUser;
 use super::widgets::card;
-use gemel_message::Message;
-use gemel_rpc::management::Plan;
+use gemel_api::calls::{Calls, plan_of};
+use gemel_message::message;
+use gemel_model::impact::Verdict;
+use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::{GetImpactRequest, Impact};
 use gemel_rpc::schema::{self, Call};
 
-/// Each call, with the page that it returns to, and the fields that its confirmation repeats.
-const CALLS: &[(&str, &str, &[&str])] = &[
-    (
-        "migrate_volume",
-        "/volumes",
-        &["name", "source", "chap_user", "limit_bytes_per_second", "local", "force"],
-    ),
-    ("set_mirror", "/volumes", &["name", "mirrored"]),
-    ("shrink_pool", "/disks", &["node", "disks"]),
-    ("rotate_ca", "/nodes", &["force"]),
-    ("form_pair", "/nodes", &["addresses", "peer", "witness"]),
-];
-
-/// The first step.
+/// A dialog whose call is always planned first.
 pub fn dialog<'a>(page: &'a Page, call: &str, title: &'static str) -> Dialog<'a> {
-    page.dialog("", title, "console-show-plan").posting_to(&format!("/plan/{call}"))
+    page.dialog("", title, "console-show-plan").posting_to(&path(call, title))
+}
+
+/// Where a form is sent for its plan. `title` identifies the label of the act.
+pub fn path(call: &str, title: &str) -> String {
+    format!("/plan/{call}?title={title}")
 }
 
 /// `POST /plan/CALL`
 pub async fn preview(page: Page, Path(name): Path<String>, body: Bytes) -> Response {
-    let Some((call, (_, back, fields))) =
-        schema::call(&name).zip(CALLS.iter().find(|(own, ..)| *own == name))
-    else {
+    let Some(call) = schema::call(&name).filter(|_| Calls::has(&name) && intent::changes(&name)) else {
         return StatusCode::NOT_FOUND.into_response();
     };
     let user = SignedInUser { session: page.session.clone(), language: page.language };
-    let form = match Submission::new(&page.console, user, &body) {
-        Ok(form) => form,
-        Err(expired) => return *expired,
-    };
-    let plan = match dry_run(&form, call).await {
-        Ok(plan) => plan,
-        Err(refusal) => return form.refuse(&refusal),
-    };
-    let confirmation = page.dialog(&name, "console-plan", "console-start-plan").inline().back(back, back);
-    let confirmation =
-        fields.iter().fold(confirmation, |own, field| own.hidden(field, form.fields.get(field)));
-    // A secret is never written into a page.
-    let has_secret = !form.fields.get("chap_secret").is_empty();
-    let confirmation =
-        confirmation.fields(has_secret.then(|| Field::secret("chap_secret", "console-source-secret", "off")));
-    let (title, body) = (page.label("console-plan"), html! { (lines(&page, &plan)) (confirmation) });
-    let actions = html! { a.button href=(back) { (page.label("console-cancel")) } };
-    page.respond(Content {
-        title,
-        actions,
-        main: card(page.label("console-nothing-changed-yet"), "", body),
-        ..Content::default()
-    })
+    match Submission::new(&page.console, user, &body) {
+        Ok(form) => show(&page, &form, call).await.unwrap_or_else(|refusal| form.refuse(&refusal)),
+        Err(expired) => *expired,
+    }
 }
 
 /// `GET /plan/CALL`, as after a change of language. There is no plan without a submitted form.
@@ -77,28 +53,59 @@ pub async fn leave(_: SignedInUser) -> Redirect {
     Redirect::to("/")
 }
 
-async fn dry_run(form: &Submission, call: &Call) -> Result<Plan, Refusal> {
-    let calls = &*form.console.calls;
-    let answer = match call.name {
-        "migrate_volume" => calls.migrate_volume(request(form, call)?).await,
-        "rotate_ca" => calls.rotate_ca(request(form, call)?).await,
-        "form_pair" => calls.form_pair(request(form, call)?).await,
-        "shrink_pool" => calls.shrink_pool(request(form, call)?).await,
-        _ => calls.set_mirror(request(form, call)?).await,
-    };
-    Ok(answer?.into_inner())
+/// `GET /if?part=PART`
+pub async fn failure(page: Page) -> Result<Response, Unavailable> {
+    let request = GetImpactRequest { failures: page.query.all("part").map(str::to_owned).collect() };
+    let impact = page.require(page.service().get_impact(Request::new(request)).await)?;
+    let title = page.language.translate(&message!("console-if-failed", parts = impact.act));
+    let actions = html! { a.button href="/" { (page.label("console-status")) } };
+    let main = card(page.label("console-nothing-changed-yet"), "", consequences(&page, &impact));
+    Ok(page.respond(Content { title: &title, actions, main, ..Content::default() }))
 }
 
-fn request<T: DeserializeOwned>(form: &Submission, call: &Call) -> Result<Request<T>, Refusal> {
-    let mut fields = form.read(call)?;
-    fields.insert("dry_run".to_owned(), true.into());
-    let message = serde_json::from_value(Value::Object(fields))
-        .map_err(|error| Refusal::at("", Message::plain(error)))?;
-    let mut request = Request::new(message);
-    request.extensions_mut().insert(form.session.actor.clone());
-    Ok(request)
+async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, Refusal> {
+    let request = form.request(call).await?;
+    let planning = form.call(call.name, Value::Object(request.clone()));
+    let plan = plan_of(Intent::default().dry_run(planning).await)?;
+    let back = form.fields.get("back");
+    let mut start = page.dialog(call.name, "console-plan", "console-start-plan").inline().returning(back);
+    for (name, value) in form.fields.request().filter(|(name, _)| *name != ACCEPT_LOSS) {
+        start = match name {
+            // A secret is never written into a page.
+            "chap_secret" if !value.is_empty() => {
+                start.field(Field::secret("chap_secret", "console-source-secret", "off"))
+            }
+            _ if actions::is_secret(name) => start,
+            _ => start.hidden(name, value),
+        };
+    }
+    let stops = plan.verdict == Verdict::Stops.name();
+    if stops {
+        start = start.hidden(ACCEPT_LOSS, "on");
+    }
+    if let Some(name) = confirmation::missing(&page.console, (call.name, stops), &request, "").await {
+        start = start.danger(&name, if stops { "console-plan-stops" } else { "console-plan-destroys" });
+    }
+    let title = page
+        .language
+        .known_label(page.query.get("title"))
+        .map_or(&*plan.act, |own| own.trim_end_matches('…'));
+    let actions = html! { a.button href=(actions::back(back, false)) { (page.label("console-cancel")) } };
+    let body = html! { p { code { "gemel " (plan.act) } } (consequences(page, &plan)) (start) };
+    let main = card(page.label("console-nothing-changed-yet"), "", body);
+    Ok(page.respond(Content { title, actions, main, ..Content::default() }))
 }
 
-fn lines(page: &Page, plan: &Plan) -> Markup {
-    html! { ul { @for line in &plan.lines { li { (page.language.render_field(&line.message, &line.message_text)) } } } }
+fn consequences(page: &Page, impact: &Impact) -> Markup {
+    let text = |message: &str, text| with_code(&page.language.render_field(message, text));
+    html! {
+        @for (title, is_loss) in [("console-would-be-lost", true), ("console-would-be-at-risk", false)] {
+            @if impact.consequences.iter().any(|own| own.loss == is_loss) {
+                h3 { (page.label(title)) }
+                ul { @for own in impact.consequences.iter().filter(|own| own.loss == is_loss) { li { (text(&own.message, &own.message_text)) } } }
+            }
+        }
+        @if impact.consequences.is_empty() { p { (page.label("console-no-loss-expected")) } }
+        @if !impact.lines.is_empty() { ul { @for line in &impact.lines { li { (text(&line.message, &line.message_text)) } } } }
+    }
 }

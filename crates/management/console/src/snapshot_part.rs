@@ -111,20 +111,31 @@ fn row(page: &Page, volume: &str, snapshot: &Snapshot) -> Row {
 fn schedule_part(page: &Page, volume: &Volume) -> Markup {
     let name = &volume.name;
     let schedules = volume.schedules();
+    let protection =
+        |seconds| if seconds == 0 { page.label("console-no").to_owned() } else { length(seconds) };
     let rows = schedules.iter().map(|schedule| {
         let remove = page.button("set_snapshot_schedule", "console-remove").for_administrators();
         let remove = remove.hidden("volume", name).hidden("every_seconds", schedule.every_seconds);
-        let protection = match schedule.protect_seconds {
-            0 => page.label("console-no").to_owned(),
-            seconds => length(seconds),
-        };
         vec![
             cell(length(schedule.every_seconds)),
             cell(schedule.keep.to_string()),
-            cell(protection),
+            cell(protection(schedule.protect_seconds)),
             row_actions(remove),
         ]
     });
+    let mut policies = page.console.control.policies.policies();
+    policies.retain(|policy| volume.policies.contains(&policy.name));
+    let of_policies =
+        policies.iter().flat_map(|policy| policy.schedules.iter().map(move |own| (policy, own)));
+    let rows = rows.chain(of_policies.map(|(policy, schedule)| {
+        let source = page.language.render(&message!("console-from-policy", policy = policy.name));
+        vec![
+            cell(format!("{} {} {}", length(schedule.every_seconds), schedule.days, schedule.at)),
+            cell(schedule.keep.to_string()),
+            cell(protection(schedule.protect_seconds)),
+            html! { a href="/policies" { (source) } },
+        ]
+    }));
     let head = ["console-schedule-interval", "console-schedule-keep", "console-schedule-protection", ""];
     let set =
         page.dialog("set_snapshot_schedule", "console-schedule-title", "console-save").for_administrators();

@@ -39,26 +39,33 @@ pub type Answer = (Grade, String);
 /// `GET /`
 pub async fn status(page: Page) -> Result<Response, Unavailable> {
     page.require_status()?;
-    let (status, words) = (&page.status, page.language.words());
+    let (status, words, notices) = (&page.status, page.language.words(), page.service().notices().await);
     let activities = page.service().activities().await;
     let chosen = page.query.get("days").parse().ok();
     let days = PERIODS.map(|(days, _)| days).into_iter().find(|days| Some(*days) == chosen).unwrap_or(0);
     let periods =
         PERIODS.map(|(length, label)| (format!("/?days={length}"), page.label(label), length == days));
     let main = html! {
-        (overview(status, words, warning_percent(&page.console)))
+        (overview(status, &notices, words, warning_percent(&page.console)))
         (card(page.label("console-performance"), tabs(page.label("console-period"), periods), activity(status, words, &activities, days)))
     };
     Ok(page.respond(Content { has_charts: true, ..Content::live(page.label("console-status"), main) }))
 }
 
 /// Everything above the charts.
-fn overview(status: &Status, words: &Words, warning_percent: u8) -> Markup {
+fn overview(status: &Status, notices: &[Attention], words: &Words, warning_percent: u8) -> Markup {
     let language = words.language;
+    let has_advice = status.attention.iter().chain(notices).any(|item| !needs_no_action(item));
+    let action = match must_act(status, words) {
+        (Grade::Good, answer) if answer == words.nothing && has_advice => {
+            (Grade::Good, language.label("console-answer-notices").to_owned())
+        }
+        answer => answer,
+    };
     let answers = [
         (words.is_it_safe, safe(status, words)),
         (words.is_it_served, served(status, words)),
-        (words.must_i_act, must_act(status, words)),
+        (words.must_i_act, action),
     ];
     html! {
         div.answers {
@@ -73,6 +80,7 @@ fn overview(status: &Status, words: &Words, warning_percent: u8) -> Markup {
         div.columns data-key="overview" {
             section.card {
                 (PreEscaped(picture::draw(status, words)))
+                p { small { (language.label("console-picture-help")) } }
                 @if !status.summary.is_empty() {
                     h2.next { (words.next_loss) } p { (language.render_field(&status.summary, &status.summary_text)) }
                 }
@@ -86,6 +94,9 @@ fn overview(status: &Status, words: &Words, warning_percent: u8) -> Markup {
                 (pool_notes(status, words))
                 (volume_summary(status, words))
             }))
+        }
+        div #notices data-key="notices" {
+            @if !notices.is_empty() { (card(language.label("console-notices"), "", active_alerts(notices, MAX_ALERTS, words))) }
         }
     }
 }
@@ -234,7 +245,7 @@ mod tests {
     use gemel_rpc::text::encode;
 
     fn main_part(status: &Status, words: &Words, activities: &[Activity]) -> String {
-        overview(status, words, 80).0 + &activity(status, words, activities, 0).0
+        overview(status, &[], words, 80).0 + &activity(status, words, activities, 0).0
     }
 
     fn status(state: VolumeState, pool: PoolState, action: &str) -> Status {

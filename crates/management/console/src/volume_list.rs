@@ -13,6 +13,7 @@ use super::visitor::{EACH, EACH_FIELD};
 use super::volume_page::{labels, node_choices, state, tier_field};
 use super::widgets::{meter, node_name, row_actions, tabs, volume_link};
 use super::{group_dialogs, present};
+use gemel_base::units::VolumeId;
 use gemel_cluster::state::user::Role;
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
@@ -85,8 +86,15 @@ fn live_table(page: &Page, volumes: Vec<&Volume>) -> Markup {
         Column::by_largest(page.label("console-size"), "size", |volume| volume.size_bytes),
         Column::by_largest(page.label("console-used"), "used", |volume| volume.used_bytes),
         Column::by_largest(page.label("console-sessions"), "sessions", |volume| volume.sessions.into()),
+        Column::plain(page.label("console-hosts")),
+        Column::plain(page.label("console-protection")),
         Column::plain(page.label("console-labels")),
     ];
+    let control = page.console.control.core.state();
+    let hosts = |volume: &Volume| {
+        let entries = control.volume_by_id(VolumeId(volume.id)).into_iter().flat_map(|record| &record.access);
+        Vec::from_iter(entries.map(ToString::to_string)).join(", ")
+    };
     if can_select {
         columns.insert(0, Column::plain(select_all));
     }
@@ -101,10 +109,21 @@ fn live_table(page: &Page, volumes: Vec<&Volume>) -> Markup {
             cell(size(volume.size_bytes)),
             meter(volume.used_bytes, volume.size_bytes, size(volume.used_bytes)),
             cell(volume.sessions.to_string()),
+            html! { div.long { (hosts(volume)) } },
+            protection(page, volume),
             html! { div.long { (labels(volume)) } },
         ];
         (name.clone(), can_select.then_some(select).into_iter().chain(cells).collect())
     })
+}
+
+/// A volume's policies, or whether it is protected without one.
+fn protection(page: &Page, volume: &Volume) -> Markup {
+    match volume.protected {
+        Some(false) => html! { (page.label("console-no")) },
+        Some(true) if volume.policies.is_empty() => html! { (page.label("console-yes")) },
+        _ => html! { a href="/policies" { (volume.policies.join(", ")) } },
+    }
 }
 
 fn deleted_table(page: &Page, volumes: &[Volume]) -> Markup {

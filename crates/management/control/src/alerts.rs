@@ -119,6 +119,7 @@ impl Alerts {
             };
             return Err(Refusal::NotFound(reason));
         }
+        gemel_rpc::intent::before_change().await;
         let mut tests = Vec::new();
         for (name, target) in targets {
             let tried = deliver::deliver(&target.channel, &self.sender().test()).await;
@@ -182,14 +183,10 @@ impl Alerts {
             let least = severity(target.least);
             let active = escalation::alerts_for(least, status, |alert| recipient.watch.has_sent(alert));
             let mut notices = recipient.watch.look(now, &active, least, repeat, is_mine);
-            notices.extend(recipient.recent_events.look(
-                now,
-                events,
-                least,
-                repeat,
-                own,
-                Kind::is_any_led_to_by,
-            ));
+            notices.extend(recipient.recent_events.look(now, events, least, repeat, own, |event| {
+                Kind::is_any_led_to_by(event)
+                    || Kind::named(event).is_some_and(|kind| kind != Kind::SnapshotFailed)
+            }));
             let mut messages = Vec::new();
             if !notices.is_empty() {
                 messages.push(self.sender().news(&notices, status, &self.log.after(0, EVENTS)));

@@ -14,6 +14,8 @@ use tonic::{Code, Status};
 use super::control::{self, Control};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
+use gemel_model::failure::Failure;
+use gemel_model::impact::Change;
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::error;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -61,6 +63,9 @@ pub async fn run(
     power: bool,
 ) -> Result<ShutdownClusterResponse, Status> {
     control.operation.check_cluster_stop(force).map_err(control::status)?;
+    let nodes =
+        control.core.look(|state| state.nodes().map(|(node, _)| Failure::Node(node.clone())).collect());
+    control.core.approve(Change::Fail(nodes)).await.map_err(control::status)?;
     let mut other = match (control.members.reachable_others().into_iter().next(), others) {
         (Some(name), Some(others)) => Some(Other { client: others.client(&name).await?, name }),
         _ => None,

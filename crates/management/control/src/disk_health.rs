@@ -11,8 +11,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::control::Control;
 use super::control::disks::is_failed_successor;
+use super::control::{Control, now_ms};
 use gemel_message::{Message, message};
 use gemel_node::disk_health::behaviour::DiskBehaviour;
 use gemel_node::disk_health::{POLL_INTERVAL, smart};
@@ -33,6 +33,11 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
     loop {
         if let Ok(report) = control.data_plane.report().await {
             let disks: Vec<&DiskReport> = report.pool.disks.iter().filter(is_there).collect();
+            let errors = &control.data_plane.disk_errors;
+            if asked.is_none() {
+                conduct.observe(Instant::now(), &errors.a_day_ago(&report.pool.disks, now_ms()));
+            }
+            errors.save(&report.pool.disks, now_ms()).await;
             if asked.is_none_or(|asked| asked.elapsed() >= SMART_INTERVAL) {
                 asked = Some(Instant::now());
                 devices.clear();

@@ -8,6 +8,7 @@ pub mod actor;
 pub mod alerts;
 pub mod cluster_stop;
 pub mod control;
+mod disk_errors;
 pub mod disk_health;
 pub mod history;
 pub mod opaque;
@@ -16,4 +17,4 @@ pub mod power;
 mod quota_watch;
 pub mod recreation_watch;
 
-gemel_message::catalog!("control", "services");
+gemel_message::catalog!("control", "services", "model");

@@ -37,6 +37,7 @@ use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::EngineHandle;
 use gemel_node::event_log::ReportFaults;
 use gemel_node::event_log::{self, EventReporter};
+use gemel_node::faults::FaultKind;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_node::volume_names::only_on;
@@ -450,6 +451,7 @@ fn announce(config: &Config, events: &EventReporter) {
     tracing::info!(at_most_mib = memory::most_bytes(config) >> 20, "memory needed with 16 TiB written");
     if let Some(warning) = memory::conflict(config, memory::available_bytes()) {
         // Only a warning: a node that has been running with this configuration must still start.
+        events.faults().set(FaultKind::LowMemory, "", Some(warning.clone()));
         events.log_warning("memory-too-small", warning, &[]);
     }
     let portals = config.iscsi.portals.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

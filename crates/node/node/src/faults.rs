@@ -29,6 +29,8 @@ pub enum FaultKind {
     StartBlocked,
     /// The same, because the key file is absent. It may be kept elsewhere on purpose.
     KeyFileAbsent,
+    /// The configuration needs more memory than the machine has.
+    LowMemory,
 }
 
 impl Faults {

@@ -89,6 +89,10 @@ pub struct PoolOutlook {
     pub damaged_maps: Vec<VolumeId>,
     /// Whether an administrator has taken the pool offline.
     pub is_stopped_on_request: bool,
+    /// Whether writes wait because the file system under a disk is full.
+    pub is_starved: bool,
+    /// Whether writes wait for space that the cleaner cannot free.
+    pub is_stuck: bool,
 }
 
 impl PoolOutlook {

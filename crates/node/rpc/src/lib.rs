@@ -6,6 +6,7 @@
 pub mod claims;
 pub mod error;
 pub mod images;
+pub mod intent;
 pub mod json;
 mod load;
 pub mod pool;

@@ -11,6 +11,9 @@ use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
 use tonic::{GrpcMethod, Request, Response, Status, client, server};
 
+use crate::intent;
+use crate::management::{Impact, PlanCallRequest};
+
 /// The request or response of a unary call.
 pub(crate) trait Wire: Sized {
     fn to_bytes(&self) -> Bytes;
@@ -33,8 +36,42 @@ macro_rules! wire {
 
 include!(concat!(env!("OUT_DIR"), "/wire.rs"));
 
-/// Makes the call with this path, which is `/SERVICE/METHOD`.
+/// Makes the call with this name and path, under the task's [`intent`].
 pub(crate) async fn call<T>(
+    client: &mut client::Grpc<T>,
+    (name, path): (&'static str, &'static str),
+    mut request: Request<Bytes>,
+) -> Result<Response<Bytes>, Status>
+where
+    T: client::GrpcService<tonic::body::Body>,
+    T::ResponseBody: Body<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
+{
+    let Some(intent) = intent::current().filter(|_| intent::changes(name)) else {
+        return send(client, path, request).await;
+    };
+    intent.attach(&mut request);
+    let plans_itself = intent.is_client() && request.extensions().get::<OwnDryRun>().is_some();
+    if intent::is_dry_run() && !plans_itself {
+        // An older release knows no such call, where it would ignore a flag.
+        let request = request
+            .map(|request| PlanCallRequest { call: name.to_owned(), request: request.into() }.to_bytes());
+        let plan = send(client, "/gemel.management.v1.Management/PlanCall", request).await?;
+        return intent::end_with(Impact::from_bytes(plan.get_ref())?).await;
+    }
+    let response = send(client, path, request).await?;
+    intent
+        .warn
+        .iter()
+        .for_each(|warn| crate::warnings::of(&response).iter().for_each(|warning| warn(warning)));
+    Ok(response)
+}
+
+/// Marks a request whose `dry_run` field is set.
+#[derive(Clone)]
+struct OwnDryRun;
+
+/// `path` is `/SERVICE/METHOD`.
+async fn send<T>(
     client: &mut client::Grpc<T>,
     path: &'static str,
     mut request: Request<Bytes>,
@@ -73,8 +110,11 @@ where
     Box::pin(async move { Ok(server.unary(method, request).await) })
 }
 
-pub(crate) fn encode_request<M: Wire>(request: Request<M>) -> Request<Bytes> {
-    let (metadata, extensions, message) = request.into_parts();
+pub(crate) fn encode_request<M: Wire + 'static>(request: Request<M>) -> Request<Bytes> {
+    let (metadata, mut extensions, mut message) = request.into_parts();
+    if intent::dry_run_field(&mut message).is_some_and(|is_set| *is_set) {
+        extensions.insert(OwnDryRun);
+    }
     Request::from_parts(metadata, extensions, message.to_bytes())
 }
 

@@ -15,7 +15,7 @@ pub struct Act {
     pub(crate) words: Vec<String>,
 }
 
-/// An API token that every site has.
+/// An API token that every site has. One whose name begins with `far` is for the third site.
 pub(crate) struct Token {
     pub name: &'static str,
     pub role: &'static str,
@@ -104,7 +104,7 @@ impl Act {
     }
 
     pub(crate) fn cluster(&self) -> Cluster {
-        if self.caller == "far" { Cluster::Far } else { Cluster::Pair }
+        if self.caller.starts_with("far") { Cluster::Far } else { Cluster::Pair }
     }
 
     pub(crate) fn token(&self) -> Option<&'static Token> {
@@ -169,4 +169,5 @@ pub(crate) const TOKENS: &[Token] = &[
     Token { name: "pve", role: "administrator", scope: Some("pve"), quota_bytes: 0 },
     Token { name: "k8s", role: "administrator", scope: Some("k8s"), quota_bytes: 7 << 20 },
     Token { name: "k8s-node", role: "operator", scope: Some("k8s"), quota_bytes: 7 << 20 },
+    Token { name: "far-lab", role: "administrator", scope: Some("lab"), quota_bytes: 0 },
 ];

@@ -72,6 +72,20 @@ impl Contents {
         writes.fold(self, |mixed, write| mixed.with(&Write { is_acknowledged: false, ..write }))
     }
 
+    /// The same with these pages of `source`. Unless the copy `is_acknowledged`, each may also have its former data.
+    pub fn with_copy(&self, source: &Self, pages: &Range<u64>, is_acknowledged: bool) -> Self {
+        let zeros = Write { pages: pages.clone(), pattern: Pattern::Zeros, number: 0, is_acknowledged };
+        let copied = |write: &Write| Write {
+            pages: write.pages.start.max(pages.start)..write.pages.end.min(pages.end),
+            is_acknowledged: is_acknowledged && write.is_acknowledged,
+            ..*write
+        };
+        let both = |own: &Vec<Write>, from: &Vec<Write>| {
+            Vec::from_iter(own.iter().cloned().chain([zeros.clone()]).chain(from.iter().map(copied)))
+        };
+        Self(self.0.iter().flat_map(|own| source.0.iter().map(|from| both(own, from))).collect())
+    }
+
     /// The first page of `data` that is wrong, in the state that matches longest.
     pub fn first_difference(&self, data: &[u8]) -> Option<u64> {
         let difference = |state: &Vec<Write>| {

@@ -190,7 +190,7 @@ impl Volume {
     }
 
     pub fn is_in_scope(&self, scope: &str) -> bool {
-        self.cluster == Cluster::Pair && self.facts["labels"]["platform"] == scope
+        (self.cluster == Cluster::Far) == (scope == "lab") && self.facts["labels"]["platform"] == scope
     }
 
     pub fn snapshot(&self, name: &str) -> Option<&Value> {

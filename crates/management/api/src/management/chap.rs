@@ -7,6 +7,7 @@ use gemel_cluster::state::scope::Scope;
 impl Call for messages::SetChapRequest {
     const ROUTES: &[Route] = &[put("/chap/{initiator}")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("access chap set {}", self.initiator))
@@ -43,6 +44,7 @@ impl Call for messages::ListChapRequest {
 impl Call for messages::ClearChapRequest {
     const ROUTES: &[Route] = &[delete("/chap/{initiator}")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("access chap clear {}", self.initiator))

@@ -1,7 +1,6 @@
 //! The calls for the cluster and its members: status, settings, maintenance, shutdown and identities.
 
 use super::*;
-use gemel_control::control::Monitor;
 
 impl Call for messages::GetStatusRequest {
     const ROUTES: &[Route] =
@@ -36,7 +35,7 @@ impl Call for messages::GetStatusRequest {
                 merge(&mut status, theirs.into_inner(), node.as_str());
             }
         }
-        Monitor::note_differences(&mut status);
+        gemel_model::conditions::nodes::note_differences(&mut status);
         status.limiting_node = status.limiting_pool().map(|pool| pool.node.clone()).unwrap_or_default();
         Ok(Response::new(status))
     }
@@ -47,21 +46,21 @@ impl Call for messages::GetChecksRequest {
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let (monitor, config) = (&service.control.monitor, &service.control.config);
+        let monitor = &service.control.monitor;
         if is_forwarded(&request) {
-            let measurements =
-                monitor.own_measurements(&monitor.status().await.map_err(status)?, config).await;
+            let measurements = monitor.own_measurements(&monitor.status().await.map_err(status)?).await;
             return Ok(Response::new(messages::Checks { measurements, ..Default::default() }));
         }
         let (status, theirs) = tokio::join!(
             service.get_status(Request::new(messages::GetStatusRequest {})),
             service.ask_other(Self {})
         );
-        let status = status?.into_inner();
+        let mut status = status?.into_inner();
+        status.attention.extend(service.notices().await);
         // The other node's pool is then unknown, which must not look like health.
         let is_complete = theirs.is_some() && status.pools.len() == status.nodes.len();
         let silent = service.reachable_others().next().filter(|_| !is_complete);
-        let mut all = monitor.own_measurements(&status, config).await;
+        let mut all = monitor.own_measurements(&status).await;
         all.extend(
             theirs.unwrap_or_default().measurements.into_iter().chain(monitor.cluster_measurements(&status)),
         );
@@ -90,6 +89,7 @@ impl Call for messages::GetClusterRequest {
 impl Call for messages::ChangeSettingsRequest {
     const ROUTES: &[Route] = &[patch("/cluster"), put("/cluster").named("put_cluster")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     fn audit(&self) -> Option<String> {
         let limit =
@@ -113,6 +113,7 @@ impl Call for messages::ChangeSettingsRequest {
 impl Call for messages::ReplaceMemberRequest {
     const ROUTES: &[Route] = &[post("/members/{name}/replace")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node replace {}", self.name))
@@ -126,6 +127,7 @@ impl Call for messages::ReplaceMemberRequest {
 impl Call for messages::RemoveMemberRequest {
     const ROUTES: &[Route] = &[delete("/members/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster remove {}", self.name))
@@ -139,6 +141,7 @@ impl Call for messages::RemoveMemberRequest {
 impl Call for messages::SetMaintenanceRequest {
     const ROUTES: &[Route] = &[post("/nodes/{node}/maintenance")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node maintenance {} {}", if self.on { "on" } else { "off" }, self.node))
@@ -153,6 +156,7 @@ impl Call for messages::SetMaintenanceRequest {
 impl Call for messages::SetRoomRequest {
     const ROUTES: &[Route] = &[put("/members/{name}/room")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node room {} '{}'", self.name, self.room))
@@ -166,6 +170,7 @@ impl Call for messages::SetRoomRequest {
 impl Call for messages::ShutdownNodeRequest {
     const ROUTES: &[Route] = &[post("/nodes/{node}/shutdown")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node shutdown {}{}", self.node, forced(self.force)))
@@ -175,6 +180,7 @@ impl Call for messages::ShutdownNodeRequest {
         let shutdown = async |message: messages::ShutdownNodeRequest| {
             service.refresh_hosts().await;
             let last_path_hosts = service.control.operation.own_last_path_hosts();
+            service.control.operation.approve_shutdown(&message).await?;
             service.control.operation.shutdown(&message)?;
             Ok(messages::ShutdownNodeResponse { last_path_hosts })
         };
@@ -186,6 +192,7 @@ impl Call for messages::ShutdownNodeRequest {
 impl Call for messages::ShutdownClusterRequest {
     const ROUTES: &[Route] = &[post("/cluster/shutdown")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster shutdown{}", forced(self.force)))
@@ -199,6 +206,7 @@ impl Call for messages::ShutdownClusterRequest {
 
 impl Call for messages::StopVolumesRequest {
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited("volumes stopped".to_owned())
@@ -224,19 +232,24 @@ impl Call for messages::GetBackupRequest {
 
 impl Call for messages::CreateAdministratorRequest {
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster administrator add {}", self.name))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.new_administrator(&request.into_inner().name).map(Response::new)
+        let made = service.new_administrator(&request.into_inner().name)?;
+        // Nothing is stored, but a dry run must not hand out the key.
+        before_change().await;
+        Ok(Response::new(made))
     }
 }
 
 impl Call for messages::RevokeAdministratorRequest {
     const ROUTES: &[Route] = &[delete("/administrators/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster administrator revoke {}", self.name))
@@ -251,6 +264,7 @@ impl Call for messages::RevokeAdministratorRequest {
 impl Call for messages::RotateCaRequest {
     const ROUTES: &[Route] = &[post("/cluster/rotate-ca")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster rotate-ca{}", if self.force { " --force" } else { "" }))
@@ -265,6 +279,7 @@ impl Call for messages::RotateCaRequest {
 impl Call for messages::FormPairRequest {
     const ROUTES: &[Route] = &[post("/cluster/pair")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster pair --peer {} --witness {}", self.peer, self.witness))
@@ -279,13 +294,14 @@ impl Call for messages::FormPairRequest {
 impl Call for messages::CreateJoinTokenRequest {
     const ROUTES: &[Route] = &[post("/cluster/tokens")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster token {}", self.name))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.new_join_token(request.into_inner()).map(Response::new)
+        service.new_join_token(request.into_inner()).await.map(Response::new)
     }
 }
 

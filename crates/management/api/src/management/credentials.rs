@@ -52,7 +52,7 @@ impl ManagementService {
         self.control.users.revoke_administrator(name).await.map_err(status)
     }
 
-    pub(super) fn new_join_token(
+    pub(super) async fn new_join_token(
         &self,
         request: messages::CreateJoinTokenRequest,
     ) -> Result<messages::JoinToken, Status> {
@@ -67,6 +67,7 @@ impl ManagementService {
             seconds => Duration::from_secs(seconds),
         };
         self.control.members.may_be_joined(&name).map_err(status)?;
+        gemel_rpc::intent::before_change().await;
         let token = join_service.issue(&name, validity).map_err(|cause| {
             let category = match &cause {
                 JoinServiceError::NoSuchSeat { .. } => Code::NotFound,

@@ -16,6 +16,7 @@ impl Call for messages::ListDisksRequest {
 impl Call for messages::FailDiskRequest {
     const ROUTES: &[Route] = &[post("/disks/fail")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("disk fail {}{}{}", self.disk, on(&self.node), forced(self.force)))
@@ -31,6 +32,7 @@ impl Call for messages::FailDiskRequest {
 impl Call for messages::ReplaceDiskRequest {
     const ROUTES: &[Route] = &[post("/disks/replace")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn role(&self, _: &Actor) -> Role {
         if self.force { Role::Administrator } else { Self::ROLE }
@@ -50,6 +52,7 @@ impl Call for messages::ReplaceDiskRequest {
 impl Call for messages::ChangeSpareRequest {
     const ROUTES: &[Route] = &[post("/disks/spare")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let verb = if self.keep { "add" } else { "remove" };
@@ -65,6 +68,7 @@ impl Call for messages::ChangeSpareRequest {
 impl Call for messages::SetRebuildPriorityRequest {
     const ROUTES: &[Route] = &[put("/pool/rebuild-priority")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("pool rebuild-priority {}{}", self.priority, on(&self.node)))
@@ -80,6 +84,7 @@ impl Call for messages::SetRebuildPriorityRequest {
 impl Call for messages::CompressPoolRequest {
     const ROUTES: &[Route] = &[post("/pool/compress")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("pool compress{}", on(&self.node)))
@@ -94,6 +99,7 @@ impl Call for messages::CompressPoolRequest {
 impl Call for messages::ControlScrubRequest {
     const ROUTES: &[Route] = &[post("/pool/scrub")];
     const ROLE: Role = Role::Viewer;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn role(&self, _: &Actor) -> Role {
         if self.action == "status" { Self::ROLE } else { Role::Operator }
@@ -112,6 +118,7 @@ impl Call for messages::ControlScrubRequest {
 impl Call for messages::ExpandPoolRequest {
     const ROUTES: &[Route] = &[post("/pool/expand")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn role(&self, _: &Actor) -> Role {
         if self.force { Role::Administrator } else { Self::ROLE }
@@ -156,6 +163,7 @@ fn on(node: &str) -> String {
 impl Call for messages::ShrinkPoolRequest {
     const ROUTES: &[Route] = &[post("/pool/shrink")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let node = if self.node.is_empty() { String::new() } else { format!(" --node {}", self.node) };

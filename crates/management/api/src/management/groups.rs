@@ -9,6 +9,7 @@ use gemel_control::control::groups::names::planned_clones;
 impl Call for messages::RollBackGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/rollback")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Data]));
 
     fn audit(&self) -> Option<String> {
         let flags =
@@ -33,6 +34,7 @@ impl Call for messages::RollBackGroupRequest {
 impl Call for messages::CloneGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/clone")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     fn audit(&self) -> Option<String> {
         let guest = Some(self.proxmox_guest).filter(|guest| *guest > 0).map(|guest| guest.to_string());

@@ -49,6 +49,7 @@ impl Call for messages::ChangeHostRequest {
         patch("/named-hosts/{name}").shaped(Shape::Preset("existing")).named("set_host"),
     ];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         let verb = if self.create { "add" } else { "set" };
@@ -89,6 +90,7 @@ impl Call for messages::ChangeHostRequest {
 impl Call for messages::RemoveHostRequest {
     const ROUTES: &[Route] = &[delete("/named-hosts/{name}")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("host remove {}", self.name))
@@ -117,6 +119,7 @@ impl Call for messages::CatchUpRequest {
 impl Call for messages::AcknowledgeHostRequest {
     const ROUTES: &[Route] = &[post("/hosts/{initiator}/acknowledge")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("host acknowledge {}{}", self.initiator, flag(self.undo, "undo")))
@@ -188,6 +191,7 @@ impl Call for messages::ListReservationsRequest {
 impl Call for messages::ClearReservationsRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/reservations")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("reservation clear {}", self.volume))
@@ -209,6 +213,7 @@ impl Call for messages::ClearReservationsRequest {
 impl Call for messages::AllowAccessRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/access/{initiator}")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let options = [flag(self.read_only, "read-only"), option("lun", &self.lun), forced(self.force)];
@@ -259,6 +264,7 @@ impl Call for messages::AllowAccessRequest {
 impl Call for messages::DenyAccessRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/access/{initiator}")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -348,6 +354,7 @@ impl Call for messages::ChangeHostGroupRequest {
         put("/host-groups/{name}").shaped(Shape::Preset("replace")).named("put_host_group"),
     ];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         let parts = [
@@ -377,6 +384,7 @@ impl Call for messages::ChangeHostGroupRequest {
 impl Call for messages::RemoveHostGroupRequest {
     const ROUTES: &[Route] = &[delete("/host-groups/{name}")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("access group remove {}", self.name))

@@ -7,6 +7,7 @@ use gemel_rpc::text::plan;
 impl Call for messages::MigrateVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/migrate")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     /// A dry run also connects to the source.
     fn audit(&self) -> Option<String> {
@@ -90,6 +91,7 @@ impl Call for messages::ListMigrationsRequest {
 impl Call for messages::SetMirrorRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/mirror")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Mirror]));
 
     fn role(&self, _: &Actor) -> Role {
         if self.mirrored == Some(false) { Role::Administrator } else { Self::ROLE }

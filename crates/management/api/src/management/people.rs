@@ -6,6 +6,7 @@ impl Call for messages::SetAlertRequest {
     const ROUTES: &[Route] =
         &[put("/alerts"), put("/alerts/{name}").shaped(Shape::Within("alert")).named("put_alert")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     // Only a recipient that was read has this field, whose 0 the message cannot tell from its absence.
     fn complete(request: &mut serde_json::Value, _: &gemel_cluster::state::ControlState) {
@@ -26,6 +27,7 @@ impl Call for messages::SetAlertRequest {
 impl Call for messages::RemoveAlertRequest {
     const ROUTES: &[Route] = &[delete("/alerts/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("alert remove {}", self.name))
@@ -58,6 +60,7 @@ impl Call for messages::ListAlertsRequest {
 impl Call for messages::TestAlertsRequest {
     const ROUTES: &[Route] = &[post("/alerts/test")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("alert test {}", self.name))
@@ -86,6 +89,7 @@ impl Call for messages::ListUsersRequest {
 impl Call for messages::AddUserRequest {
     const ROUTES: &[Route] = &[post("/users")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user add {} --role {}", self.name, self.role))
@@ -100,6 +104,7 @@ impl Call for messages::AddUserRequest {
 impl Call for messages::RemoveUserRequest {
     const ROUTES: &[Route] = &[delete("/users/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user remove {}", self.name))
@@ -113,6 +118,7 @@ impl Call for messages::RemoveUserRequest {
 impl Call for messages::SetUserRoleRequest {
     const ROUTES: &[Route] = &[put("/users/{name}/role")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user role {} {}", self.name, self.role))
@@ -126,6 +132,7 @@ impl Call for messages::SetUserRoleRequest {
 impl Call for messages::SetPasswordRequest {
     const ROUTES: &[Route] = &[put("/users/{name}/password")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let link = if self.password.is_empty() { " --link" } else { "" };
@@ -141,6 +148,7 @@ impl Call for messages::SetPasswordRequest {
 impl Call for messages::RemoveSecondFactorRequest {
     const ROUTES: &[Route] = &[delete("/users/{name}/second-factor")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user reset-totp {}", self.name))
@@ -154,6 +162,7 @@ impl Call for messages::RemoveSecondFactorRequest {
 impl Call for messages::CreateApiTokenRequest {
     const ROUTES: &[Route] = &[post("/users/{user}/tokens")];
     const ROLE: Role = Role::Viewer;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn role(&self, actor: &Actor) -> Role {
         own(&self.user, actor)
@@ -178,6 +187,7 @@ impl Call for messages::CreateApiTokenRequest {
 impl Call for messages::RemoveApiTokenRequest {
     const ROUTES: &[Route] = &[delete("/users/{user}/tokens/{name}")];
     const ROLE: Role = Role::Viewer;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn role(&self, actor: &Actor) -> Role {
         own(&self.user, actor)

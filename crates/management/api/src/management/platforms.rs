@@ -69,6 +69,7 @@ impl Call for messages::GetAllocationRequest {
 impl Call for messages::SetFormattingRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/formatting")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume formatting {}{}", self.name, option("host", &self.host)))
@@ -116,6 +117,7 @@ impl Call for messages::GetHostLunsRequest {
 impl Call for messages::ReleaseLunsRequest {
     const ROUTES: &[Route] = &[post("/named-hosts/{name}/luns/release")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let luns: String = self.luns.iter().map(|lun| format!(" {lun}")).collect();
@@ -146,6 +148,7 @@ impl Call for messages::ListScopesRequest {
 impl Call for messages::SetScopeRequest {
     const ROUTES: &[Route] = &[patch("/scopes/{label}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let limit = self.max_volumes.map(|limit| limit.to_string()).unwrap_or_default();

@@ -24,6 +24,7 @@ impl Call for messages::SetPolicyRequest {
     ];
     // Keeping fewer snapshots deletes data, and replication copies it to another site.
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::changed_policy(state, self)
@@ -90,6 +91,7 @@ impl Call for messages::SetPolicyRequest {
 impl Call for messages::RemovePolicyRequest {
     const ROUTES: &[Route] = &[delete("/policies/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn audit(&self) -> Option<String> {
         audited(format!("policy remove {}", self.name))
@@ -106,6 +108,7 @@ impl Call for messages::AttachPolicyRequest {
         post("/policies/{name}/detach").shaped(Shape::Preset("detach")).named("detach_policy"),
     ];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     // Detaching ends protection.
     fn role(&self, _: &Actor) -> Role {

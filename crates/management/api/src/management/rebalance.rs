@@ -10,6 +10,7 @@ use super::*;
 impl Call for messages::RebalanceVolumesRequest {
     const ROUTES: &[Route] = &[post("/cluster/rebalance")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume rebalance{}", flag(self.dry_run, "dry-run")))
@@ -59,8 +60,7 @@ impl ManagementService {
     async fn planned_moves(&self) -> Result<Vec<messages::VolumeMove>, Status> {
         let wanted = messages::GetLoadRequest { seconds: LOAD_SECONDS, ..Default::default() };
         let load = messages::GetLoadRequest::run(self, Request::new(wanted)).await?.into_inner();
-        self.refresh_hosts().await;
-        self.control.volumes.plan_rebalance(&load.volumes).map_err(status)
+        self.control.volumes.plan_rebalance(&load.volumes, &self.facts().await).map_err(status)
     }
 
     async fn carry_out(

@@ -28,6 +28,7 @@ impl Call for messages::GetRecoveryPlanRequest {
 impl Call for messages::PromoteByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/promote")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::PROMOTES);
 
     fn audit(&self) -> Option<String> {
         let options = option("from", &self.remote)
@@ -75,6 +76,7 @@ impl Call for messages::PromoteByLabelRequest {
 impl Call for messages::ReverseByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/reverse")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication reverse --label {}{}", self.label, option("to", &self.remote)))
@@ -96,6 +98,7 @@ impl Call for messages::ReverseByLabelRequest {
 impl Call for messages::AcceptByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/accept")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication accept --label {} --from {}", self.label, self.remote))
@@ -121,6 +124,7 @@ impl Call for messages::AcceptByLabelRequest {
 impl Call for messages::PruneReplicasRequest {
     const ROUTES: &[Route] = &[post("/remotes/{name}/prune")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         let age = seconds("older-than", self.older_than_seconds);

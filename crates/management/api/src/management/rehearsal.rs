@@ -27,6 +27,7 @@ impl Call for messages::GetRehearsalRequest {
 impl Call for messages::StartRehearsalRequest {
     const ROUTES: &[Route] = &[post("/recovery/rehearsal")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     fn audit(&self) -> Option<String> {
         let options = option("from", &self.remote) + &seconds("max-age", self.max_age_seconds);
@@ -46,6 +47,7 @@ impl Call for messages::StartRehearsalRequest {
 impl Call for messages::EndRehearsalRequest {
     const ROUTES: &[Route] = &[post("/recovery/rehearsal/end")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication rehearse --label {} --end{}", self.label, forced(self.force)))

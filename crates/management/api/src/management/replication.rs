@@ -16,6 +16,7 @@ pub(super) type Replications = Answer<messages::ListReplicationsResponse>;
 impl Call for messages::CreateRemoteTokenRequest {
     const ROUTES: &[Route] = &[post("/remote-tokens")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -60,6 +61,7 @@ impl Call for messages::CreateRemoteTokenRequest {
 impl Call for messages::AddRemoteRequest {
     const ROUTES: &[Route] = &[post("/remotes")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("remote add {}{}", self.name, flag(self.replace, "replace")))
@@ -93,6 +95,7 @@ impl Call for messages::ListRemotesRequest {
 impl Call for messages::SetRemoteRequest {
     const ROUTES: &[Route] = &[patch("/remotes/{name}"), put("/remotes/{name}").named("put_remote")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let others = option("bandwidth", self.bandwidth()) + &option("address", &self.addresses.join(","));
@@ -108,6 +111,7 @@ impl Call for messages::SetRemoteRequest {
 impl Call for messages::RemoveRemoteRequest {
     const ROUTES: &[Route] = &[delete("/remotes/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::removed_remote(state, &self.name)
@@ -126,6 +130,7 @@ impl Call for messages::AddReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications")];
     // This copies data to another site.
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::added_replication(state, self)
@@ -177,6 +182,7 @@ impl Call for messages::SetReplicationRequest {
     const ROUTES: &[Route] =
         &[patch("/replications/{volume}"), put("/replications/{volume}").named("put_replication")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::changed_replication(state, self)
@@ -209,6 +215,7 @@ impl Call for messages::SetReplicationRequest {
 impl Call for messages::RunReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/run")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication run {}{}", self.volume, flag(self.verify, "verify")))
@@ -231,6 +238,7 @@ impl Call for messages::RunReplicationRequest {
 impl Call for messages::RemoveReplicationRequest {
     const ROUTES: &[Route] = &[delete("/replications/{volume}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::removed_replication(state, &self.volume)
@@ -259,6 +267,7 @@ impl Call for messages::RemoveReplicationRequest {
 impl Call for messages::PromoteReplicaRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/promote")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::PROMOTES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication promote {}", self.volume))
@@ -286,6 +295,7 @@ impl Call for messages::PromoteReplicaRequest {
 impl Call for messages::ReverseReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/reverse")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication reverse {}{}", self.volume, option("to", &self.remote)))
@@ -309,6 +319,7 @@ impl Call for messages::ReverseReplicationRequest {
 impl Call for messages::AcceptReplicationRequest {
     const ROUTES: &[Route] = &[post("/replications/{volume}/accept")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication accept {} --from {}", self.volume, self.remote))

@@ -6,6 +6,7 @@ use gemel_cluster::state::ControlState;
 impl Call for messages::CreateSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let name = if self.name.is_empty() { String::new() } else { format!("@{}", self.name) };
@@ -40,6 +41,7 @@ impl Call for messages::CreateSnapshotRequest {
 impl Call for messages::CreateSnapshotGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("snapshot create {}@{}", self.volumes.join(" "), self.name))
@@ -134,6 +136,7 @@ impl Call for messages::ListSnapshotsRequest {
 impl Call for messages::DeleteSnapshotRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/snapshots/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("snapshot delete {}@{}{}", self.volume, self.name, flag(self.deferred, "deferred")))
@@ -162,6 +165,7 @@ impl Call for messages::DeleteSnapshotRequest {
 impl Call for messages::RollBackSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots/{name}/rollback")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Data]));
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -192,6 +196,7 @@ impl Call for messages::RollBackSnapshotRequest {
 impl Call for messages::SetSnapshotScheduleRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/snapshot-schedule")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::schedules(state, &self.volume)
@@ -236,6 +241,7 @@ impl Call for messages::SetRetentionWindowRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/retention-window")];
     // Keeping fewer snapshots, or shortening the window, deletes data.
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         policy_warnings::window(state, &self.volume, self.seconds)

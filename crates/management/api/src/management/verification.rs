@@ -6,6 +6,7 @@ use gemel_control::recreation_watch::MAP_DAMAGE_ELSEWHERE_KEY;
 impl Call for messages::VerifyVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/verify")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume verify {}{}", self.name, flag(self.cancel, "cancel")))

@@ -7,6 +7,7 @@ use gemel_rpc::claims;
 impl Call for messages::DeleteVolumeRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{name}")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         let flags = [forced(self.force), flag(self.purge, "purge"), flag(self.deferred, "deferred")];
@@ -80,6 +81,7 @@ impl ManagementService {
 impl Call for messages::UndeleteVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/undelete")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::Undelete(&self.name))
@@ -103,6 +105,7 @@ impl Call for messages::UndeleteVolumeRequest {
 impl Call for messages::PurgeVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/purge")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume purge {}", self.name))
@@ -120,6 +123,7 @@ impl Call for messages::PurgeVolumeRequest {
 impl Call for messages::CloneVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/clone")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::New(&self.name, &self.labels))
@@ -171,6 +175,7 @@ impl Call for messages::CloneVolumeRequest {
 impl Call for messages::DetachCloneRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/detach")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume detach {}{}", self.name, flag(self.cancel, "cancel")))

@@ -8,6 +8,8 @@ use gemel_rpc::claims;
 impl Call for messages::CreateVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> =
+        Some(Purpose { intends: Purpose::SETS_PROTECTION.intends, ..Purpose::ASSIGNS });
 
     // Shortening a retention window deletes data.
     fn role(&self, _: &Actor) -> Role {
@@ -163,6 +165,8 @@ fn retires(labels: &std::collections::BTreeMap<String, String>) -> bool {
 impl Call for messages::SetVolumeRequest {
     const ROUTES: &[Route] = &[patch("/volumes/{name}"), put("/volumes/{name}").named("put_volume")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> =
+        Some(Purpose { intends: Purpose::SETS_PROTECTION.intends, ..Purpose::ASSIGNS });
 
     fn role(&self, _: &Actor) -> Role {
         if self.retention_seconds.is_some() || retires(&self.labels) {
@@ -248,6 +252,7 @@ fn check_may_limit(
 impl Call for messages::ResizeVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/resize")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Data]));
 
     fn role(&self, _: &Actor) -> Role {
         if self.shrink { Role::Administrator } else { Self::ROLE }
@@ -286,6 +291,7 @@ impl Call for messages::ResizeVolumeRequest {
 impl Call for messages::RenameVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/rename")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume rename {} {}", self.name, self.new_name))
@@ -311,6 +317,7 @@ impl Call for messages::RenameVolumeRequest {
 impl Call for messages::MoveVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/move")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume move {} --to {}", self.name, self.to))
@@ -334,6 +341,7 @@ impl Call for messages::MoveVolumeRequest {
 impl Call for messages::SetVolumeHomeRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/home")];
     const ROLE: Role = Role::Operator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -355,6 +363,7 @@ impl Call for messages::SetVolumeHomeRequest {
 impl Call for messages::ForcePrimaryRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/force-primary")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("force primary {} --on {}", self.name, self.node))
@@ -371,6 +380,7 @@ impl Call for messages::ForcePrimaryRequest {
 impl Call for messages::AdoptVolumesRequest {
     const ROUTES: &[Route] = &[post("/pool/adopt-volumes")];
     const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume adopt {}", self.name))

@@ -21,11 +21,13 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_control::control::gate::Delegation;
 use gemel_control::control::{Control, Refusal, ServedVolume};
 use gemel_message::message;
 use gemel_replication::{
     Event, Failure, FailureKind, Link, PolicyGroup, Pressure, Replicator, Site, Snapshot,
 };
+use gemel_rpc::intent;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
     CloneVolumeRequest, CreateSnapshotGroupRequest, DeleteVolumeRequest, ListSnapshotsRequest,
@@ -75,15 +77,19 @@ type Job = Box<dyn FnOnce(NodeReplicator) + Send>;
 pub(crate) struct ReplicationHandle(std::sync::OnceLock<mpsc::WeakSender<Job>>);
 
 impl ReplicationHandle {
-    /// Runs `work` on the thread. It completes even if the caller does not wait.
+    /// Runs `work` on the thread. It completes even if the caller does not wait, unless it is a dry run.
     pub(crate) async fn call<T: Send + 'static, F: Future<Output = Result<T, Failure>> + 'static>(
         &self,
         work: impl FnOnce(NodeReplicator) -> F + Send + 'static,
     ) -> Result<T, Refusal> {
-        let (reply, answer) = oneshot::channel();
+        let (delegation, is_dry_run) = (Delegation::current(), intent::is_dry_run());
+        let (mut reply, answer) = oneshot::channel();
         let job = move |replicator: NodeReplicator| {
             spawn_local(async move {
-                let _ = reply.send(work(replicator.clone()).await);
+                tokio::select! {
+                    result = delegation.around(work(replicator.clone())) => drop(reply.send(result)),
+                    () = reply.closed(), if is_dry_run => {}
+                }
                 replicator.start_due_work();
             });
         };
@@ -96,6 +102,7 @@ impl ReplicationHandle {
 
     /// Opens the replication port, and returns its addresses.
     pub(crate) async fn listen(&self) -> Result<Vec<SocketAddr>, Refusal> {
+        intent::before_change().await;
         self.call(async |replicator| Ok(replicator.site().links.start_listening().await?)).await
     }
 
@@ -237,6 +244,10 @@ impl Site for NodeSite {
 
     async fn pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure {
         self.control.remotes.space_pressure(id, acted_on).await
+    }
+
+    async fn before_remote_change(&self) {
+        intent::before_change().await;
     }
 
     fn routes(&self, remote: &RemoteName) -> usize {

@@ -6,14 +6,14 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_control::control::groups_of;
-use gemel_replication::{PolicyGroup, Settings};
+use gemel_model::protection::strictest;
+use gemel_replication::PolicyGroup;
 
-/// Of several policies that replicate a volume, the first decides.
+/// Of several policies that replicate a volume, the first chooses the remote and the group, and the strictest the schedule.
 pub(super) fn of(state: &ControlState) -> Vec<PolicyGroup> {
     let (mut groups, mut taken) = (Vec::new(), BTreeSet::new());
     for (name, policy) in state.policies() {
         let Some(wanted) = &policy.rules.replication else { continue };
-        let (every_seconds, objective_seconds) = (wanted.every_seconds, wanted.objective_seconds);
         for mut records in groups_of(state, policy) {
             records.retain(|record| taken.insert(record.id));
             groups.extend(records.first().map(|first| PolicyGroup {
@@ -21,7 +21,7 @@ pub(super) fn of(state: &ControlState) -> Vec<PolicyGroup> {
                 label: shared_label(policy, first),
                 volumes: records.iter().map(|record| record.id).collect(),
                 remote: wanted.remote.clone(),
-                settings: Settings { every_seconds, objective_seconds, is_paused: None },
+                settings: strictest(state, wanted, &records),
             }));
         }
     }

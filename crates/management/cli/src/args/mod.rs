@@ -66,6 +66,12 @@ pub struct Arguments {
     /// Print JSON: one object, or one object per line for lists and streams.
     #[arg(long, global = true)]
     pub json: bool,
+    /// Show what a command would do, and change nothing.
+    #[arg(long, global = true)]
+    pub dry_run: bool,
+    /// Go ahead although the command loses something that it was not asked to destroy. Without this, it stops and names the loss.
+    #[arg(long, global = true)]
+    pub accept_loss: bool,
     /// The command to run.
     #[command(subcommand)]
     pub noun: Noun,
@@ -75,7 +81,12 @@ pub struct Arguments {
 #[derive(Debug, Subcommand)]
 pub enum Noun {
     /// Show the health of the cluster, its problems, and how to fix them.
-    Status,
+    Status {
+        /// Show instead what would happen if these parts failed at once: node:NAME, room:NAME, disk:DISK, remote:NAME, witness or
+        /// link. The exit code is that of the status afterwards.
+        #[arg(long = "if", value_name = "PART", num_args = 1..)]
+        failures: Vec<String>,
+    },
     /// Check the cluster for Nagios, Icinga or Centreon, over the REST API.
     ///
     /// A viewer's token is enough. Exit codes: 0 ok, 1 warning, 2 critical or no node answers, 3 unknown.

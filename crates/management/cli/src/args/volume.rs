@@ -156,7 +156,7 @@ pub enum VolumeVerb {
         mirror: Option<String>,
         #[command(flatten)]
         plan: crate::plan::PlanOptions,
-        /// How hosts use it. Those of the other protocol lose the volume at once.
+        /// How hosts use it. If a host is connected with the other protocol, this needs --accept-loss.
         #[arg(long, group = "what", ignore_case = true, value_parser = ["iscsi", "nvme"])]
         protocol: Option<String>,
         /// A description, on one line; '' removes it.

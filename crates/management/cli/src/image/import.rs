@@ -318,6 +318,9 @@ async fn send(
     let complete_bytes = source.partitions_end.unwrap_or(size_bytes).min(size_bytes);
     let keep_below =
         if precaution.as_ref().is_some_and(|own| own.keeps_previous) { complete_bytes } else { 0 };
+    if gemel_rpc::intent::is_dry_run() {
+        return gemel_rpc::intent::end_with(crate::impact::of_import(file, volume)).await;
+    }
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let requests = tokio_stream::once(first).chain(ReceiverStream::new(receiver));
     let mut answers = client.write_volume(requests).await?.into_inner();

@@ -23,7 +23,7 @@ macro_rules! catalogs {
 }
 
 /// Any of these messages can be the cause of an error, although many occur only in events.
-const CATALOGS: [&str; 21] = catalogs![
+const CATALOGS: [&str; 22] = catalogs![
     "alerts",
     "api",
     "array",
@@ -35,6 +35,7 @@ const CATALOGS: [&str; 21] = catalogs![
     "disk",
     "mirror",
     "mirror-stream",
+    "model",
     "node",
     "pair",
     "peer",

@@ -23,9 +23,11 @@ use super::event_page::EventQuery;
 use super::visitor::Visitor;
 use super::{Console, Language};
 use gemel_admission::Slot;
+use gemel_api::calls::plan_of;
 use gemel_api::calls::routes::{EVENTS, ROUTES, Route, Shape};
 use gemel_control::actor::Actor;
 use gemel_message::{Message, ToMessage, message};
+use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::schema;
 
 /// `/api/v1/…`
@@ -74,10 +76,21 @@ pub async fn answer(
     }
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
     let answered = async {
-        let body = object(&body).map_err(invalid)?;
-        match put_back::PutBack::recognize(route, &body) {
-            Some(put_back) => put_back.apply(&console, &actor, fields, body).await.map(Some),
-            None => call(&console, &actor, route, fields, body).await,
+        let mut body = object(&body).map_err(invalid)?;
+        let options = call_options(route)
+            .into_iter()
+            .map(|name| Ok((name, take_switch(name, &mut fields, &mut body)?)));
+        let options: Vec<_> = options.collect::<Result<_, Message>>().map_err(invalid)?;
+        let intent = Intent { accepts_loss: options.contains(&(ACCEPT_LOSS, true)), warn: None };
+        let work = Box::pin(async {
+            match put_back::PutBack::recognize(route, &body) {
+                Some(put_back) => put_back.apply(&console, &actor, fields, body).await.map(Some),
+                None => call(&console, &actor, route, fields, body).await,
+            }
+        });
+        match options.contains(&(DRY_RUN, true)) {
+            true => plan_of(intent.dry_run(work).await).map(|plan| Some(json!(plan))),
+            false => intent.carry_out(work).await,
         }
     };
     match answered.await {
@@ -97,11 +110,40 @@ async fn call(
 ) -> Result<Option<Value>, Status> {
     let selection = Selection::take(route, &mut fields).map_err(invalid)?;
     let request = Value::Object(request(route, &fields, body).map_err(invalid)?);
-    let answer = match route.call {
+    let mut answer = match route.call {
         EVENTS => find_events(console, actor, request).await?,
         call => console.calls.call(actor.clone(), call, request).await?.value,
     };
+    if route.name == STATUS {
+        let notices = match console.calls.check_unscoped(actor) {
+            Ok(()) => console.calls.look().notices().await,
+            Err(_) => Vec::new(),
+        };
+        answer["notices"] = json!(notices);
+    }
     Ok(selection.apply(route, answer))
+}
+
+/// The switches that a route has beside the fields of its request. A call with a `dry_run` field answers with a plan of its own.
+fn call_options(route: &Route) -> Vec<&'static str> {
+    let is_field =
+        |name: &&str| route.request().is_some_and(|own| own.fields.iter().any(|field| field.name == *name));
+    let is_change = route.method != "GET" && intent::changes(route.call);
+    [DRY_RUN, ACCEPT_LOSS].into_iter().filter(|name| is_change && !is_field(name)).collect()
+}
+
+/// Removes a switch from the query and the body. It is set if either sets it.
+fn take_switch(name: &str, fields: &mut Texts, body: &mut Map<String, Value>) -> Result<bool, Message> {
+    let in_body =
+        body.remove(name).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    let given = fields.extract_if(.., |(own, _)| own == name).map(|(_, value)| value).chain(in_body);
+    Vec::from_iter(given).into_iter().try_fold(false, |is_set, value| {
+        match value.trim().to_ascii_lowercase().as_str() {
+            "" | "true" | "1" | "yes" | "on" => Ok(true),
+            "false" | "0" | "no" | "off" => Ok(is_set),
+            _ => Err(Message::plain(format!("{name} must be true or false"))),
+        }
+    })
 }
 
 fn invalid(reason: Message) -> Status {
@@ -236,6 +278,10 @@ fn request(
 }
 
 const WWID_DIGITS: usize = 33;
+const DRY_RUN: &str = "dry_run";
+const ACCEPT_LOSS: &str = "accept_loss";
+/// The operation whose answer also has the notices.
+const STATUS: &str = "get_status";
 
 /// The errors that pass by themselves, although gRPC has another code for them.
 const TRANSIENT: [&str; 14] = [

@@ -112,6 +112,10 @@ fn operation(route: &Route, named: &mut BTreeSet<&'static str>) -> Value {
     named.insert(response.name);
     let body = match route.shape {
         Shape::List { .. } => json!({ "allOf": [reference(response.name), page_schema()] }),
+        _ if route.name == super::STATUS => {
+            named.insert("ListNoticesResponse");
+            json!({ "allOf": [reference(response.name), reference("ListNoticesResponse")] })
+        }
         _ => reference(response.name),
     };
     let mut operation = json!({
@@ -163,6 +167,13 @@ fn parameters(route: &Route, request: &Message, named: &mut BTreeSet<&'static st
             _ => value_schema(field.kind, named),
         };
         parameters.push(parameter(field.name, "query", field.about, schema));
+    }
+    for name in super::call_options(route) {
+        let about = match name {
+            super::DRY_RUN => "Change nothing, and answer with an `Impact` instead.",
+            _ => "Go ahead although the call loses something that it was not asked to destroy.",
+        };
+        parameters.push(parameter(name, "query", about, json!({ "type": "boolean" })));
     }
     if let Shape::List { .. } = route.shape {
         let limit = json!({ "type": "integer", "minimum": 1, "maximum": MAX_LIMIT });

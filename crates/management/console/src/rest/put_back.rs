@@ -55,7 +55,12 @@ impl PutBack {
             console.calls.call(actor.clone(), "get_volume", json!({ "name": volume })).await?;
         }
         let request = self.request(&wanted, &current).map_err(invalid)?;
-        let mut answer = call(console, actor, self.put, fields, request).await?.unwrap_or_default();
+        let mut answer = call(console, actor, self.put, fields.clone(), request).await?.unwrap_or_default();
+        // The object shows the longest window, which may have been that of a policy that the volume has just left.
+        if self.put.call == "set_volume" && answer[WINDOW].as_u64() < wanted[WINDOW].as_u64() {
+            let own = Map::from_iter([(WINDOW.to_owned(), wanted[WINDOW].clone())]);
+            answer = call(console, actor, self.put, fields, own).await?.unwrap_or_default();
+        }
         for request in attachments {
             match console.calls.call(actor.clone(), "attach_policy", request).await {
                 // The policy is meant to cover that volume, so its name may stay.
@@ -131,6 +136,7 @@ fn items(list: &Value) -> &[Value] {
     }
 }
 
+const WINDOW: &str = "retention_seconds";
 /// The settings of a volume that its `PUT` does not change.
 const FIXED: [(&str, &str); 5] = [
     ("wwid", "the object is that of another volume"),

@@ -21,7 +21,6 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
-use gemel_rpc::management::Attention;
 
 /// The control state, and what every change of it needs.
 pub struct Core {
@@ -90,6 +89,9 @@ impl Core {
     /// Applies `commands` and makes them durable. A single node applies all or none; a pair applies them in order and stops at
     /// the first refusal.
     pub(super) async fn apply(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Refusal> {
+        if !commands.is_empty() {
+            self.approve_first(&commands).await?;
+        }
         self.machine.apply(commands).await
     }
 
@@ -106,7 +108,7 @@ impl Core {
 
     /// Waits until this node's copy has every change that the cluster has acknowledged so far.
     pub async fn refresh(&self) -> Result<(), Refusal> {
-        self.apply(Vec::from_iter(self.quorum().map(|_| Command::Batch(Vec::new())))).await.map(drop)
+        self.machine.apply(Vec::from_iter(self.quorum().map(|_| Command::Batch(Vec::new())))).await.map(drop)
     }
 
     /// Checks whether `command` would be accepted, without applying it.
@@ -200,9 +202,9 @@ impl Core {
 
     /// Ends a host's formatting of the volume, because it has finished or something else is about to write.
     pub async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        if self.state().is_formatting(volume) {
+        if self.state().is_formatting(volume) && !gemel_rpc::intent::is_dry_run() {
             let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
-            self.change(Command::Hosts(command)).await?;
+            super::gate::aside(self.change(Command::Hosts(command))).await?;
         }
         Ok(())
     }
@@ -227,14 +229,9 @@ impl Core {
         })
     }
 
-    /// Marks an alert as concerning this node.
-    pub(super) fn own_alert(&self, alert: Attention) -> Attention {
-        Attention { node: self.node.to_string(), ..alert }
-    }
-
     /// The message that the data plane is not responding.
     pub(super) fn not_responding_message(&self) -> Message {
-        message!("data-service-not-responding", node = self.node)
+        gemel_model::conditions::nodes::not_responding(&self.node)
     }
 
     /// Waits, with a timeout, until a volume's record satisfies `is_wanted`. Always false on a single node.

@@ -8,17 +8,19 @@ use std::time::Duration;
 use super::Refusal;
 use super::core::Core;
 use super::secrets::Secrets;
+use crate::disk_errors::DiskErrors;
 use crate::opaque::Opaque;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_message::message;
+use gemel_model::space::{copying_floor, shedding_floor};
+use gemel_node::disks::ScrubProgress;
 use gemel_node::engine::{
     AccessRules, ChapRule, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request,
 };
 use gemel_node::internal_requests::{ChapSource, PoolOutlook};
 use gemel_node::volume_access::{VolumeAccess, volume_access};
-use gemel_store_api::space::nearly_full_bytes;
 
 /// The link to the data plane.
 pub struct DataPlane {
@@ -31,6 +33,7 @@ pub struct DataPlane {
     pool: Opaque<Mutex<PoolReport>>,
     outlook: Opaque<Mutex<Arc<PoolOutlook>>>,
     is_stopping: AtomicBool,
+    pub(crate) disk_errors: DiskErrors,
 }
 
 impl DataPlane {
@@ -43,6 +46,7 @@ impl DataPlane {
             pool: Mutex::default().into(),
             outlook: Mutex::default().into(),
             is_stopping: AtomicBool::new(false),
+            disk_errors: DiskErrors::load(core.records.path()),
         }
     }
 
@@ -84,6 +88,7 @@ impl DataPlane {
         let outlook = Arc::new(self.ask_outlook().await?);
         *self.outlook.lock() = outlook;
         self.hide_deleted(&mut report);
+        self.disk_errors.add_earlier(&mut report.pool.disks);
         *self.pool.lock() = report.pool.clone();
         Ok(report)
     }
@@ -139,9 +144,9 @@ impl DataPlane {
         asked.ok().and_then(Result::ok)
     }
 
-    /// When the last complete scrub finished, as of the last report.
-    pub(super) fn scrub_finished_unix_ms(&self) -> Option<u64> {
-        self.pool.lock().scrub.finished_unix_ms
+    /// The scrub as of the last report.
+    pub(super) fn last_scrub(&self) -> ScrubProgress {
+        self.pool.lock().scrub.clone()
     }
 
     /// Starts the resync that repairs this node's map of a volume. Returns whether it did.
@@ -177,11 +182,20 @@ impl DataPlane {
         self.excess_bytes().await > 0
     }
 
+    /// The space that a background copy may take now. Zero if it has to wait.
+    pub(super) async fn room_for_copies(&self) -> u64 {
+        let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return u64::MAX };
+        let floor = copying_floor(&self.core.state(), room.capacity_bytes);
+        match room.free_bytes.saturating_sub(floor) {
+            0 => u64::from(self.shortage_bytes(floor + 1).await == 0),
+            bytes => bytes,
+        }
+    }
+
     /// The space to free so that the pool is no longer short of space.
     pub(super) async fn excess_bytes(&self) -> u64 {
         let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return 0 };
-        let (_, percent) = self.core.state().settings().space_thresholds_percent();
-        let least_free = (room.capacity_bytes / 100 * u64::from(100 - percent)).max(nearly_full_bytes(room));
+        let least_free = shedding_floor(&self.core.state(), room.capacity_bytes);
         if room.free_bytes > least_free { 0 } else { self.shortage_bytes(least_free + 1).await }
     }
 

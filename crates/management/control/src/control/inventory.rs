@@ -5,10 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::attention::Kind;
 use super::core::Core;
 use super::data_plane::DataPlane;
-use super::monitor::redundancy::{Advice, LastResort};
 use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
@@ -19,10 +17,9 @@ use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredVolume, V
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
+use gemel_model::conditions::troubles::{Trouble, volumes_found};
 use gemel_node::engine::Request;
-use gemel_node::volume_names::list;
-use gemel_rpc::management::{self as messages, Attention, Severity};
-use gemel_rpc::text::decode;
+use gemel_rpc::management as messages;
 
 /// What this node's pool held when it was compared with the control state.
 pub(crate) struct PoolInventory {
@@ -42,6 +39,10 @@ impl PoolInventory {
     /// Reports the pool to the cluster, if it has not been reported since startup or a volume in recovery is waiting
     /// for it.
     pub(super) async fn reconcile(&self) -> Result<(), Refusal> {
+        super::gate::aside(self.report_if_due()).await
+    }
+
+    async fn report_if_due(&self) -> Result<(), Refusal> {
         let is_first = self.found.lock().is_none();
         let is_due = self.core.look(|state| {
             let is_awaited = state
@@ -115,12 +116,8 @@ impl PoolInventory {
         if is_first {
             self.core.look(|state| inventory.volumes.retain(|id, _| !state.knows_volume(*id)));
             *self.found.lock() = Some(inventory.volumes);
-            if let Some(alert) = self.core.look(|state| self.found_volumes_alert(state)) {
-                self.core.events.log_warning(
-                    "volumes-found",
-                    decode(&alert.message, &alert.message_text),
-                    &[],
-                );
+            if let Some(Trouble::VolumesFound { names, .. }) = self.core.look(|state| self.trouble(state)) {
+                self.core.events.log_warning("volumes-found", volumes_found(&self.core.node, &names), &[]);
             }
         }
         Ok(())
@@ -218,44 +215,20 @@ impl PoolInventory {
         Ok(adoptions)
     }
 
-    /// The alert for volumes in the pool that have no record.
-    pub(super) fn found_volumes_alert(&self, state: &ControlState) -> Option<Attention> {
+    /// The volumes in the pool that have no record.
+    pub(super) fn trouble(&self, state: &ControlState) -> Option<Trouble> {
         let found = self.unadopted(state);
-        let names: Vec<String> = found.iter().map(|(id, stored)| name_of(*id, stored)).collect();
         let labels = found.iter().filter_map(|(_, stored)| stored.label.as_ref());
-        let replaced: Vec<String> = labels
-            .filter(|label| replaced_by(state, label).is_some())
-            .map(|label| label.name.to_string())
-            .collect();
-        let node = &self.core.node;
-        let message = message!("status-volumes-found", node, volumes = list(&names));
-        let action = match replaced.is_empty() {
-            true => message!("action-adopt-volumes", node),
-            false => message!("action-adopt-replacements", node, volumes = list(&replaced)),
-        };
-        let item = Kind::VolumesFound.item(Severity::Warning, "", message, action);
-        (!names.is_empty()).then(|| Attention { node: node.to_string(), ..item })
+        let replacing = labels.filter(|label| replaced_by(state, label).is_some());
+        (!found.is_empty()).then(|| Trouble::VolumesFound {
+            names: found.iter().map(|(id, stored)| name_of(*id, stored)).collect(),
+            replacing: replacing.map(|label| label.name.to_string()).collect(),
+        })
     }
 
     fn unadopted(&self, state: &ControlState) -> Vec<(VolumeId, StoredVolume)> {
         let found = self.found.lock().clone().unwrap_or_default();
         found.into_iter().filter(|(id, _)| !state.knows_volume(*id)).collect()
-    }
-}
-
-/// Why a volume in recovery is offline, and what to do.
-pub(super) fn why_in_recovery(state: &ControlState, record: &VolumeRecord) -> Advice {
-    match state.nodes().map(|(name, _)| name).find(|node| record.awaits_report_of(node)) {
-        Some(node) => Advice {
-            problem: message!("offline-awaiting-pool-report", node),
-            action: message!("action-start-node-with-disks", node),
-            last_resort: Some(LastResort::UseOtherCopy),
-        },
-        None => Advice {
-            problem: message!("offline-no-complete-copy"),
-            action: message!("action-reconnect-volume-disks"),
-            last_resort: Some(LastResort::UseIncompleteCopy),
-        },
     }
 }
 

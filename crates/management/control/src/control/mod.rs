@@ -11,6 +11,7 @@ mod core;
 mod data_plane;
 pub(crate) mod disks;
 mod follow;
+pub mod gate;
 pub mod groups;
 mod hosts;
 mod imports;
@@ -46,7 +47,6 @@ pub use self::machine::{check_cluster, check_names};
 pub use self::members::portals::OwnPortals;
 pub use self::monitor::Monitor;
 pub use self::monitor::checks::grade;
-pub use self::monitor::next_loss::NextLoss;
 pub use self::operation::stopping::StopProgress;
 pub use self::policies::groups_of;
 pub use self::policies::warnings as policy_warnings;
@@ -55,9 +55,10 @@ pub use self::remotes::checked_addresses;
 pub use self::remotes::replicas::ServedVolume;
 pub use self::volumes::mirroring::OtherCopy;
 pub use self::volumes::properties::properties_of;
-pub use self::volumes::quotas;
 pub use self::volumes::retained::retained_name;
 pub use self::volumes::status::identity;
+pub use gemel_model::conditions::next_loss::NextLoss;
+pub use gemel_model::conditions::quotas;
 pub use gemel_node::volume_spec::volume_spec;
 pub use gemel_service::now_ms;
 
@@ -82,7 +83,7 @@ use self::snapshots::Snapshots;
 use self::users::Users;
 use self::verification::Verifications;
 use self::volumes::Volumes;
-pub use gemel_alerts::attention;
+pub use gemel_model::attention;
 use gemel_node::config::Config;
 use gemel_node::engine::EngineHandle;
 use gemel_node::event_log::{EventLog, EventReporter};
@@ -193,6 +194,9 @@ impl Control {
             remotes: remotes.clone(),
             policies: policies.clone(),
             retention: retention.clone(),
+            secrets: secrets.clone(),
+            scrub_interval_days: config.pool.scrub_interval_days.get(),
+            wants_double_parity: config.pool.has_double_parity(),
             log: log.into(),
             started: Instant::now(),
             observed: Default::default(),

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use super::Refusal;
-use super::attention::Kind;
 use super::core::{Core, changed};
 use super::secrets::Secrets;
 use crate::alerts::severity;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::ControlState;
 use gemel_cluster::state::alert::{AlertTarget, Channel, Level, MINUTES_PER_DAY, MailSecurity};
 use gemel_cluster::state::secret::Secret;
 use gemel_message::message;
@@ -73,18 +71,6 @@ impl Recipients {
         });
         targets.collect()
     }
-}
-
-/// The notice that there is no recipient.
-pub(super) fn missing_alert(state: &ControlState) -> Option<messages::Attention> {
-    (state.cluster().is_some() && state.alerts().next().is_none()).then(|| {
-        Kind::NoRecipient.item(
-            messages::Severity::Info,
-            "",
-            message!("status-no-recipient"),
-            message!("action-add-recipient"),
-        )
-    })
 }
 
 /// Fills in the secrets that [`message()`] leaves out, as long as they would go to the same server.

@@ -5,7 +5,7 @@
 //! secret that cannot be opened allows no login. A single node has no certificate authority and seals nothing: its
 //! control state stays in its own state directory, where no other member reads it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(crate) struct Secrets {
     /// The keys, with the count of changes to their files at which they were loaded.
     keys: Mutex<(u64, Arc<[SealingKey]>)>,
     // A lock because rules are built by several tasks, which may move between threads; held only briefly.
-    not_opened: Mutex<BTreeSet<InitiatorName>>,
+    not_opened: Mutex<BTreeMap<InitiatorName, Message>>,
 }
 
 impl Secrets {
@@ -164,15 +164,27 @@ impl Secrets {
         let closed = rules.iter().filter(|rule| rule.secrets.is_none());
         let closed: BTreeSet<InitiatorName> = closed.filter_map(|rule| rule.initiator.parse().ok()).collect();
         let mut known = self.not_opened.lock();
-        for initiator in closed.difference(&known) {
-            let message = if !self.keys().is_empty() {
-                message!("chap-encrypted-with-other-key", initiator)
-            } else {
-                message!("chap-cannot-decrypt", initiator, reason = self.missing_key())
-            };
-            self.core.events.log_error("chap-unreadable", message, &[("initiator", initiator.to_string())]);
+        let reason = |initiator: &InitiatorName| match self.keys().is_empty() {
+            false => message!("chap-encrypted-with-other-key", initiator),
+            true => message!("chap-cannot-decrypt", initiator, reason = self.missing_key()),
+        };
+        for initiator in closed.iter().filter(|initiator| !known.contains_key(*initiator)) {
+            self.core.events.log_error(
+                "chap-unreadable",
+                reason(initiator),
+                &[("initiator", initiator.to_string())],
+            );
         }
-        *known = closed;
+        *known = closed.iter().map(|initiator| (initiator.clone(), reason(initiator))).collect();
+    }
+
+    /// The initiators whose secrets this node cannot open, each with the reason.
+    pub(super) fn unreadable_chap(&self) -> BTreeMap<String, Message> {
+        self.not_opened
+            .lock()
+            .iter()
+            .map(|(initiator, reason)| (initiator.to_string(), reason.clone()))
+            .collect()
     }
 }
 

@@ -96,7 +96,8 @@ impl Scrubber {
             return self.registry().change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
         };
         let passed = Duration::from_millis(now_ms().saturating_sub(since));
-        if passed >= interval {
+        // A time in the future is from a clock that was wrong, and says nothing.
+        if passed >= interval || Duration::from_millis(since.saturating_sub(now_ms())) > MAX_CLOCK_STEP {
             return self.start().await;
         }
         // Recheck periodically, because the clock may be adjusted.
@@ -182,6 +183,8 @@ impl Scrubber {
 /// How often the progress is saved.
 const SAVE_AFTER: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(10);
-const MAX_WAIT: Duration = Duration::from_secs(3600);
+const MAX_WAIT: Duration = Duration::from_secs(60);
+/// A correction of the clock by less does not start a scrub.
+const MAX_CLOCK_STEP: Duration = Duration::from_secs(86_400);
 /// Maximum number of unrecoverable blocks that are listed.
 const MAX_LISTED: usize = 32;

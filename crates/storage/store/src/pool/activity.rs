@@ -25,6 +25,11 @@ impl Store {
         self.parts().log.poll_stall()
     }
 
+    /// Whether writes wait for space that the cleaner cannot free.
+    pub fn is_stuck(&self) -> bool {
+        self.parts().log.was_stuck.get() && self.parts().log.is_stalled(gemel_space::FOREGROUND)
+    }
+
     /// The figures that show what limits the pool.
     #[must_use]
     pub fn activity(&self) -> Activity {

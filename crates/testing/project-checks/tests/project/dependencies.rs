@@ -25,6 +25,7 @@ const LAYERS: &[&[&str]] = &[
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme", "source"],
     &["mirror-stream", "witness", "image", "cluster-sim", "csi", "load", "fuzzing"],
     &["node", "site", "harness"],
+    &["model"],
     &["alerts"],
     &["data-plane", "control", "cli"],
     &["api"],

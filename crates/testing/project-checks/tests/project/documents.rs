@@ -89,7 +89,7 @@ fn every_source_path_in_the_documents_exists() {
 }
 
 #[test]
-fn the_runbook_knows_every_warning_and_error() {
+fn every_warning_and_error_is_a_condition_or_an_act_and_is_in_the_runbook() {
     let runbook = std::fs::read_to_string(root().join("docs/manual/runbook.md")).unwrap();
     let mut kinds = BTreeSet::new();
     for text in sources() {
@@ -106,6 +106,9 @@ fn the_runbook_knows_every_warning_and_error() {
     };
     let missing: Vec<_> = kinds.iter().filter(is_missing).collect();
     assert!(missing.is_empty(), "{missing:?}");
+    let is_unclear =
+        |kind: &&String| Kind::lasting_after(kind).is_some() == Kind::ACTS.contains(&kind.as_str());
+    assert_eq!(Vec::from_iter(kinds.iter().filter(is_unclear)), [""; 0]);
 }
 
 #[test]

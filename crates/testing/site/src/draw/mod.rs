@@ -15,23 +15,32 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::act::Act;
 use crate::requests;
-use table::{LAYOUTS, SUBJECTS};
+use crate::view::Cluster;
+use table::{LAYOUTS, SLIPS, SUBJECTS};
 
 /// At least `count` acts. A longer walk of the same seed starts with the shorter one.
 #[must_use]
 pub fn draw(seed: u64, count: usize) -> Vec<Act> {
-    let mut drawing =
-        Drawing { random: ChaCha8Rng::seed_from_u64(seed), acts: vec![], guesses: BTreeSet::new() };
+    let mut drawing = Drawing {
+        random: ChaCha8Rng::seed_from_u64(seed),
+        acts: vec![],
+        guesses: BTreeSet::new(),
+        slips: false,
+    };
     for (percent, template) in LAYOUTS {
         if drawing.random.random_ratio(*percent, 100) {
             drawing.add(template, false);
         }
     }
-    // The last subject goes by the seed's number, which leaves the draws of the fixed seeds as they are.
+    // The last subject and the slips go by the seed's number, which leaves the draws of the fixed seeds as they are.
     let (last, drawn) = SUBJECTS.split_last().unwrap();
     let drawn = drawn.iter().filter(|subject| drawing.random.random_ratio(subject.percent, 100));
-    let subjects = Vec::from_iter(drawn.chain((seed % u64::from(100 / last.percent) == 2).then_some(last)));
+    let mut subjects =
+        Vec::from_iter(drawn.chain((seed % u64::from(100 / last.percent) == 2).then_some(last)));
+    let slips = (2..5).contains(&(seed % 7));
+    subjects.extend(slips.then_some(&SLIPS));
     subjects.iter().for_each(|subject| drawing.add(subject.opening, false));
+    drawing.slips = slips;
     let generators = Vec::from_iter(subjects.iter().flat_map(|subject| subject.generators));
     while drawing.acts.len() < count {
         let (_, _, template) =
@@ -50,6 +59,8 @@ struct Drawing {
     acts: Vec<Act>,
     /// What probably exists: the variable that stands for it, and its name.
     guesses: BTreeSet<(&'static str, String)>,
+    /// Whether a step of a procedure is now and then left out.
+    slips: bool,
 }
 
 impl Drawing {
@@ -57,6 +68,9 @@ impl Drawing {
     fn add(&mut self, template: &str, varies_caller: bool) {
         let Some(text) = self.expand(template) else { return };
         for mut act in Act::parse_list(&text.replace(';', "\n")) {
+            if self.slips && !varies_caller && self.random.random_ratio(1, 10) {
+                continue;
+            }
             let mut may_succeed = true;
             if act.caller.is_empty() && (act.is_command() || act.has("write") || act.has("read")) {
                 if varies_caller && requests::of(&act).is_some() && self.random.random_ratio(1, 3) {
@@ -67,7 +81,7 @@ impl Drawing {
                     act.caller = self.pick(&["", "", "b"]);
                 }
             }
-            if may_succeed && act.caller != "far" {
+            if may_succeed && act.cluster() == Cluster::Pair {
                 self.guess_effect(&act);
             }
             self.acts.push(act);

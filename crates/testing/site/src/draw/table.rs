@@ -37,6 +37,39 @@ pub const SUBJECTS: &[Subject] = &[
     MOVING_IN,
 ];
 
+/// Hosts that stay logged in, second accidents, wrong clocks, and other things that a tidy site lacks.
+pub const SLIPS: Subject = Subject {
+    percent: 43,
+    opening: "(|with unequal-pools); gemel host add kept iqn.2026-01.org.example:kept; \
+              gemel access allow db host:kept --lun auto; login db (a|b|a b)",
+    generators: &[
+        (3, "", "gemel access allow $volume host:kept --lun auto; login $volume (a|b|a b)"),
+        (1, "", "gemel access deny $volume host:kept"),
+        (3, "", "gemel volume set $volume (--protocol nvme|--mirror off|--mirror on)"),
+        (
+            3,
+            "",
+            "(kill|stop) $node; write $volume $range $pattern; at-once; (kill|pause|cut) (a|b|w); read $volume",
+        ),
+        (1, "", "gemel volume move db --to b; fill-file-system b; write db 0 1M random; read db; end-faults"),
+        (1, "", "clock-error (25h|8days)"),
+        (3, "", "copy $volume $other $range; read $volume"),
+        (3, "", "administrator: gemel api PUT (/volumes/$volume|/policies/$policy) SAME"),
+        (
+            2,
+            "",
+            "gemel policy add often --replicate-to dr --replicate-every (10m|2h); \
+             gemel policy attach often (db|--label app=epr)",
+        ),
+        (
+            1,
+            "",
+            "far-lab: gemel volume create guest --size 1M --label $label; far: write guest $range $pattern; \
+             far-lab: gemel volume (clone $sent guest.copy|delete $sent --force|resize guest 2M)",
+        ),
+    ],
+};
+
 /// Volumes and their hosts' I/O.
 const VOLUMES: Subject = Subject {
     percent: 100,

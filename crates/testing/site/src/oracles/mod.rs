@@ -1,10 +1,11 @@
-//! The six rules that hold for every combination of features, as pure functions of what the walk has done and seen.
+//! The seven rules that hold for every combination of features, as pure functions of what the walk has done and seen.
 //!
 //! They are written from the manual. An exception cites the page that grants it.
 
 pub mod authority;
 pub mod data;
 pub mod isolation;
+pub mod prediction;
 pub mod progress;
 pub mod protection;
 pub mod truth;
@@ -45,6 +46,10 @@ pub struct Answer {
 pub struct Causes {
     /// By cluster: whether a pool may have been full since the site last settled.
     pub was_short_of_space: [bool; 2],
+    /// Whether a pool or a quota may ever have been full. A window that has closed then stays so for ten minutes or more.
+    pub has_lacked_space: bool,
+    /// Whether a host is logged in to one node only.
+    pub has_single_path: bool,
     /// The nodes with an optional feature that cannot work.
     pub misconfigured: BTreeSet<String>,
     pub has_dead_recipient: bool,

@@ -10,13 +10,7 @@ use crate::view::{Cluster, Fields, View};
 
 /// What the site lacks to survive the next fault.
 pub fn missing_redundancy(view: &View, causes: &Causes) -> Vec<Violation> {
-    let status = view.status(Cluster::Pair);
-    let mut found = vec![];
-    for member in
-        status.list("nodes").iter().chain([&status["witness"]]).filter(|member| member["state"] != "up")
-    {
-        found.push(Violation::new("progress/member", format!("{} is {}", member["name"], member["state"])));
-    }
+    let mut found = missing_members(view);
     for volume in view
         .live()
         .filter(|volume| volume.facts["state"] != "in-sync" && !causes.lost.contains(volume.wwid()))
@@ -40,6 +34,15 @@ pub fn missing_redundancy(view: &View, causes: &Causes) -> Vec<Violation> {
         found.push(Violation::new(format!("progress/{}", alert.text("kind")), alert.text("message")));
     }
     found
+}
+
+pub fn missing_members(view: &View) -> Vec<Violation> {
+    let status = view.status(Cluster::Pair);
+    let missing =
+        status.list("nodes").iter().chain([&status["witness"]]).filter(|member| member["state"] != "up");
+    missing
+        .map(|member| Violation::new("progress/member", format!("{} is {}", member["name"], member["state"])))
+        .collect()
 }
 
 /// The long work on volumes that has not ended.

@@ -96,11 +96,16 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
     let policies = || view.policies_of(volume);
     let is_late = |schedule: &Value| {
         let every = schedule.number("every_seconds");
-        let is_recent =
-            |own: &Value| own["kind"] == "schedule" && own.number("taken_ms") + every * 2000 > view.now_ms;
+        let is_recent = |own: &Value| {
+            own["kind"] == "schedule" && own.number("taken_ms").abs_diff(view.now_ms) < every * 2000
+        };
         !volume.snapshots.iter().any(is_recent)
     };
     let replication = &volume.facts["replication"];
+    let wants_more = |policy: &Value| {
+        policy["remote"] == replication["remote"]
+            && (1..replication.number("every_seconds")).contains(&policy.number("replication_every_seconds"))
+    };
     // Until it is accepted, a reversal goes to an incoming copy (disaster-recovery.md, Recover).
     let is_destination = |far: &Volume| {
         far.name().split("-incoming-").next() == Some(volume.remote_name())
@@ -121,6 +126,11 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
         Some("window")
     } else if replication.is_null() && policies().any(|policy| !policy.text("remote").is_empty()) {
         Some("replication")
+    } else if replication["state"] == "ok"
+        && replication.list("group").len() == 1
+        && policies().any(wants_more)
+    {
+        Some("strictest-policy")
     } else if replication["state"] == "ok" && !view.live().any(|far| is_destination(far) && has_point(far)) {
         Some("replica")
     } else {
@@ -150,6 +160,11 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
         "ca-rotation" | "migrating" | "migration-stopped" => is_hindered,
         "pool-filling" => is_full(cluster),
         "volume-quota" => is_at_quota,
+        "window-interrupted" => causes.has_lacked_space || has_lost_volume,
+        "single-path" => causes.has_single_path,
+        "machine-split" => {
+            view.of(cluster).any(|one| view.of(cluster).any(|other| is_sent_apart(one, other)))
+        }
         "not-served" => has_lost_volume,
         "nodes-differ" => causes.is_one_node_encrypted || !causes.misconfigured.is_empty(),
         "feature-unavailable" => causes.has_dead_recipient || !causes.misconfigured.is_empty(),
@@ -161,6 +176,13 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
         "policy-failed" => is_hindered || super::isolation::name_in_the_way(alert, view).is_some(),
         _ => false,
     }
+}
+
+/// Whether two volumes with the same application are sources in different groups.
+fn is_sent_apart(one: &Volume, other: &Volume) -> bool {
+    [one, other].iter().all(|own| own.role() == "source" && !own.is_deleted())
+        && one.facts["labels"]["app"] == other.facts["labels"]["app"]
+        && !one.facts["replication"].list("group").contains(&other.facts["name"])
 }
 
 #[cfg(test)]

@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use super::host::{IQN, NQN};
 use super::{CLUSTER_PORT, CONSOLE_PORT, ISCSI_PORT, MIRROR_PORT, NVME_PORT, REPLICATION_PORT};
-use super::{Link, Member, Programs, Rest, Site};
+use super::{FileSystem, Link, Member, Programs, Rest, Site};
 use crate::act::{Act, TOKENS};
 use crate::oracles::Violation;
-use crate::view::Fields;
+use crate::view::{Cluster, Fields};
 
 /// What is installed. A walk pays only for the parts that it uses.
 pub struct Layout {
@@ -40,6 +40,7 @@ impl Site {
         Self {
             members: BTreeMap::new(),
             links: vec![],
+            file_system: None,
             layout: Layout {
                 options: options.collect(),
                 has_links: acts.iter().any(|act| act.verb() == "cut"),
@@ -58,11 +59,19 @@ impl Site {
         fs::write(self.programs.path("secret"), "a-secret-of-some-length\n").unwrap();
         self.insist(&format!("gemeld key new {}", self.programs.path("pool.key")))?;
         self.lay_links();
+        let is_filled = acts.iter().any(|act| act.verb() == "fill-file-system");
+        self.file_system = is_filled.then(|| FileSystem::mount(self.programs.path("disks-of-b").into()));
         for (name, token) in ["b", "w"].into_iter().zip(self.install_first_node()?) {
-            self.join(name, token.text("token"), 4)?;
+            self.join(name, token.text("token"), if self.layout.has("unequal-pools") { 5 } else { 4 })?;
         }
         self.insist(&format!("{} pool show --node b", self.gemel_at("a")))?;
         self.add_users("a", "administrator")?;
+        if acts.iter().any(|act| act.cluster() == Cluster::Far) {
+            let place = self.unpack("far", 4);
+            self.insist(&format!("gemel cluster init dr --single --name far {place}"))?;
+            self.format_and_start("far")?;
+            self.add_users("far", "far")?;
+        }
         for token in TOKENS
             .iter()
             .filter(|own| own.name != "administrator" && acts.iter().any(|act| act.caller == own.name))
@@ -70,13 +79,8 @@ impl Site {
             let scope = token.scope.map(|scope| format!("--scope platform={scope}")).unwrap_or_default();
             let quota =
                 if token.quota_bytes > 0 { format!("--quota {}", token.quota_bytes) } else { String::new() };
-            self.add_token("a", token.name, &format!("--role {} {scope} {quota}", token.role))?;
-        }
-        if acts.iter().any(|act| act.caller == "far") {
-            let place = self.unpack("far", 4);
-            self.insist(&format!("gemel cluster init dr --single --name far {place}"))?;
-            self.format_and_start("far")?;
-            self.add_users("far", "far")?;
+            let node = if token.name.starts_with("far") { "far" } else { "a" };
+            self.add_token(node, token.name, &format!("--role {} {scope} {quota}", token.role))?;
         }
         Ok(())
     }
@@ -183,6 +187,9 @@ impl Site {
         let home = self.programs.path(name);
         let _ = fs::remove_dir_all(&home);
         let disks = Vec::from_iter((0..disks).filter(|_| name != "w").map(|_| self.new_disk()));
+        if let Some(file_system) = self.file_system.as_ref().filter(|_| name == "b") {
+            disks.iter().for_each(|disk| file_system.take(disk));
+        }
         let place = disks.iter().fold(format!("--dir {home}"), |place, disk| place + " --disk " + disk);
         let trusted =
             format!("{home}/state/{}", if name == "far" { "console.pem" } else { "console-ca.crt" });

@@ -3,6 +3,7 @@
 //! Each site has a directory and loopback addresses of its own. Like systemd, it restarts a service that has ended.
 
 pub mod damage;
+mod file_system;
 pub mod host;
 mod install;
 mod links;
@@ -19,6 +20,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::view::Fields;
+use file_system::FileSystem;
 pub use install::Layout;
 use links::Link;
 use programs::{Output, Process, Programs};
@@ -28,6 +30,8 @@ pub struct Site {
     // Dropped before the directory.
     pub members: BTreeMap<&'static str, Member>,
     pub links: Vec<Link>,
+    /// That of node b's disks, if the walk fills it.
+    pub file_system: Option<FileSystem>,
     pub layout: Layout,
     pub programs: Programs,
     network: u16,

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,7 +24,7 @@ pub struct Programs {
 /// The site's wall clock.
 #[derive(Debug, Default)]
 pub struct Clock {
-    ahead_seconds: AtomicU64,
+    ahead_seconds: AtomicI64,
 }
 
 pub struct Process(Child);
@@ -57,9 +57,9 @@ impl Programs {
         self.directory.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// Sets the wall clock forward, and waits until every program has the new time. The third site goes first, because it
+    /// Moves the wall clock, and waits until every program has the new time. The third site goes first, because it
     /// would date a recovery point that arrives meanwhile by its old time.
-    pub fn advance(&self, seconds: u64, has_third_site: bool) {
+    pub fn advance(&self, seconds: i64, has_third_site: bool) {
         let ahead = self.clock.ahead_seconds.fetch_add(seconds, Ordering::Relaxed) + seconds;
         for file in &CLOCKS[usize::from(!has_third_site)..] {
             fs::write(self.path("clock.new"), format!("+{ahead}\n")).unwrap();
@@ -121,7 +121,7 @@ impl Programs {
 impl Clock {
     pub fn now_ms(&self) -> u64 {
         let real = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        real.as_millis() as u64 + self.ahead_seconds.load(Ordering::Relaxed) * 1000
+        real.as_millis() as u64 + self.ahead_seconds.load(Ordering::Relaxed) as u64 * 1000
     }
 }
 

@@ -1,7 +1,7 @@
 //! What happens to machines, links and disks.
 //!
 //! An accident waits until the site has recovered from the last one, so no mirrored data may ever be lost. Only a power failure
-//! strikes at any time.
+//! strikes at any time, and after `at-once` an accident that destroys nothing.
 
 use std::thread;
 
@@ -10,13 +10,16 @@ use rustix::process::Signal;
 use super::{Checked, Walk};
 use crate::act::Act;
 use crate::model::Outcome;
-use crate::oracles::{Violation, truth};
+use crate::oracles::{Violation, progress, truth};
 use crate::site::damage;
 use crate::view::{Cluster, Fields};
 
 impl Walk {
     pub(super) fn accident(&mut self, act: &Act) -> Checked<Outcome> {
         let verb = act.verb();
+        if verb == "end-faults" {
+            self.check_forecast()?;
+        }
         if verb == "power-failure" {
             self.is_disturbed = true;
             ["a", "b", "w"].iter().for_each(|name| self.site.signal(name, Signal::KILL));
@@ -29,7 +32,21 @@ impl Walk {
         let Some(name) = self.site.names().into_iter().find(|name| *name == act.argument(0)) else {
             return Ok(Outcome::Inapplicable);
         };
-        self.restore_redundancy()?;
+        let is_outage = matches!(verb.as_str(), "kill" | "stop" | "pause" | "cut");
+        if std::mem::take(&mut self.strikes_at_once) && is_outage && self.damaged.is_none() {
+            self.end_faults();
+            // Two members have to answer, or there is no view.
+            self.wait_for(|walk| progress::missing_members(&walk.view))?;
+        } else {
+            self.restore_redundancy()?;
+            match (name, act.argument(1)) {
+                _ if !is_outage => {}
+                ("w", "") => self.forecast("witness")?,
+                ("a" | "b", "") => self.forecast(&format!("node:{name}"))?,
+                ("a", "b") => self.forecast("link")?,
+                _ => {}
+            }
+        }
         let destroys_copy = verb == "lose-disks" || act.has("rows") || act.has("map");
         if destroys_copy && self.view.volumes.values().any(|volume| volume.is_only_on(name)) {
             return Ok(Outcome::Inapplicable);
@@ -54,6 +71,7 @@ impl Walk {
             ("cut", other) => self.cut(name, other),
             ("damage", kind) => return self.damage(name, kind, act.argument(2).parse().unwrap()),
             ("misconfigure", mistake) => self.misconfigure(name, mistake)?,
+            ("fill-file-system", _) => self.site.file_system.iter().for_each(|own| own.set_full(true)),
             ("lose-disks", _) => self.lose_disks(name)?,
             ("replace", way) => self.replace(name, way == "after-removal")?,
             _ => panic!("{act} is no act"),
@@ -67,6 +85,8 @@ impl Walk {
 
     /// Switches everything on, and reconnects it. Does not wait for the recovery.
     pub(super) fn end_faults(&mut self) {
+        self.forecast = None;
+        self.site.file_system.iter().for_each(|own| own.set_full(false));
         self.await_kill();
         self.site.links.iter().for_each(|link| link.set_cut(false));
         for name in std::mem::take(&mut self.unreachable) {

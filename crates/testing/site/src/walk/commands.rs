@@ -23,8 +23,13 @@ impl Walk {
             return Ok(Outcome::Inapplicable.into());
         };
         let filled = Act { words, ..act.clone() };
+        let name = self.lasting_volume().map(|own| own.name().to_owned());
+        let in_use = name.filter(|_| !self.is_disturbed && !is_accident && self.has_path());
+        let (prediction, before) = (self.predict(&filled)?, self.view.clone());
+        self.narrow_forecast(act);
         let answer =
             if act.token().is_some() { self.send_request(&filled) } else { self.run_as_root(&filled)? };
+        prediction.iter().for_each(|prediction| self.check_outcome(&filled, prediction, &answer));
         self.note_purpose(act, answer.outcome);
         self.is_disturbed |= is_accident;
         match (verb.as_str(), answer.outcome) {
@@ -39,6 +44,10 @@ impl Walk {
         let in_doubt = self.members_in_doubt(act, answer.outcome);
         self.observe(act, &answer)?;
         self.check_all_or_none(&in_doubt)?;
+        if answer.outcome == Outcome::Accepted && !is_accident {
+            prediction.iter().for_each(|prediction| self.check_consequences(act, prediction, &before));
+            in_use.map_or(Ok(()), |volume| self.check_path(act, &volume, prediction.as_ref()))?;
+        }
         let file = act.argument(1);
         if verb == "volume export" && answer.outcome == Outcome::Accepted && file.ends_with(".raw") {
             let (data, expected) =
@@ -59,6 +68,7 @@ impl Walk {
                 self.expect_growth(fs::copy(self.site.programs.path("full.raw"), &path).ok()?);
                 path
             }
+            "SAME" => self.site.get(self.gateway, act.argument(0)).ok()?.to_string(),
             "LAST-DISK" => self.site.last_disk(),
             "FAR-ADDRESS" => self.site.route("a", "far", REPLICATION_PORT).to_string(),
             "DEAD-URL" => format!("http://{}/", self.site.address("w", CLOSED_PORT)),

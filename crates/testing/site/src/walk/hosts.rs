@@ -52,6 +52,33 @@ impl Walk {
         Ok(Outcome::Refused)
     }
 
+    /// `copy TO FROM OFFSET LENGTH` has the array copy a range. It may refuse, and a host would then copy by itself.
+    pub(super) fn copy(&mut self, act: &Act) -> Checked<Outcome> {
+        let (offset, bytes) = (size(act.argument(2)), size(act.argument(3)));
+        let fits = |own: &Volume| {
+            !own.is_replica() && own.facts["protocol"] != "nvme" && offset + bytes <= own.size_bytes()
+        };
+        let from = self
+            .view
+            .find(act.cluster(), act.argument(1))
+            .filter(|own| !self.causes.lost.contains(own.wwid()));
+        let (Some(to), Some(from)) = (self.usable(act).filter(fits), from.cloned().filter(fits)) else {
+            return Ok(Outcome::Inapplicable);
+        };
+        let (node, pages) = (self.node_for(act), offset / PAGE..(offset + bytes) / PAGE);
+        // The host must have both.
+        self.read_through(node, &from)?;
+        self.plain_bytes += bytes;
+        self.expect_growth(bytes);
+        let (old, source) = (self.model.of(&to).current.clone(), self.model.of(&from).current.clone());
+        self.model.of(&to).set(old.with_copy(&source, &pages, false), self.site.now_ms());
+        let copied =
+            self.on_any_path(node, &to, |path| Ok(path.copy([from.wwid(), to.wwid()], &pages).is_ok()))?;
+        let is_copied = copied == Some(true);
+        self.model.of(&to).set(old.with_copy(&source, &pages, is_copied), self.site.now_ms());
+        self.refresh().map(|()| if is_copied { Outcome::Accepted } else { Outcome::Refused })
+    }
+
     /// `read VOLUME`. A replica may change between two commands, so it is checked by its snapshots and clones.
     pub(super) fn read(&mut self, act: &Act) -> Checked<Outcome> {
         let Some(volume) = self.usable(act).filter(|volume| !volume.is_replica()) else {
@@ -108,7 +135,9 @@ impl Walk {
             // Its only current copy may be on the node that is out. The status must say so.
             if walk.is_disturbed && waited > Duration::from_secs(4) {
                 walk.refresh()?;
-                if walk.view.volumes.get(volume.wwid()).is_some_and(|own| own.facts["state"] == "offline") {
+                if walk.view.volumes.get(volume.wwid()).is_some_and(|own| own.facts["state"] == "offline")
+                    || volume.is_only_on("b") && walk.view.has_alert(volume.cluster, "disk-no-space")
+                {
                     walk.end_faults();
                 }
             }

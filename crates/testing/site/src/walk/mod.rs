@@ -8,7 +8,9 @@ mod audit;
 mod commands;
 mod groups;
 mod hosts;
+mod lasting;
 mod observe;
+mod predictions;
 mod settle;
 
 use std::collections::BTreeSet;
@@ -23,7 +25,7 @@ use crate::model::{Model, Outcome};
 use crate::oracles::{Answer, Causes, Violation};
 use crate::report::{Finding, Report};
 use crate::site::Site;
-use crate::view::View;
+use crate::view::{Cluster, View};
 
 /// How walks are run.
 #[derive(Clone)]
@@ -34,6 +36,8 @@ pub struct Settings {
     pub deadline: Duration,
     /// End at the first violation with this signature.
     pub until: Option<String>,
+    /// Whether the programs have dry runs and `status --if`, which the released ones lack.
+    pub predicts: bool,
 }
 
 struct Walk {
@@ -57,6 +61,11 @@ struct Walk {
     pairing_token: String,
     /// The bytes that hosts have written and that compression does not shrink.
     plain_bytes: u64,
+    predicts: bool,
+    forecast: Option<predictions::Forecast>,
+    login: Option<lasting::Login>,
+    /// Whether the next accident strikes before the site has recovered.
+    strikes_at_once: bool,
 }
 
 /// The error is a violation that ends the walk.
@@ -82,6 +91,10 @@ pub fn run(settings: &Settings, acts: &[Act]) -> Report {
         killer: None,
         pairing_token: String::new(),
         plain_bytes: 0,
+        predicts: settings.predicts,
+        forecast: None,
+        login: None,
+        strikes_at_once: false,
     };
     let result = walk.perform_all(acts, settings.until.as_deref());
     walk.finish(result.err())
@@ -105,7 +118,7 @@ impl Walk {
         check_interrupt().expect("interrupted");
         self.trace(&format!("{}: {act}", self.report.outcomes.len()));
         let answer = match act.words[0].as_str() {
-            _ if act.caller == "far" && !self.site.is_on("far") => Outcome::Inapplicable.into(),
+            _ if act.cluster() == Cluster::Far && !self.site.is_on("far") => Outcome::Inapplicable.into(),
             "gemel" => self.command(act)?,
             word => self.perform_other(word, act)?.into(),
         };
@@ -124,14 +137,19 @@ impl Walk {
             "with" => {}
             "write" => return self.write(act),
             "read" => return self.read(act),
+            "copy" => return self.copy(act),
+            "login" => return Ok(self.log_in(act)),
+            "at-once" => self.strikes_at_once = true,
             "note-point" => return self.note_point(act),
             "follow-advice" => return self.follow_advice(true),
             "settle" => self.settle()?,
             "audit" => self.audit()?,
-            "pass" => {
-                let seconds = humantime::parse_duration(act.argument(0)).unwrap().as_secs();
-                self.site.programs.advance(seconds, self.site.members.contains_key("far"));
-                self.refresh()?;
+            "pass" | "clock-error" => {
+                let seconds = humantime::parse_duration(act.argument(0)).unwrap().as_secs() as i64;
+                for step in [seconds].into_iter().chain((word == "clock-error").then_some(-seconds)) {
+                    self.site.programs.advance(step, self.site.members.contains_key("far"));
+                    self.refresh()?;
+                }
             }
             _ => return self.accident(act),
         }

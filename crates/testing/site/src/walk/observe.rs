@@ -48,6 +48,8 @@ impl Walk {
         for cluster in CLUSTERS {
             self.causes.was_short_of_space[cluster as usize] |= self.view.is_short_of_space(cluster, bytes);
         }
+        self.causes.has_lacked_space |= self.causes.was_short_of_space.contains(&true)
+            || self.view.live().any(|own| own.is_near_quota(bytes));
     }
 
     /// The nodes of a cluster that may answer, the most likely first.

@@ -11,13 +11,14 @@ use crate::view::{CLUSTERS, Cluster, Fields, Volume};
 impl Walk {
     /// Waits until the site can take the next accident. Other long work goes on.
     pub(super) fn restore_redundancy(&mut self) -> Checked {
+        self.check_forecast()?;
         self.end_faults();
         self.wait_for(Self::missing_redundancy)?;
         if let Some(node) = self.damaged.take() {
             let since_ms = self.site.now_ms();
             self.wait_for(|walk| {
                 let scrub = &walk.view.pool(node)["scrub"];
-                if scrub.number("started_ms") >= since_ms {
+                if (since_ms..=walk.site.now_ms()).contains(&scrub.number("started_ms")) {
                     return walk.missing_redundancy();
                 }
                 vec![Violation::new("progress/scrub", walk.site.gemel(node, "pool scrub start").errors)]

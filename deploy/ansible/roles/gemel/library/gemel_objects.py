@@ -86,6 +86,20 @@ class Api:
             self.module.warn(warning)
         return answer if code == 0 else {}
 
+    def plan(self, method: str, path: str, body: Fields | None = None) -> None:
+        """Makes a dry run, and fails if the real request would lose what it was not asked to destroy."""
+        try:
+            impact = self.send(method, f"{path}?dry_run=true", body)
+        except RefusedError as error:
+            # It may need an earlier change of this run, which check mode has not made.
+            self.module.warn(f"not checked: {error}")
+            return
+        messages = [own["message"] for own in impact["consequences"]]
+        if impact["verdict"] == "stops":
+            raise RefusedError(f"{path}: {'; '.join(messages)}")
+        for message in messages:
+            self.module.warn(message)
+
 
 class Run:
     """One run, with what it has changed by path."""
@@ -153,7 +167,9 @@ class Run:
             raise RefusedError(
                 f"{path} has {before['size_bytes']} bytes, and this role does not shrink volumes"
             )
-        if before != fields and not self.is_dry:
+        if before != fields and self.is_dry:
+            self.api.plan("PUT", path, {**current, **fields})
+        elif before != fields:
             self.api.send("PUT", path, {**current, **fields})
             # The declaration may only be another spelling of what there was.
             current = self.api.send("GET", path)
@@ -190,10 +206,11 @@ class Run:
     def remove(self, path: str) -> None:
         current = self.api.send("GET", path)
         if current and not current.get("deleted_ms"):
-            if not self.is_dry:
-                if path.startswith("policies/"):
-                    self.api.send("PUT", path, {**current, "volumes": [], "attached_labels": []})
-                self.api.send("DELETE", path)
+            change = self.api.plan if self.is_dry else self.api.send
+            if path.startswith("policies/"):
+                change("PUT", path, {**current, "volumes": [], "attached_labels": []})
+            if not (self.is_dry and path.startswith("policies/")):
+                change("DELETE", path)
             self.note(path, "present", "absent")
 
 

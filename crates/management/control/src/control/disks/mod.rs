@@ -1,18 +1,15 @@
-//! Commands for disks, spares and the pool scrub, and the alerts about failing or unencrypted disks.
+//! Commands for disks, spares and the pool scrub, and the alerts about failing disks.
 
 mod compression;
 mod expansion;
 mod performance;
 pub(super) mod pool;
-pub(super) mod pool_alerts;
-mod resync_reserve;
 mod shrink;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Refusal;
-use super::attention::Kind;
 use super::core::{Core, find};
 use super::data_plane::DataPlane;
 use super::disks::pool::scrub_message;
@@ -20,6 +17,10 @@ use crate::disk_health::{Health, HealthByPath};
 use crate::pool_watch::Forecast;
 use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
+use gemel_model::conditions::replaced_by;
+use gemel_model::conditions::troubles::Trouble;
+use gemel_model::failure::Failure;
+use gemel_model::impact::Change;
 use gemel_node::disks::Priority;
 use gemel_node::engine::{
     DiskChange, DiskReport, DiskState, EngineReport, PoolReport, RebuildReport, Request,
@@ -81,6 +82,7 @@ impl Disks {
             let (disk, other, path) = (request.disk, other.slot.unwrap_or_default(), &other.path);
             return Err(Refusal::Impossible(message!("disk-fail-beside-failing-disk", disk, other, path)));
         }
+        self.core.approve(Change::Fail(vec![Failure::Disk(self.core.node.clone(), id.clone())])).await?;
         let change = DiskChange::Fail { disk: id.clone(), force: request.force };
         self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
         self.core.events.log_warning(
@@ -127,6 +129,15 @@ impl Disks {
         let state = self.core.state();
         let checked = tokio::task::spawn_blocking(move || gemel_source::check_unused(&state, &paths)).await;
         checked.map_err(|error| Refusal::Broken(Message::plain(error)))?.map_err(Refusal::Impossible)
+    }
+
+    /// The disks in use that are failing.
+    pub(super) fn troubles(&self, pool: &PoolReport) -> Vec<Trouble> {
+        let failing = pool.disks.iter().filter_map(|disk| match self.health_of(disk)? {
+            Health::Failing(detail) => Some(Trouble::DiskFailing(disk.id.clone(), detail)),
+            _ => None,
+        });
+        failing.collect()
     }
 
     /// Has a spare replace a failing disk. If that `is_read`, it stays in service until the spare is complete. Returns whether the
@@ -284,57 +295,6 @@ impl Disks {
         }
     }
 
-    /// Alerts for disks in use that report that they are failing.
-    pub(super) fn failing_disk_alerts(&self, pool: &PoolReport) -> Vec<messages::Attention> {
-        let outlook = self.data_plane.outlook();
-        let failing = pool.disks.iter().filter_map(|disk| match self.health_of(disk)? {
-            Health::Failing(detail) => Some((disk, detail)),
-            _ => None,
-        });
-        let is_being_replaced = |disk: &DiskReport| {
-            pool.disks.iter().any(|new| {
-                new.state == DiskState::Rebuilding
-                    && replaced_by(pool, new).is_some_and(|old| old.id == disk.id)
-            })
-        };
-        let spare_for = |disk: &DiskReport| {
-            let mut spares = pool
-                .disks
-                .iter()
-                .filter(|_| disk.state == DiskState::Ok && outlook.disks_with_spare.contains(&disk.id));
-            spares.find(|spare| (spare.state, spare.is_fast) == (DiskState::Spare, disk.is_fast))
-        };
-        let alert = |(disk, detail): (&DiskReport, Message)| {
-            let DiskReport { id, path, .. } = disk;
-            let message = message!("status-disk-failing", disk = id, path, node = self.core.node, detail);
-            let action = match disk.state {
-                DiskState::Spare => message!("action-replace-failing-spare", path),
-                _ if is_being_replaced(disk) => message!("no-action-replacement"),
-                _ if let Some(spare) = spare_for(disk) => {
-                    message!("action-replace-disk-with-spare", disk = id, spare = spare.path)
-                }
-                _ if outlook.needed_disks.contains(id) => message!("action-keep-needed-disk"),
-                _ => message!("action-fail-and-replace-disk", disk = id),
-            };
-            self.core.own_alert(Kind::DiskFailing.item(messages::Severity::Warning, id, message, action))
-        };
-        failing.map(alert).collect()
-    }
-
-    /// The alert for unencrypted disks in a pool that is configured for encryption.
-    pub(super) fn unencrypted_disks_alert(&self, pool: &PoolReport) -> Option<messages::Attention> {
-        let is_plain = |disk: &&DiskReport| {
-            !disk.is_encrypted && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
-        };
-        let plain = pool.disks.iter().filter(is_plain).map(|disk| &*disk.path).collect::<Vec<_>>();
-        if !pool.is_to_be_encrypted || plain.is_empty() {
-            return None;
-        }
-        let message = message!("status-disks-unencrypted", node = self.core.node, disks = plain.join(", "));
-        let action = message!("action-encrypt-disks");
-        Some(self.core.own_alert(Kind::DiskNotEncrypted.item(messages::Severity::Info, "", message, action)))
-    }
-
     /// The health that a disk last reported, unless it is failed or missing.
     fn health_of(&self, disk: &DiskReport) -> Option<Health> {
         let known = self.disk_health.lock();
@@ -346,11 +306,6 @@ impl Disks {
     pub fn set_disk_health(&self, health: HealthByPath) {
         *self.disk_health.lock() = health;
     }
-}
-
-/// The working disk that `disk` is to replace, or was until it failed. It has the same slot, and is listed first.
-pub(crate) fn replaced_by<'a>(pool: &'a PoolReport, disk: &DiskReport) -> Option<&'a DiskReport> {
-    pool.disks.iter().find(|old| disk.slot.is_some() && old.slot == disk.slot).filter(|old| old.id != disk.id)
 }
 
 /// Whether a disk was to replace a working one, and has failed. The pool lacks nothing then.

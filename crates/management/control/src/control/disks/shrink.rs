@@ -4,6 +4,7 @@ use super::Disks;
 use crate::control::Refusal;
 use crate::control::core::{find, mirrored};
 use gemel_message::message;
+use gemel_model::impact::Change;
 use gemel_node::engine::Request;
 use gemel_rpc::management::{Plan, ShrinkPoolRequest};
 use gemel_rpc::size::show;
@@ -22,10 +23,13 @@ impl Disks {
         }
         let report = self.data_plane.report().await?;
         let disks = request.disks.iter().map(|disk| find(&report, disk)).collect::<Result<Vec<_>, _>>()?;
-        let slots = disks.iter().filter_map(|disk| disk.slot).collect();
-        let after = self.data_plane.ask(|reply| Request::ShrinkPool(slots, request.dry_run, reply)).await?;
+        let slots = || disks.iter().filter_map(|disk| disk.slot).collect();
+        let _change_lock = self.core.change_lock().await;
+        let after = self.data_plane.ask(|reply| Request::ShrinkPool(slots(), true, reply)).await?;
+        self.core.approve(Change::Shrink(node.clone(), after)).await?;
         let paths = Vec::from_iter(disks.iter().map(|disk| disk.path.as_str())).join(", ");
         if !request.dry_run {
+            self.data_plane.ask(|reply| Request::ShrinkPool(slots(), false, reply)).await?;
             self.core.events.log_info("pool-shrinking", message!("shrink-started", node, paths), &[]);
         }
         let lines = [

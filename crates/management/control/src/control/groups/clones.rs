@@ -86,6 +86,7 @@ impl Groups {
             members.push((origin.clone(), clone));
         }
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
+        gemel_rpc::intent::before_change().await;
         let task = tokio::spawn(async move {
             groups.core.change(GroupCommand::Hold(hold, origins).into_command()).await?;
             let created = groups.clone_held(hold, &*prelude, &members, moment, others).await;

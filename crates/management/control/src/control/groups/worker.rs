@@ -4,16 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{Groups, abridged};
-use crate::control::attention::Kind;
 use crate::control::snapshots::refusal;
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::{GroupCommand, GroupRollback, Phase, RollbackPlan};
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::GroupRequest;
-use gemel_rpc::management::{Attention, Severity};
 
 /// What this node knows of a rollback or a hold.
 pub(super) struct Seen {
@@ -60,22 +59,24 @@ impl Groups {
         }
     }
 
-    /// An entry for each rollback in progress, which becomes an error once hosts have waited long.
-    pub(crate) fn rollback_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let alert = |(id, rollback): (&u64, &GroupRollback)| {
+    /// The rollbacks in progress, for which hosts wait.
+    pub(crate) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
+        let trouble = |(id, rollback): (&u64, &GroupRollback)| {
             let known = self.seen.lock().get(id).map(|seen| (seen.since.elapsed(), seen.failure.clone()));
-            let (age, failure) = known.unwrap_or_default();
-            let severity = if age > MAX_QUIET_WAIT { Severity::Error } else { Severity::Info };
+            let (lasted, failure) = known.unwrap_or_default();
             let cause = failure.unwrap_or_else(|| {
                 message!("group-members-awaited", volumes = names(state, &rollback.waiting))
             });
-            let (volumes, snapshot) =
-                (names(state, rollback.plan.targets.keys()), &rollback.plan.target_name);
-            let message = message!("status-group-rollback", volumes, snapshot, cause);
-            let about = names(state, rollback.plan.targets.keys().next());
-            Kind::GroupRollback.item(severity, &about, message, message!("action-group-rollback"))
+            let targets = &rollback.plan.targets;
+            Trouble::GroupRollback {
+                first: names(state, targets.keys().next()),
+                volumes: names(state, targets.keys()),
+                snapshot: rollback.plan.target_name.clone(),
+                cause,
+                lasted,
+            }
         };
-        state.group_rollbacks().iter().map(alert).collect()
+        state.group_rollbacks().iter().map(trouble).collect()
     }
 
     async fn advance(&self, state: &ControlState, id: u64, rollback: &GroupRollback) -> Result<(), Refusal> {
@@ -133,6 +134,5 @@ fn names<'a>(state: &ControlState, volumes: impl IntoIterator<Item = &'a VolumeI
 const RETRY: Duration = Duration::from_millis(500);
 /// Longer than a failover, and shorter than the timeouts of hosts.
 const MAX_PREPARATION: Duration = Duration::from_secs(15);
-const MAX_QUIET_WAIT: Duration = Duration::from_secs(10);
 /// Longer than it takes to find the sources of the largest group.
 const MAX_HOLD: Duration = Duration::from_secs(60);

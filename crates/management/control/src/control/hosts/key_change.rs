@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Hosts, MAX_HOST_ALERTS, shown_name};
+use super::Hosts;
 use crate::control::Refusal;
-use crate::control::attention::Kind;
 use crate::control::core::clamp;
 use gemel_cluster::name::{InitiatorName, NodeName};
 use gemel_cluster::state::access::AllowedInitiator;
@@ -16,8 +15,9 @@ use gemel_cluster::state::former_chap::FormerChapCommand;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
+use gemel_model::conditions::MAX_HOST_ALERTS;
+use gemel_model::conditions::troubles::Trouble;
 use gemel_node::sessions::Validity;
-use gemel_rpc::management::{Attention, Severity};
 
 impl Hosts {
     /// The command that keeps the credentials of the connected initiators to which `change` gives other ones.
@@ -87,32 +87,17 @@ impl Hosts {
         Ok(())
     }
 
-    /// The alerts about hosts that have not moved to their present credentials on this node.
-    pub(in crate::control) fn key_alerts(&self, state: &ControlState) -> Vec<Attention> {
+    /// The hosts that have not moved to their present credentials on this node.
+    pub(super) fn outdated_keys(&self, state: &ControlState) -> Vec<Trouble> {
         let (node, outdated) = (&self.core.node, self.known_hosts.lock().outdated.clone());
         let awaited = state.former_chap().iter().filter(|(initiator, former)| {
             former.awaited.contains_key(node) && !outdated.contains_key(initiator.as_str())
         });
         let awaited = awaited.map(|(initiator, _)| (initiator.as_str(), Validity::Current));
-        let alert = |(initiator, validity): (&str, Validity)| {
-            let (host, action) = (shown_name(state, initiator), message!("action-host-key"));
-            let (severity, message, action) = match validity {
-                Validity::Refused => {
-                    (Severity::Warning, message!("status-host-key-refused", host, node), action)
-                }
-                Validity::Former => {
-                    (Severity::Warning, message!("status-host-key-former", host, node), action)
-                }
-                Validity::Current => (
-                    Severity::Info,
-                    message!("status-host-key-awaited", host, node),
-                    message!("action-host-key-revoke", initiator),
-                ),
-            };
-            self.core.own_alert(Kind::HostKey.item(severity, initiator, message, action))
-        };
+        let trouble =
+            |(initiator, validity): (&str, Validity)| Trouble::HostKey(initiator.to_owned(), validity);
         let connected = outdated.iter().map(|(initiator, validity)| (initiator.as_str(), *validity));
-        connected.chain(awaited).take(MAX_HOST_ALERTS).map(alert).collect()
+        connected.chain(awaited).take(MAX_HOST_ALERTS).map(trouble).collect()
     }
 
     /// The nodes on which an initiator has sessions. A node that does not answer is taken to have as many as this one.

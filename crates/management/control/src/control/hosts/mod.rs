@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 use self::reach::Reach;
 use super::Refusal;
-use super::attention::Kind;
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::secrets::Secrets;
@@ -31,10 +30,13 @@ use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
+use gemel_model::conditions::MAX_HOST_ALERTS;
+use gemel_model::conditions::troubles::Trouble;
+use gemel_model::facts::{Session, Target};
 use gemel_node::engine::Request;
 use gemel_node::sessions::{SessionReport, SessionsReport, Validity};
 use gemel_node::volume_names::list;
-use gemel_rpc::management::{self as messages, Attention, GetSessionsResponse, HostPath, Severity};
+use gemel_rpc::management::{self as messages, GetSessionsResponse, HostPath};
 
 /// The hosts: their access, sessions, load and reservations.
 pub struct Hosts {
@@ -170,16 +172,18 @@ impl Hosts {
         })
     }
 
-    /// The alerts about hosts that a limit of this node has turned away.
-    pub(super) fn limit_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let node = &self.core.node;
-        let alert = |initiator: &String| {
-            let host = shown_name(state, initiator);
-            let (message, action) =
-                (message!("status-host-limit", host, node), message!("action-host-limit"));
-            self.core.own_alert(Kind::HostLimit.item(Severity::Warning, initiator, message, action))
+    /// The sessions of both nodes, for the model.
+    pub(super) fn session_facts(&self, state: &ControlState) -> Vec<Session> {
+        let known = self.known_hosts.lock();
+        let session = |path: &HostPath| {
+            let target = match path.volume.as_str() {
+                "" => Target::Shared(path.target.clone()),
+                name => Target::Volume(state.volume(&name.parse().ok()?)?.id),
+            };
+            let node = path.node.parse().ok().filter(|_| !known.is_floating(path));
+            Some(Session { initiator: path.initiator.clone(), node, target })
         };
-        self.known_hosts.lock().turned_away.iter().take(MAX_HOST_ALERTS).map(alert).collect()
+        known.paths().filter_map(session).collect()
     }
 
     /// Turns the alert about a host that reaches only one node off or on.
@@ -197,28 +201,21 @@ impl Hosts {
         Ok(())
     }
 
-    /// The alerts about hosts that reach a mirrored volume through one node only.
-    pub(super) fn single_path_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let known = self.known_hosts.lock();
+    /// The hosts that depend on one node, that a limit has turned away, or that use former credentials.
+    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
+        let (keys, known) = (self.outdated_keys(state), self.known_hosts.lock());
         let reach = Reach::new(state, known.paths());
         let single = known.single_paths(&reach.mirrored());
-        let alert = |(host, since): (&String, &Instant)| {
-            let severity = if since.elapsed() < WARNING_DELAY { Severity::Info } else { Severity::Warning };
+        let single_path = |(host, since): (&String, &Instant)| {
             let mut own = single.iter().filter(|((initiator, _), _)| initiator == host).peekable();
             let node = *own.peek()?.1;
-            let volumes: Vec<String> = own
-                .filter(|(_, of)| **of == node)
-                .flat_map(|((_, name), _)| reach.mirrored_names(name))
-                .collect();
-            let message = message!("status-single-path", host, node, volumes = list(&volumes));
-            Some(Kind::SinglePath.item(severity, host, message, message!("action-add-path", host)))
+            let volumes =
+                own.filter(|(_, of)| **of == node).flat_map(|((_, name), _)| reach.mirrored_names(name));
+            let (host, node, lasted) = (host.clone(), node.to_owned(), since.elapsed());
+            Some(Trouble::SinglePath { host, node, volumes: volumes.collect(), lasted })
         };
-        known.lasting().filter(|(host, _)| !state.is_single_path_accepted(host)).filter_map(alert).collect()
-    }
-
-    /// The hosts that have reached a mirrored volume through one node only for some seconds, acknowledged or not.
-    pub(super) fn single_path_hosts(&self) -> Vec<String> {
-        self.known_hosts.lock().lasting().map(|(host, _)| host.clone()).collect()
+        let turned_away = known.turned_away.iter().take(MAX_HOST_ALERTS).cloned().map(Trouble::TurnedAway);
+        known.lasting().filter_map(single_path).chain(turned_away).chain(keys).collect()
     }
 
     /// The volumes that some host reaches through their primary only, as far as is known.
@@ -309,12 +306,6 @@ impl KnownHosts {
     }
 }
 
-/// An initiator's name, after that of its host if it has one.
-fn shown_name(state: &ControlState, initiator: &str) -> String {
-    let name = initiator.parse().ok().and_then(|initiator| state.host_of(&initiator));
-    name.map_or_else(|| initiator.to_owned(), |name| format!("{name} ({initiator})"))
-}
-
 fn attachment(path: &HostPath) -> Attachment {
     (path.initiator.clone(), reach::name(path).clone())
 }
@@ -363,11 +354,8 @@ fn host(
     }
 }
 
-/// The most alerts of one kind about hosts.
-const MAX_HOST_ALERTS: usize = 16;
-/// How long a host must depend on one node before the status says so, and before that is a warning.
+/// How long a host must depend on one node before the status says so.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
-const WARNING_DELAY: Duration = Duration::from_secs(300);
 /// How long a redirected login is remembered without a session.
 const REDIRECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Shorter than the timeout with which the other node asks.

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Refusal;
-use super::attention::Kind;
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::refusal::random_failed;
@@ -26,9 +25,10 @@ use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::{FillData, RangeQuery, Request};
 use gemel_node::importing::{import_id, resumable, saved_name, unfinished};
-use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity, WriteVolumeRequest};
+use gemel_rpc::management::{DeleteVolumeRequest, WriteVolumeRequest};
 use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
 
@@ -322,27 +322,23 @@ impl Imports {
         self.progress.lock().pieces.clone()
     }
 
-    /// Alerts for volumes that stay closed to hosts because an import waits or can't be undone.
-    pub(super) fn import_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let alert = |(id, reason): (&VolumeId, &Message)| {
-            let VolumeRecord { name, .. } =
-                state.volume_by_id(*id).filter(|record| record.is_being_imported())?;
-            let message = message!("status-import-undo-failed", volume = name, reason);
-            let action = message!("action-unblock-import-undo");
-            Some(Kind::NotServed.item(Severity::Error, name.as_str(), message, action))
+    /// The volumes that stay closed to hosts because an import waits or can't be undone.
+    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
+        let not_undone = |(id, reason): (&VolumeId, &Message)| {
+            let record = state.volume_by_id(*id).filter(|record| record.is_being_imported())?;
+            Some(Trouble::ImportNotUndone(record.name.clone(), reason.clone()))
         };
         let waits = |(id, _): &(VolumeId, u32)| {
             let VolumeRecord { name, .. } = resumable(state, *id).and(state.volume_by_id(*id))?;
-            let message = unfinished(name);
-            Some(Kind::NotServed.item(
-                Severity::Error,
-                name.as_str(),
-                message,
-                message!("action-resume-import"),
-            ))
+            Some(Trouble::ImportUnfinished(name.clone(), unfinished(name)))
         };
         let progress = self.progress.lock();
-        progress.failures.iter().filter_map(alert).chain(progress.waiting.keys().filter_map(waits)).collect()
+        progress
+            .failures
+            .iter()
+            .filter_map(not_undone)
+            .chain(progress.waiting.keys().filter_map(waits))
+            .collect()
     }
 
     async fn set_import(

@@ -1,15 +1,17 @@
-//! The progress of migrations, their alerts, and the event that a source can be unplugged.
+//! The progress of migrations, their troubles, and the event that a source can be unplugged.
+
+use std::collections::BTreeSet;
 
 use super::Migrations;
 use crate::control::Refusal;
-use crate::control::attention::Kind;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::{Migration, Phase};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
-use gemel_rpc::management::{self as messages, Attention, Severity};
+use gemel_model::conditions::troubles::{Trouble, migrating};
+use gemel_rpc::management as messages;
 use gemel_rpc::size::show;
 use gemel_rpc::text::encode;
 use gemel_source::{Condition, Source};
@@ -27,45 +29,37 @@ impl Migrations {
         Ok(listed.map(|(record, own)| self.message(&state, record, own)).collect())
     }
 
-    pub(crate) fn alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let stopped = |record: &VolumeRecord, cause: Message, action| {
-            let message =
-                message!("status-migration-stopped", volume = record.name, node = self.core.node, cause);
-            self.core.own_alert(Kind::MigrationStopped.item(
-                Severity::Error,
-                record.name.as_str(),
-                message,
-                action,
-            ))
-        };
-        let mut alerts = Vec::new();
+    /// The migrations that are running, and what stops them on this node.
+    pub(crate) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
+        let mut troubles = Vec::new();
         for (record, own) in in_use(state).filter(|(_, own)| own.is_active()) {
-            let (volume, source) = (&record.name, &own.settings.address);
-            let message = message!("status-migrating", volume, source);
-            alerts.push(Kind::Migrating.item(
-                Severity::Warning,
-                volume.as_str(),
-                message,
-                message!("action-follow-migration", volume),
-            ));
-            alerts.extend(self.problem(record.id, own).map(|(cause, is_written)| match is_written {
-                true => stopped(record, cause, message!("action-decide-migration", volume)),
-                false => stopped(record, cause, message!("action-unblock-migration", volume)),
-            }));
+            let volume = || record.name.clone();
+            troubles.push(Trouble::Migrating(volume(), own.settings.address.clone()));
+            let stopped =
+                |(cause, is_written)| Trouble::MigrationStopped { volume: volume(), cause, is_written };
+            troubles.extend(self.problem(record.id, own).map(stopped));
         }
         let orphans = self.observed.lock().orphans.clone();
-        for record in orphans
-            .into_iter()
-            .filter(|id| self.wanted(state, *id).is_none())
-            .filter_map(|id| used_record(state, id))
-        {
-            alerts.push(stopped(
-                record,
-                message!("migration-source-unknown"),
-                message!("action-name-source", volume = record.name),
-            ));
-        }
-        alerts
+        let unknown = orphans.into_iter().filter(|id| self.wanted(state, *id).is_none());
+        troubles.extend(
+            unknown.filter_map(|id| Some(Trouble::SourceUnknown(used_record(state, id)?.name.clone()))),
+        );
+        troubles
+    }
+
+    /// The volumes that still read a source which is unavailable to this node.
+    pub(crate) fn without_source(&self) -> BTreeSet<VolumeId> {
+        let (state, observed) = (self.core.state(), self.observed.lock());
+        let lacks = |id: &VolumeId| {
+            let Some((record, migration)) = state.volume_by_id(*id).zip(state.migrations().get(id)) else {
+                return false;
+            };
+            let source = observed.running.get(id).and_then(|own| own.source.as_ref()).map(Source::condition);
+            migration.phase == Phase::Copying
+                && migration.position(record, &self.core.node).block < migration.blocks()
+                && matches!(source, None | Some(Condition::Unavailable(_)))
+        };
+        observed.running.keys().copied().filter(lacks).collect()
     }
 
     pub(super) fn report_end(&self, id: VolumeId) {
@@ -97,7 +91,7 @@ impl Migrations {
         let resync = || lacks_replica.then(|| (message!("detach-waits-for-resync"), false));
         let other_reader = || {
             let volume = remaining_reader(state, own)?;
-            Some((message!("status-migrating", volume, source = own.settings.address), false))
+            Some((migrating(volume, &own.settings.address), false))
         };
         let (waiting, stopped) =
             self.problem(record.id, own).or_else(resync).or_else(other_reader).unwrap_or_default();

@@ -187,14 +187,17 @@ impl Task<'_> {
             Condition::Shared(_) if self.settings.is_forced => {}
             _ => return Ok(None),
         }
-        if phase == Phase::Copying && data_plane.is_pool_short_of_space().await {
+        let room_bytes = if phase == Phase::Copying { data_plane.room_for_copies().await } else { u64::MAX };
+        if room_bytes == 0 {
             return Err(Refusal::Impossible(message!("detach-waits-for-space", node = core.node)));
         }
         let limit =
             Some(self.settings.limit_bytes_per_second / BLOCK_SIZE as u64).filter(|blocks| *blocks > 0);
+        // The steps that run at once must fit together.
+        let most = (room_bytes / (MAX_STEPS * BLOCK_SIZE) as u64).clamp(MIN_STEP_BLOCKS, MAX_STEP_BLOCKS);
         let step = Step {
             blocks: from.block..end,
-            max_blocks: limit.map_or(MAX_STEP_BLOCKS, |blocks| (blocks / 4).clamp(1, MAX_STEP_BLOCKS)),
+            max_blocks: limit.map_or(most, |blocks| (blocks / 4).clamp(1, most)),
             compares: phase == Phase::Comparing,
             accepts_bad_areas: self.settings.is_forced,
         };
@@ -239,6 +242,7 @@ impl Task<'_> {
 const MAX_STEPS: usize = 4;
 /// 128 MiB.
 const MAX_STEP_BLOCKS: u64 = 32 << 10;
+const MIN_STEP_BLOCKS: u64 = 16;
 const POLL: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);

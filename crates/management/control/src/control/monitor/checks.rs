@@ -2,8 +2,9 @@
 //!
 //! Guarantee: every alert counts for exactly one check, so all checks are ok only if the status is.
 
-use super::differences::CLOCK;
 use gemel_alerts::escalation::alerts_for;
+use gemel_model::attention::Kind;
+use gemel_model::conditions::nodes::CLOCK;
 use gemel_rpc::management::{Attention, Check, Checks, Health, Measurement, Severity, Status};
 
 /// The checks of a status. Lost redundancy is critical, as it is for a recipient of errors. `silent` is a node that is up,
@@ -36,17 +37,6 @@ pub fn grade(status: &Status, measurements: Vec<Measurement>, silent: Option<&st
     {
         report(name, 1, format!("node {node} has not reported"));
     }
-    // The other limits have alerts.
-    for scrub in measurements
-        .iter()
-        .filter(|own| own.check == "scrub" && own.warning.is_some_and(|limit| own.value > limit))
-    {
-        report(
-            "scrub",
-            1,
-            format!("node {} has not completed a scrub for {} days", scrub.about, scrub.value / 86_400),
-        );
-    }
     Checks {
         cluster: status.cluster.clone(),
         time_ms: gemel_service::now_ms(),
@@ -64,31 +54,9 @@ fn state_of(alert: &Attention) -> u32 {
 }
 
 fn check_of(alert: &Attention) -> &'static str {
-    match alert.kind.as_str() {
-        "not-served"
-        | "not-redundant"
-        | "member-unreachable"
-        | "link-lost"
-        | "no-majority"
-        | "no-vote"
-        | "vote-lost"
-        | "maintenance"
-        | "disk-out-of-service"
-        | "disk-failing"
-        | "disk-slow"
-        | "data-service-silent"
-        | "pool-offline"
-        | "recovery-stalled" => "redundancy",
-        "pool-filling" | "volume-quota" => "space",
-        "single-path" | "host-limit" | "duplicate-namespace" => "paths",
-        "snapshot-failed" | "policy-failed" | "hosts-may-hold-still" => "snapshots",
-        "replication-behind" | "replication-failed" | "replication-diverged" | "replicas-orphaned" => {
-            "replication"
-        }
-        "data-unrecoverable" | "copies-differ" => "scrub",
-        "nodes-differ" if alert.about == CLOCK => "clocks",
-        "certificate-expires" | "token-expires" => "expiry",
-        _ => "other",
+    match Kind::named(&alert.kind) {
+        Some(Kind::NodesDiffer) if alert.about == CLOCK => "clocks",
+        kind => kind.map_or("other", Kind::check),
     }
 }
 
@@ -98,7 +66,6 @@ const NAMES: [&str; 9] =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gemel_alerts::attention::Kind;
 
     fn failing(status: &Status, measurements: Vec<Measurement>) -> Vec<String> {
         grade(status, measurements, None)
@@ -121,13 +88,10 @@ mod tests {
     }
 
     #[test]
-    fn an_overdue_scrub_and_bad_health_need_no_alert() {
+    fn bad_health_and_a_silent_node_need_no_alert() {
         let status = |health: Health| Status { health: health.into(), ..Status::default() };
-        let scrub = |value| {
-            vec![Measurement { check: "scrub".into(), value, warning: Some(9), ..Default::default() }]
-        };
-        assert!(failing(&status(Health::Ok), scrub(9)).is_empty());
-        assert_eq!(failing(&status(Health::Degraded), scrub(10)), ["redundancy", "scrub"]);
+        assert!(failing(&status(Health::Ok), vec![]).is_empty());
+        assert_eq!(failing(&status(Health::Degraded), vec![]), ["redundancy"]);
         assert_eq!(
             grade(&status(Health::Ok), vec![], Some("b")).checks[1].problems,
             ["node b has not reported"]

@@ -4,37 +4,21 @@
 //! has alerts of its own.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::Monitor;
-use super::watchdog::{STALL, disk_trouble};
-use crate::control::attention::Kind;
-use gemel_base::units::{Version, VolumeId};
-use gemel_cluster::name::NodeName;
+use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::conditions::troubles::Trouble;
+use gemel_model::conditions::work::{Work, cause_in_pool, disk_trouble};
 use gemel_node::engine::{DiskState, EngineReport};
-use gemel_rpc::management::{Attention, Severity};
-use gemel_rpc::time::show_duration;
 use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
 
 /// The work in progress, each with its furthest position and the time at which it got there.
 #[derive(Default)]
 pub(super) struct LongWork(BTreeMap<Work, (Progress, Instant)>);
-
-/// Identifies one piece of work.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Work {
-    /// The volume, its epoch and the marker.
-    Rollback(String, u32, Version),
-    Detach(String),
-    Import(String),
-    /// The bytes to rewrite, and whether only the map and the checkpoint are left.
-    Restripe(u64, bool),
-    /// When it started.
-    Scrub(Option<u64>),
-}
 
 /// Two measures of how far work has come.
 type Position = [u64; 2];
@@ -50,12 +34,8 @@ impl Monitor {
         let (mut all, pool) = (Vec::new(), &report.pool);
         let name =
             |id| state.volume_by_id(id).filter(|own| !own.is_deleted()).map(|own| own.name.to_string());
-        let has_lost_rows = pool.map_damage.is_some() || !self.data_plane.outlook().damaged_maps.is_empty();
-        let in_pool = || match disk_trouble(report) {
-            Some(trouble) => trouble,
-            None if has_lost_rows => message!("stall-map-unreadable"),
-            None => message!("stall-no-space-or-unreadable"),
-        };
+        let outlook = self.data_plane.outlook();
+        let in_pool = || cause_in_pool(report, &outlook);
         for (id, own) in self.volumes.rollbacks() {
             let progress = ([own.cursor, own.reached], own.error.map_or_else(in_pool, rollback_cause));
             all.extend(name(id).map(|name| (Work::Rollback(name, own.epoch, own.mark), progress)));
@@ -99,50 +79,11 @@ impl LongWork {
         }
     }
 
-    pub(super) fn alerts(&self, node: &NodeName, now: Instant) -> Vec<Attention> {
-        let alert = |(work, ((_, cause), since)): (&Work, &(Progress, Instant))| {
-            let time = Some(now.duration_since(*since)).filter(|time| *time >= work.limit())?;
-            let ((about, work, action), duration) = (work.describe(node), show_duration(time.as_secs()));
-            let message = message!("status-work-stalled", work, duration, cause);
-            Some(Kind::WorkStalled.item(Severity::Warning, &about, message, action))
-        };
-        self.0.iter().filter_map(alert).collect()
-    }
-}
-
-impl Work {
-    fn limit(&self) -> Duration {
-        match self {
-            Self::Rollback(..) | Self::Detach(_) | Self::Restripe(_, false) => STALL,
-            // A client sends nothing while it reads zeros, and a scrub may search the map for one segment.
-            Self::Import(_) | Self::Scrub(_) => STALL * 5,
-            // The map is rewritten without a measure of progress, and its size follows the data.
-            Self::Restripe(bytes, true) => STALL * 10 * (1 + (bytes >> 40) as u32),
-        }
-    }
-
-    /// The alert's subject, the name of the work, and what to do.
-    fn describe(&self, node: &NodeName) -> (String, Message, Message) {
-        let fix = message!("action-unblock-work", node);
-        match self {
-            Self::Rollback(volume, ..) => (
-                format!("{volume}/rollback"),
-                message!("work-rollback", volume),
-                message!("action-unblock-rollback"),
-            ),
-            Self::Detach(volume) => (
-                format!("{volume}/detach"),
-                message!("work-detach", volume),
-                message!("action-unblock-detach", volume),
-            ),
-            Self::Import(volume) => (
-                format!("{volume}/import"),
-                message!("work-import", volume),
-                message!("action-unblock-import"),
-            ),
-            Self::Restripe(..) => ("restripe".to_owned(), message!("work-restripe", node), fix),
-            Self::Scrub(_) => ("scrub".to_owned(), message!("work-scrub", node), fix),
-        }
+    pub(super) fn troubles(&self, now: Instant) -> impl Iterator<Item = Trouble> {
+        self.0.iter().filter_map(move |(work, ((_, cause), since))| {
+            let lasted = Some(now.duration_since(*since)).filter(|time| *time >= work.limit())?;
+            Some(Trouble::WorkStalled { work: work.clone(), lasted, cause: cause.clone() })
+        })
     }
 }
 
@@ -188,11 +129,14 @@ const MAX_REPEATED_BLOCKS: u64 = 2048;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use gemel_base::units::Version;
 
     #[test]
     fn work_that_starts_over_is_stalled_until_it_gets_further_or_ends() {
-        let (mut work, start, node) = (LongWork::default(), Instant::now(), "a".parse().unwrap());
+        let (mut work, start) = (LongWork::default(), Instant::now());
         let look = |(seconds, block): (u64, Option<u64>)| {
             let (now, rollback) =
                 (start + Duration::from_secs(seconds), Work::Rollback("mail".into(), 1, Version::default()));
@@ -200,7 +144,7 @@ mod tests {
                 Vec::from_iter(block.map(|block| (rollback, ([0, block], Message::default())))),
                 now,
             );
-            work.alerts(&node, now).iter().any(|alert| alert.message.contains("rollback of volume mail"))
+            work.troubles(now).any(|own| matches!(own, Trouble::WorkStalled { work: Work::Rollback(..), .. }))
         };
         let looks =
             [(0, Some(9)), (30, Some(0)), (60, Some(9)), (61, Some(10)), (130, Some(10)), (131, None)];

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::Monitor;
-use super::differences::MAX_SKEW;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_node::config::Config;
+use gemel_model::conditions::ScrubAge;
+use gemel_model::conditions::nodes::MAX_SKEW;
 use gemel_rpc::management::{Measurement, Status, VolumeState};
 use gemel_service::now_ms;
 
@@ -69,7 +69,7 @@ impl Monitor {
     }
 
     /// Those that only this node knows: of its pool, and of the volumes that it serves.
-    pub async fn own_measurements(&self, status: &Status, config: &Config) -> Vec<Measurement> {
+    pub async fn own_measurements(&self, status: &Status) -> Vec<Measurement> {
         let (state, node) = (self.core.state(), &self.core.node);
         let scheduled = Vec::from_iter(status.volumes.iter().filter_map(|volume| {
             let record = state.volume_by_id(VolumeId(volume.id)).filter(|record| record.primary == *node)?;
@@ -90,16 +90,11 @@ impl Monitor {
             ))
         });
         let pool = status.pools.iter().find(|pool| pool.node == node.as_str());
-        let scrub = pool.and_then(|pool| pool.scrub.as_ref()).map(|scrub| {
-            let age = match (scrub.finished_ms, scrub.started_ms) {
-                (0, 0) => self.started.elapsed().as_secs(),
-                (0, started_ms) => age_seconds(started_ms).max(self.started.elapsed().as_secs()),
-                (finished_ms, _) => age_seconds(finished_ms),
-            };
-            let days = config.pool.scrub_interval_days.get();
+        let scrub = pool.map(|_| {
+            let age = ScrubAge::of(&self.data_plane.last_scrub(), self.scrub_interval_days, now_ms());
             Measurement {
-                warning: (days > 0).then_some((days + SCRUB_MARGIN_DAYS) * 86_400),
-                ..measured("scrub", "scrub_age_seconds", node.as_str(), age)
+                warning: age.limit_seconds,
+                ..measured("scrub", "scrub_age_seconds", node.as_str(), age.seconds)
             }
         });
         snapshots.chain(scrub).collect()
@@ -147,5 +142,3 @@ fn age_seconds(unix_ms: u64) -> u64 {
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bounds the load on the data plane, however often monitors ask.
 const LOOKUP_INTERVAL_PER_VOLUME: Duration = Duration::from_millis(50);
-/// A scrub of a large, busy pool takes days.
-const SCRUB_MARGIN_DAYS: u64 = 14;

@@ -5,14 +5,16 @@ use std::time::{Duration, Instant};
 
 use super::Monitor;
 use super::long_work::{LongWork, ResyncRuns};
-use crate::control::attention::Kind;
 use crate::control::core::mirrored;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_message::{Message, message};
+use gemel_model::conditions::faults::fault_message;
+use gemel_model::conditions::troubles::{Trouble, unwritable};
+use gemel_model::conditions::work::{STALL, Stalls};
 use gemel_node::engine::{DiskState, EngineReport};
-use gemel_rpc::management::{Attention, Severity};
-use gemel_rpc::time::show_duration;
+use gemel_node::event_log::ReportFaults;
+use gemel_node::faults::{FaultKind, FaultsBySubject};
 
 /// The watchdog's observations.
 #[derive(Default)]
@@ -77,24 +79,17 @@ impl Monitor {
     fn note_state_trouble(&self, trouble: Option<Message>) {
         let before = std::mem::replace(&mut self.observed.findings.lock().state_trouble, trouble.clone());
         match (before, trouble) {
-            (None, Some(trouble)) => {
-                self.core.events.log_error("state-unwritable", self.state_message(&trouble), &[])
-            }
+            (None, Some(trouble)) => self.core.events.log_error(
+                "state-unwritable",
+                unwritable(&self.core.node, self.core.records.path(), &trouble),
+                &[],
+            ),
             (Some(_), None) => {
                 let message = message!("state-directory-writable-again", node = self.core.node);
                 self.core.events.log_info("state-writable", message, &[]);
             }
             _ => {}
         }
-    }
-
-    fn state_message(&self, reason: &Message) -> Message {
-        message!(
-            "status-state-directory-unwritable",
-            node = self.core.node,
-            path = self.core.records.path().display(),
-            reason
-        )
     }
 
     fn note_progress(&self, state: &ControlState, report: &EngineReport, now: Instant) {
@@ -116,66 +111,30 @@ impl Monitor {
             .observe(rebuilding.map(|disk| disk.rebuild.map_or(0, |rebuild| rebuild.done_bytes)), now);
     }
 
-    /// The alerts for what the watchdog has found.
-    pub(super) fn watchdog_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
-        let (node, mut items) = (&self.core.node, Vec::new());
-        if let Some(trouble) = self.observed.findings.lock().state_trouble.clone() {
-            let action = message!("action-repair-system-disk", node);
-            items.push(Kind::StateUnwritable.item(
-                Severity::Error,
-                node.as_str(),
-                self.state_message(&trouble),
-                action,
-            ));
+    /// What the watchdog has found.
+    pub(super) fn stalls(&self, troubles: &mut Vec<Trouble>) -> Stalls {
+        let findings = self.observed.findings.lock();
+        troubles.extend(findings.state_trouble.clone().map(Trouble::StateUnwritable));
+        troubles.extend(findings.long_work.troubles(Instant::now()));
+        Stalls {
+            is_mirror_down: findings.mirror_down.for_at_least(MIRROR_GRACE).is_some(),
+            resync: findings.resync.for_at_least(STALL),
+            rebuild: findings.rebuild.for_at_least(STALL),
         }
-        if let Some((peer, reason)) = self.reachable_peer(state).zip(self.mirror_failure(report)) {
-            let message = message!("status-mirror-connection-down", node, peer, reason);
-            let action = message!("action-check-mirror-network", node, peer);
-            items.push(Kind::LinkLost.item(Severity::Warning, &format!("{peer}/mirror"), message, action));
-        }
-        let stalled = |about: &str, message: Message| {
-            Kind::RecoveryStalled.item(
-                Severity::Error,
-                about,
-                message,
-                message!("action-unblock-recovery", node),
-            )
-        };
-        if let Some((peer, time)) = self.reachable_peer(state).zip(self.resync_stall()) {
-            let of_replica =
-                || report.volumes.iter().find_map(|volume| volume.part.as_ref()?.replica_trouble.clone());
-            let cause = self.mirror_failure(report).or_else(of_replica).or_else(|| disk_trouble(report));
-            let cause = cause.unwrap_or_else(|| message!("stall-peer-slow", node = peer));
-            let duration = show_duration(time.as_secs());
-            items.push(stalled(
-                peer.as_str(),
-                message!("status-resync-stalled", node = peer, duration, cause),
-            ));
-        }
-        if let Some(time) = self.rebuild_stall() {
-            let cause = disk_trouble(report).unwrap_or_else(|| message!("stall-no-space-or-unreadable"));
-            let duration = show_duration(time.as_secs());
-            items.push(stalled("", message!("status-rebuild-stalled", node, duration, cause)));
-        }
-        items.extend(self.observed.findings.lock().long_work.alerts(node, Instant::now()));
-        items.into_iter().map(|item| Attention { node: node.to_string(), ..item }).collect()
     }
 
-    /// Why the mirror connection to the other node is down, once the grace period has passed.
-    pub(super) fn mirror_failure(&self, report: &EngineReport) -> Option<Message> {
-        self.observed.findings.lock().mirror_down.for_at_least(MIRROR_GRACE)?;
-        let mirror = report.mirror.as_ref().filter(|mirror| mirror.address.is_none())?;
-        Some(mirror.reason.clone())
-    }
-
-    /// How long the other node's resync has been stalled, if that is long enough for an alert.
-    pub(super) fn resync_stall(&self) -> Option<Duration> {
-        self.observed.findings.lock().resync.for_at_least(STALL)
-    }
-
-    /// How long a disk's rebuild has been stalled, if that is long enough for an alert.
-    pub(super) fn rebuild_stall(&self) -> Option<Duration> {
-        self.observed.findings.lock().rebuild.for_at_least(STALL)
+    /// Logs the faults that are not among those `logged` by the last call.
+    fn log_faults(&self, logged: &mut FaultsBySubject) {
+        let faults = self.core.events.faults().all();
+        for ((fault, subject), reason) in faults.iter().filter(|(key, _)| !logged.contains_key(*key)) {
+            let message = fault_message(&self.core.node, *fault, subject, reason);
+            match fault {
+                FaultKind::Unavailable => self.core.events.log_warning("feature-unavailable", message, &[]),
+                FaultKind::StartBlocked => self.core.events.log_warning("start-blocked", message, &[]),
+                FaultKind::Expiring | FaultKind::KeyFileAbsent | FaultKind::LowMemory => {}
+            }
+        }
+        *logged = faults;
     }
 
     fn reachable_peer<'a>(&self, state: &'a ControlState) -> Option<&'a NodeName> {
@@ -186,16 +145,9 @@ impl Monitor {
     }
 }
 
-pub(super) fn disk_trouble(report: &EngineReport) -> Option<Message> {
-    let silent = report.pool.disks.iter().find(|disk| disk.silence.is_some());
-    silent.map(|disk| message!("stall-disk-not-responding", path = disk.path))
-}
-
 const PERIOD: Duration = Duration::from_secs(1);
 /// Longer than a node needs to start once its quorum links are up, unless it has a long log to replay.
 const MIRROR_GRACE: Duration = Duration::from_secs(10);
-/// A resync or rebuild that makes no progress for this long raises an alert.
-pub(super) const STALL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

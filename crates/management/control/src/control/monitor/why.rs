@@ -4,6 +4,8 @@ use std::ops::ControlFlow;
 
 use super::Monitor;
 use crate::control::attention::Kind;
+use crate::control::members::decisions::last_decision;
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::PoolReport;
 use gemel_node::event_log::{Event as LoggedEvent, EventLog};
 use gemel_rpc::management::{Attention, Event};
@@ -17,7 +19,7 @@ impl Monitor {
         for alert in alerts.iter_mut().filter(|alert| alert.why.is_empty()) {
             // Disk events identify a disk by its path.
             let disk = pool.disks.iter().find(|disk| disk.id == alert.about).map_or("", |disk| &disk.path);
-            if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == alert.kind)
+            if let Some(kind) = Kind::named(&alert.kind)
                 && !kind.events().0.is_empty()
             {
                 alert.why = self.why(kind, &[&alert.about, disk]);
@@ -25,9 +27,24 @@ impl Monitor {
         }
     }
 
+    /// The events that have led to an alert about these volumes and this node.
+    pub(super) fn explain_volumes(&self, kind: Kind, records: &[&VolumeRecord], node: &str) -> Vec<Event> {
+        let mut why =
+            self.why(kind, &Vec::from_iter(records.iter().map(|record| record.name.as_str()).chain([node])));
+        // A node that was down has no events for that period, only the last decision in the control state.
+        if let Some(decision) =
+            records.first().and_then(|record| last_decision(record, &self.core.epoch_reason(record)))
+            && kind.is_caused_by(&decision.kind)
+            && !why.iter().any(|event| event.kind == decision.kind)
+        {
+            why.push(decision);
+        }
+        why
+    }
+
     /// The newest events that caused an alert of this kind, oldest first. Each concerns one of `subjects`: volume
     /// names, member names or disk IDs. With no subjects, any event of the right kind matches.
-    pub(super) fn why(&self, kind: Kind, subjects: &[&str]) -> Vec<Event> {
+    fn why(&self, kind: Kind, subjects: &[&str]) -> Vec<Event> {
         let subjects: Vec<&str> = subjects.iter().copied().filter(|subject| !subject.is_empty()).collect();
         causes(&self.log, kind, &subjects)
     }

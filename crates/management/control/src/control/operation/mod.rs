@@ -20,6 +20,8 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
+use gemel_model::failure::Failure;
+use gemel_model::impact::Change;
 use gemel_rpc::management as messages;
 
 /// Settings, maintenance and shutdown.
@@ -124,8 +126,12 @@ impl Operation {
         shown.ok_or_else(|| Rejection::NoSuchNode(node).into())
     }
 
-    /// Requests a shutdown of this process, which first hands over its volumes.
-    pub fn shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
+    /// Predicts what a shutdown does. A dry run ends here.
+    pub async fn approve_shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
+        self.core.approve(Change::Fail(vec![Failure::Node(self.check_shutdown(request)?)])).await
+    }
+
+    fn check_shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<NodeName, Refusal> {
         let node = self.core.node_or_own(&request.node)?;
         if node != self.core.node {
             return Err(Refusal::Elsewhere(message!("shutdown-on-wrong-node", node)));
@@ -133,6 +139,12 @@ impl Operation {
         if !request.force && !request.cluster {
             self.check_dispensable(&node, |volumes| message!("shutdown-not-in-sync", node, volumes))?;
         }
+        Ok(node)
+    }
+
+    /// Requests a shutdown of this process, which first hands over its volumes.
+    pub fn shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
+        let node = self.check_shutdown(request)?;
         let message = match (request.power, request.cluster) {
             (true, _) => {
                 self.stop_is_for_power();

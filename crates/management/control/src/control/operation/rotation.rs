@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use super::Operation;
 use crate::control::Refusal;
-use crate::control::attention::Kind;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::authority::AuthorityCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_peer::authority::Authority;
-use gemel_rpc::management::{Attention, Plan, RotateCaRequest, Severity};
+use gemel_rpc::management::{Plan, RotateCaRequest};
 use gemel_rpc::text::plan;
 
 impl Operation {
@@ -65,16 +64,6 @@ fn consequences(state: &ControlState, config: &Config) -> Vec<Message> {
     lines.extend(state.remotes().map(|(remote, _)| message!("rotation-plan-remote", remote)));
     lines.push(message!("rotation-plan-secrets"));
     lines
-}
-
-pub(crate) fn alert(state: &ControlState) -> Option<Attention> {
-    let rotation = state.authority().rotation.as_ref()?;
-    let awaited = rotation.members.iter().filter(|(_, own)| own.step == rotation.step());
-    let members = listed(awaited.map(|(name, own)| {
-        own.failure.as_ref().map_or_else(|| name.to_string(), |cause| format!("{name} ({cause})"))
-    }));
-    let message = message!("status-ca-rotation", step = rotation.step() as u32 + 1, members);
-    Some(Kind::CaRotation.item(Severity::Warning, "", message, message!("action-follow-rotation")))
 }
 
 fn listed(names: impl IntoIterator<Item = impl ToString>) -> String {

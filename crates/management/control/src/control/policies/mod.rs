@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use jiff::tz::TimeZone;
 
-use super::attention::Kind;
 use super::core::{Core, clamp};
 use super::snapshots::Snapshots;
 use super::{Refusal, now_ms};
@@ -22,7 +21,8 @@ use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
-use gemel_rpc::management::{self as messages, Attention, Severity};
+use gemel_model::conditions::troubles::Trouble;
+use gemel_rpc::management as messages;
 
 /// The cluster's protection policies.
 pub struct Policies {
@@ -203,16 +203,12 @@ impl Policies {
         let Some(reason) = failure else { return drop(self.failures.lock().remove(&key)) };
         let message = message!("status-policy-failed", policy, reason);
         if self.failures.lock().insert(key, message.clone()).is_none() {
-            self.core.events.log_warning(
-                Kind::PolicyFailed.name(),
-                message,
-                &[("policy", policy.to_string())],
-            );
+            self.core.events.log_warning("policy-failed", message, &[("policy", policy.to_string())]);
         }
     }
 
-    /// An alert for each policy that this node cannot carry out.
-    pub(super) fn policy_alerts(&self, state: &ControlState) -> Vec<Attention> {
+    /// The policies that this node cannot carry out.
+    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
         let mut failures = self.failures.lock();
         failures.retain(|(name, part), _| {
             state.policies().get(name).is_some_and(|Policy { rules, .. }| match part {
@@ -222,15 +218,10 @@ impl Policies {
         });
         let by_policy: BTreeMap<_, _> =
             failures.iter().map(|((policy, _), message)| (policy, message)).collect();
-        let alert = |(policy, message): (&PolicyName, &Message)| {
-            self.core.own_alert(Kind::PolicyFailed.item(
-                Severity::Warning,
-                policy.as_str(),
-                message.clone(),
-                message!("action-check-policy", policy),
-            ))
-        };
-        by_policy.into_iter().map(alert).collect()
+        by_policy
+            .into_iter()
+            .map(|(policy, message)| Trouble::PolicyFailed(policy.clone(), message.clone()))
+            .collect()
     }
 }
 

@@ -2,7 +2,6 @@
 
 mod bandwidth;
 pub(super) mod replicas;
-pub(super) mod status;
 
 use std::sync::Arc;
 
@@ -135,6 +134,7 @@ impl Remotes {
         if *identity.fingerprint() == token.key {
             return Err(Refusal::Invalid(message!("remote-token-own")));
         }
+        gemel_rpc::intent::before_change().await;
         pair(identity, token).await?;
         self.apply_replication(set).await?;
         self.core.events.log_info("remote-added", message!("remote-added", remote), &[]);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Remotes, used_bytes};
 use crate::control::Refusal;
-use crate::control::volumes::quotas::WARNING_PERCENT;
+use crate::control::quotas::WARNING_PERCENT;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::replication::ReplicationCommand;

@@ -33,7 +33,8 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_message::{Message, message};
+use gemel_message::{Message, ToMessage, message};
+use gemel_model::conditions::WindowFault;
 use gemel_node::engine::{EngineReport, Request};
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show_duration, show_seconds};
@@ -50,6 +51,9 @@ pub struct Retention {
     imports: Arc<Imports>,
     /// Why volumes' own schedules are not carried out.
     schedule_failure: Mutex<Option<Message>>,
+    /// Why the last recovery point of a volume has failed.
+    point_failures: Mutex<BTreeMap<VolumeId, Message>>,
+    window_faults: Mutex<BTreeMap<VolumeId, WindowFault>>,
 }
 
 /// A volume that this node serves, and its window.
@@ -82,6 +86,8 @@ impl Retention {
             volumes: volumes.clone(),
             imports: imports.clone(),
             schedule_failure: Mutex::default(),
+            point_failures: Mutex::default(),
+            window_faults: Mutex::default(),
         }
     }
 
@@ -127,7 +133,17 @@ impl Retention {
             });
             let turns = join_all(turns).await;
             all_progress.extend(turns);
+            let (clocks, mut failures) = (self.snapshots.clocks(), self.point_failures.lock());
+            failures.retain(|id, _| all_progress.contains_key(id));
+            let faults =
+                all_progress.iter().filter_map(|(id, own)| Some((*id, own.fault(clocks, failures.get(id))?)));
+            *self.window_faults.lock() = faults.collect();
         }
+    }
+
+    /// The windows that take no recovery points.
+    pub(super) fn window_faults(&self) -> BTreeMap<VolumeId, WindowFault> {
+        self.window_faults.lock().clone()
     }
 
     /// Does the work that is due for one window. Recovery points are thinned and expired only when there is a fresh
@@ -220,6 +236,7 @@ impl Retention {
             // The volume is being opened or moved, so nothing writes to it.
             Err(Refusal::Elsewhere(why)) => tracing::debug!(%volume, %why, "no recovery point taken"),
             Err(why) => {
+                self.point_failures.lock().insert(kept.id, why.to_message());
                 if progress.failed(clocks) {
                     let message = message!("retention-window-stuck", volume, reason = why);
                     self.core.events.log_warning("window-stuck", message, &evidence);

@@ -8,7 +8,6 @@ use futures::stream::FuturesUnordered;
 
 use super::Retention;
 use super::jobs::{Pacer, is_late, run_for_a_tick};
-use crate::control::attention::Kind;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
 use gemel_base::units::VolumeId;
@@ -16,6 +15,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::{self, ListedSnapshot};
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
 use gemel_message::{Message, message};
+use gemel_model::conditions::troubles::Trouble;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::show_seconds;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
@@ -129,11 +129,9 @@ impl Retention {
         }
     }
 
-    /// The alert for volumes whose own schedules this node cannot carry out.
-    pub(crate) fn schedule_alert(&self) -> Option<messages::Attention> {
-        let message = self.schedule_failure.lock().clone()?;
-        let action = message!("action-check-schedule");
-        Some(self.core.own_alert(Kind::SnapshotFailed.item(messages::Severity::Warning, "", message, action)))
+    /// Why this node cannot carry out the volumes' own schedules.
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        self.schedule_failure.lock().clone().map(Trouble::ScheduleFailed)
     }
 
     /// Does one volume's work, and notes when more is due.

@@ -5,6 +5,8 @@
 //! others: carrying out the decisions ([`super`]).
 
 use gemel_base::clocks::{Clocks, ExpiryCutoff};
+use gemel_message::Message;
+use gemel_model::conditions::WindowFault;
 use gemel_store_api::MAX_RECOVERY_POINTS;
 use gemel_volume::PruneRule;
 
@@ -134,6 +136,16 @@ impl Progress {
             self.orphans_until_ms = if has_orphans { clocks.uptime_ms + KEEP_ORPHANS_MS } else { 0 };
         }
         has_orphans
+    }
+
+    /// What is wrong with the window. `failure` is the last reason why a recovery point was not taken.
+    pub fn fault(&self, clocks: Clocks, failure: Option<&Message>) -> Option<WindowFault> {
+        match failure {
+            _ if self.is_closed => Some(WindowFault::Closed),
+            _ if clocks.uptime_ms < self.orphans_until_ms => Some(WindowFault::Lost),
+            Some(reason) if self.is_failure_reported => Some(WindowFault::Stuck(reason.clone())),
+            _ => None,
+        }
     }
 
     /// Records that recovery points were dropped.

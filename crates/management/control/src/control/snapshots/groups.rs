@@ -72,6 +72,7 @@ impl Snapshots {
         let members = self.members(&group.volumes)?;
         let number = mark.unwrap_or(Self::record(&name, (SnapshotKind::Manual, None))?.id);
         let join = JoinSnapshotGroupRequest { group: Some(group.clone()), number };
+        gemel_rpc::intent::before_change().await;
         // Connect before the hosts are quiesced.
         let other = match members.iter().map(|member| &member.node).find(|node| **node != self.core.node) {
             None => None,

@@ -22,6 +22,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_message::message;
+use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_node::importing;
 use gemel_node::snapshot_commands::SnapshotCommands;
@@ -138,6 +139,9 @@ impl Snapshots {
         let name = free_name(&listed, &stem);
         let before = Self::record(&name, (SnapshotKind::Manual, None))?;
         let (to, name) = (wanted.version, &wanted.record.name);
+        if request.discard {
+            self.core.approve(Change::Discard(id, message!("impact-contents-discarded", volume))).await?;
+        }
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
         if let Some(command) = end_import {
@@ -312,6 +316,12 @@ impl Snapshots {
         let _change_lock = self.core.change_lock().await;
         self.check_not_cloned(volume, snapshot)?;
         let VolumeSnapshot { volume: id, version, record } = snapshot;
+        // A real call drops only the snapshot that it names, or one that it has taken itself.
+        if gemel_rpc::intent::is_dry_run() {
+            self.check_unprotected(volume, std::slice::from_ref(&snapshot.record))?;
+            let lost = message!("impact-snapshot-deleted", volume, snapshot = record.name);
+            self.core.approve(Change::Discard(*id, lost)).await?;
+        }
         match self.data_plane.ask(|reply| Request::DropSnapshot(*id, *version, now_ms, reply)).await {
             Ok(()) => Ok(true),
             Err(EngineError::Snapshot(SnapshotError::RollingBack)) => Ok(false),

@@ -8,18 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Snapshots;
-use crate::control::attention::Kind;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::Clocks;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
+use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_peer::quorum::clock_ms;
-use gemel_rpc::management::{self as messages, Severity};
+use gemel_rpc::management as messages;
 use gemel_rpc::time::show as show_time;
 use gemel_volume::snapshot::SnapshotRecord;
 
@@ -129,11 +129,9 @@ impl Snapshots {
         forced.map(|record| (record.id, record.name.clone())).collect()
     }
 
-    /// The alert for hosts that may still be quiesced after a snapshot.
-    pub(crate) fn quiesced_hosts_alert(&self) -> Option<messages::Attention> {
-        let trouble = self.snapshot_commands.trouble()?;
-        let action = message!("action-resume-hosts");
-        Some(self.core.own_alert(Kind::HostsMayHoldStill.item(Severity::Error, "", trouble, action)))
+    /// Why hosts may still be quiesced after a snapshot.
+    pub(crate) fn quiesced_hosts(&self) -> Option<Trouble> {
+        self.snapshot_commands.trouble().map(Trouble::HostsQuiesced)
     }
 
     /// The records of a volume's snapshots. For a local volume that is out of service, they are read from the pool, provided

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::Snapshots;
-use crate::control::attention::Kind;
 use crate::control::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
@@ -14,8 +13,8 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
+use gemel_model::conditions::troubles::Trouble;
 use gemel_node::snapshot_commands::SnapshotContext;
-use gemel_rpc::management::{Attention, Severity};
 
 /// When each volume's snapshot went without quiescing, in milliseconds since 1970, and why.
 type Failures = BTreeMap<VolumeId, (u64, Message)>;
@@ -60,6 +59,7 @@ impl Snapshots {
         is_scheduled: bool,
         taking: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
+        gemel_rpc::intent::before_change().await;
         let place = self.core.look(|state| {
             let record = state.volume(volumes.first()?)?;
             let policies: Vec<_> = state.policies_of(record).map(|(name, _)| name.as_str()).collect();
@@ -107,8 +107,8 @@ impl Snapshots {
         self.snapshot_commands.are_configured()
     }
 
-    /// The alert for volumes whose last scheduled snapshot is only crash-consistent.
-    pub(crate) fn unquiesced_alert(&self, state: &ControlState) -> Option<Attention> {
+    /// The volumes whose last scheduled snapshot is only crash-consistent.
+    pub(crate) fn unquiesced_volumes(&self, state: &ControlState) -> Option<Trouble> {
         let mut volumes = self.unquiesced.failures.lock();
         volumes.retain(|id, (taken_ms, _)| {
             // After a restart, the state may not have caught up yet.
@@ -125,14 +125,7 @@ impl Snapshots {
             shortest_interval(state, record).map(|_| (&record.name, reason))
         }));
         let (volume, reason) = volumes.first().copied().filter(|_| self.quiesces_hosts())?;
-        let message = message!("status-snapshots-not-quiesced", volume, reason, count = volumes.len());
-        let action = message!("action-check-snapshot-command");
-        Some(self.core.own_alert(Kind::SnapshotFailed.item(
-            Severity::Warning,
-            "snapshots.before",
-            message,
-            action,
-        )))
+        Some(Trouble::NotQuiesced { volume: volume.clone(), reason: reason.clone(), count: volumes.len() })
     }
 }
 

@@ -116,6 +116,7 @@ impl Verifications {
     /// Starts or cancels a verification. Only one in the background may have to wait from the start.
     pub async fn control(&self, request: &messages::VerifyVolumeRequest) -> Result<(), Refusal> {
         let record = self.core.record_of(&request.name.parse()?)?;
+        gemel_rpc::intent::before_change().await;
         if request.cancel {
             let mut records = self.records.lock();
             records

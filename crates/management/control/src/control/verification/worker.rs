@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use tonic::transport::Channel;
 
-use super::report::describe;
 use super::{Verification, Verifications, coordinator, has_copy};
 use crate::control::{Control, now_ms};
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::conditions::damage::different;
 use gemel_node::damage::VerifiedPart;
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::management::management_client::ManagementClient;
@@ -153,12 +153,8 @@ impl Worker<'_> {
         let (Ok(record), events) = (self.all.record(volume), &self.all.core.events) else { return };
         let (volume, bytes) = (record.name.as_str(), |blocks: u64| size::show(blocks * BLOCK_SIZE as u64));
         let evidence = [("volume", volume.to_owned())];
-        if let Some(different) = own.differences() {
-            events.log_warning(
-                "volume-verified",
-                message!("status-copies-differ", data = describe(volume, different)),
-                &evidence,
-            );
+        if let Some(data) = own.differences() {
+            events.log_warning("volume-verified", different(&[(volume, data)]), &evidence);
         } else if own.done.unreadable_blocks > 0 {
             events.log_warning("volume-verified", message!("verify-found-unreadable", volume), &evidence);
         } else if own.is_background {
@@ -175,7 +171,7 @@ impl Worker<'_> {
 
     /// Queues the volumes of this node once its scrub has finished. It is retried while their coordinator cannot be asked.
     async fn follow_scrub(&mut self) {
-        let (all, finished) = (self.all, self.all.data_plane.scrub_finished_unix_ms());
+        let (all, finished) = (self.all, self.all.data_plane.last_scrub().finished_unix_ms);
         if finished.is_none()
             || finished == all.records.lock().scrub_unix_ms
             || all.core.check_format(INTEGRITY_FORMAT).is_err()

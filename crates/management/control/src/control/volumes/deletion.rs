@@ -41,7 +41,10 @@ impl Volumes {
         set_aside_until_ms: Option<u64>,
     ) -> Result<messages::DeleteVolumeResponse, Refusal> {
         let name: VolumeName = request.name.parse()?;
-        if !request.purge && self.core.state().deleted_volumes().next().is_some() {
+        if !request.purge
+            && !gemel_rpc::intent::is_dry_run()
+            && self.core.state().deleted_volumes().next().is_some()
+        {
             // Older deleted volumes give way before this one does. If that fails, the pool stays short of space.
             let _ = Box::pin(self.reclaim_space()).await;
         }

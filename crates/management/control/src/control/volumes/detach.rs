@@ -144,7 +144,7 @@ impl Volumes {
             {
                 return Err(Refusal::Impossible(reason));
             }
-            if self.data_plane.is_pool_short_of_space().await {
+            if self.data_plane.room_for_copies().await == 0 {
                 return Err(Refusal::Impossible(message!("detach-waits-for-space", node = self.core.node)));
             }
             match self.data_plane.ask(|reply| Request::CopyInherited(volume, from, reply)).await? {

@@ -10,9 +10,9 @@ use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::redundancy::RedundancyCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
+use gemel_model::impact::Change;
 use gemel_node::damage::{MAX_RANGES, VolumeDamage};
 use gemel_node::engine::Request;
-use gemel_node::volume_names::furthest_copy;
 use gemel_pair::ReplicaState;
 use gemel_rpc::management::{Plan, Pool, SetMirrorRequest, Verification};
 use gemel_rpc::size::show;
@@ -60,6 +60,7 @@ impl Volumes {
         };
         self.core.check(command.clone().into())?;
         let lines = self.plan_mirror(&family, is_on, peer).await?;
+        self.core.approve(Change::Commands(vec![command.clone().into()])).await?;
         if request.dry_run {
             return Ok(plan(lines, false));
         }
@@ -104,16 +105,6 @@ impl Volumes {
                 return Err(Refusal::Impossible(message!(
                     "mirror-off-may-lose-snapshots",
                     volume = record.name
-                )));
-            }
-            if let Some(other) =
-                furthest_copy(&self.core.state(), record).filter(|other| !is_on && *other != node)
-            {
-                return Err(Refusal::Impossible(message!(
-                    "mirror-copy-incomplete",
-                    volume = record.name,
-                    node,
-                    other
                 )));
             }
             let is_bad_source = |own: &VolumeDamage| {

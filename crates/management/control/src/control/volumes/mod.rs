@@ -9,7 +9,6 @@ mod detach;
 pub(super) mod mirroring;
 mod placement;
 pub(super) mod properties;
-pub mod quotas;
 pub(crate) mod rebalance;
 mod reclaim;
 pub(super) mod retained;
@@ -34,6 +33,8 @@ use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{argument, message};
+use gemel_model::conditions::quotas::QuotaUse;
+use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, EngineReport, Request, VolumeSpec};
 use gemel_node::volume_spec::volume_spec;
 use gemel_replication::Activities;
@@ -225,11 +226,18 @@ impl Volumes {
         }
     }
 
-    /// Whether this node has tried to open a local volume, and failed. A single node tries all before it answers calls.
-    pub(super) fn has_failed_to_open(&self, record: &VolumeRecord) -> bool {
+    /// The quota usage of the volumes that this node serves and that have a quota.
+    pub fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
+        self.core.look(|state| QuotaUse::all(state, &self.core.node, report))
+    }
+
+    /// The local volumes that this node has tried to open in vain, if they are offline. A single node tries all before it answers calls.
+    pub(super) fn unopened(&self, state: &ControlState) -> BTreeSet<VolumeId> {
         match self.core.quorum() {
-            Some(_) => self.open_failures.lock().contains_key(&record.id),
-            None => record.epoch > 0,
+            Some(_) => self.open_failures.lock().keys().copied().collect(),
+            None => {
+                state.volumes_in_use().filter(|record| record.epoch > 0).map(|record| record.id).collect()
+            }
         }
     }
 
@@ -270,6 +278,7 @@ impl Volumes {
         let may_shrink = request.shrink;
         let resize = Command::ResizeVolume { name: name.clone(), size_bytes, may_shrink };
         self.core.check(resize.clone())?;
+        self.core.approve(Change::Commands(vec![resize.clone()])).await?;
         let refusal = |error| match error {
             // The volume is being opened, or closed for a move: the caller should look up its primary again.
             EngineError::NoSuchVolume(_) => {

@@ -6,6 +6,7 @@ use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;
+use gemel_model::impact::Change;
 use gemel_node::engine::Request;
 use gemel_rpc::management as messages;
 
@@ -49,6 +50,9 @@ impl Volumes {
         if record.redundancy == Redundancy::Local {
             return Err(Rejection::NotMirrored(name).into());
         }
+        self.core
+            .approve(Change::Discard(record.id, message!("impact-writes-discarded", volume = name, node)))
+            .await?;
         if record.recovery.is_some() {
             self.core.change(Command::ForceRecovery { volume: record.id, node }).await?;
             self.core.wait_for_record(record.id, |now| now.proposer_life != 0).await;
@@ -103,6 +107,7 @@ impl Volumes {
                 node = primary
             )));
         }
+        self.core.approve(Change::Move(id, to.clone())).await?;
         if record.home.as_ref().is_some_and(|home| *home != to) {
             // Otherwise it would fail back to its home within a minute.
             let command = Command::SetHome { volume: name.clone(), home: Some(to.clone()) };

@@ -19,6 +19,7 @@ use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, Rejection};
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::impact::Change;
 use gemel_rpc::management::{self as messages, SetVolumeRequest};
 use gemel_rpc::size::show as show_size;
 
@@ -45,6 +46,7 @@ impl Volumes {
         });
         let after = self.core.state_after(commands.iter().cloned().chain(resize).collect())?;
         duplicates::check(&self.core.state(), &after)?;
+        self.core.approve(Change::Commands(commands.clone())).await?;
         for command in commands {
             if self.core.change(command.clone()).await?
                 && let Some((kind, message)) = describe(&name, &command)

@@ -8,6 +8,7 @@ use crate::control::core::mirrored;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_message::message;
+use gemel_model::facts::Facts;
 use gemel_rpc::management::{IoLoad, VolumeMove};
 
 impl Volumes {
@@ -23,8 +24,9 @@ impl Volumes {
         }
     }
 
-    /// The moves for this load of the volumes. No volume moves to a node with which one of its hosts has no session.
-    pub fn plan_rebalance(&self, loads: &[IoLoad]) -> Result<Vec<VolumeMove>, Refusal> {
+    /// The moves for this load of the volumes. No volume moves to a node with which one of its hosts has no session, or
+    /// that could not serve all of it.
+    pub fn plan_rebalance(&self, loads: &[IoLoad], facts: &Facts) -> Result<Vec<VolumeMove>, Refusal> {
         let state = self.core.state();
         let nodes = self.check_balanceable(&state)?;
         let cost = |load: &IoLoad| {
@@ -38,7 +40,7 @@ impl Volumes {
         let volumes = records.iter().map(|record| Placed {
             node: usize::from(record.primary == nodes[1]),
             load: loads.get(record.name.as_str()).copied().unwrap_or(0),
-            is_movable: record.in_sync.len() == 2
+            is_movable: facts.can_serve(&nodes[usize::from(record.primary == nodes[0])], record)
                 && record.home.is_none()
                 && record.import.is_none()
                 && !tied.contains(&record.id),

@@ -10,6 +10,7 @@ use super::Volumes;
 use crate::control::Refusal;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
+use gemel_model::space::to_purge;
 use gemel_rpc::management::DeleteVolumeRequest;
 
 impl Volumes {
@@ -39,30 +40,11 @@ impl Volumes {
             let helps = |record: &&VolumeRecord| {
                 record.redundancy == Redundancy::Mirrored || (is_own && record.primary == self.core.node)
             };
-            let mut kept: Vec<_> = self.purgeable(state).filter(helps).collect();
-            // A volume takes its clones with it, so it is as recent as the last of them. They have higher numbers.
-            let mut times = std::collections::BTreeMap::new();
-            for record in kept.iter().rev() {
-                let own = *times
-                    .entry(record.id)
-                    .and_modify(|time| *time = record.deleted_unix_ms.max(*time))
-                    .or_insert(record.deleted_unix_ms);
-                if let Some(origin) = &record.origin {
-                    times.entry(origin.volume).and_modify(|time| *time = own.max(*time)).or_insert(own);
-                }
-            }
-            kept.sort_by_key(|record| (times[&record.id], std::cmp::Reverse(record.id)));
             let bytes = |record: &VolumeRecord| space.deleted_bytes.get(&record.id).copied().unwrap_or(0);
-            let sizes: Vec<u64> = kept.iter().map(|record| bytes(record)).collect();
-            let due: Vec<VolumeRecord> = match choose(&sizes, needed_bytes.saturating_sub(purged_bytes)) {
-                Some(chosen) => chosen.into_iter().map(|index| kept[index].clone()).collect(),
-                // Even an empty clone keeps a snapshot of its origin.
-                None => kept
-                    .into_iter()
-                    .filter(|record| bytes(record) > 0 || record.origin.is_some())
-                    .cloned()
-                    .collect(),
-            };
+            let kept = self.purgeable(state).filter(helps).collect();
+            let due = Vec::from_iter(
+                to_purge(kept, bytes, needed_bytes.saturating_sub(purged_bytes)).into_iter().cloned(),
+            );
             let other = state.nodes().map(|(name, _)| name).find(|name| !is_own && **name != self.core.node);
             (due, other.unwrap_or(&self.core.node).clone())
         });
@@ -94,37 +76,5 @@ impl Volumes {
     }
 }
 
-/// The indices of volumes that together free `needed_bytes`, largest first. `sizes` begins with the oldest. `None` if all
-/// of them are not enough.
-fn choose(sizes: &[u64], needed_bytes: u64) -> Option<Vec<usize>> {
-    let (mut chosen, mut bytes) = (Vec::new(), 0);
-    while bytes < needed_bytes {
-        bytes += sizes.get(chosen.len())?;
-        chosen.push(chosen.len());
-    }
-    chosen.reverse();
-    chosen.retain(|index| {
-        let is_needed = bytes - sizes[*index] < needed_bytes;
-        bytes -= if is_needed { 0 } else { sizes[*index] };
-        is_needed
-    });
-    chosen.sort_by_key(|index| std::cmp::Reverse(sizes[*index]));
-    Some(chosen)
-}
-
 /// Enough for the other node to recount a small pool, and to report the result.
 const PEER_RECOUNT_DELAY: Duration = Duration::from_secs(1);
-
-#[cfg(test)]
-mod tests {
-    use super::choose;
-
-    #[test]
-    fn the_oldest_are_chosen_unless_a_later_one_makes_them_unnecessary() {
-        assert_eq!(choose(&[5, 5, 5], 0), Some(vec![]));
-        assert_eq!(choose(&[5, 6, 7], 8), Some(vec![1, 0]));
-        assert_eq!(choose(&[0, 1, 0, 1, 100, 100], 50), Some(vec![4]));
-        assert_eq!(choose(&[2, 2, 2, 100], 103), Some(vec![3, 1, 0]));
-        assert_eq!(choose(&[0, 5], 6), None);
-    }
-}

@@ -2,15 +2,15 @@
 
 use super::Volumes;
 use crate::control::core::{clamp, has_copy};
-use crate::control::monitor::redundancy::resync;
-use crate::control::remotes::status::replication_message;
+use crate::control::now_ms;
 use crate::control::retention::schedules::schedule_message;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
+use gemel_model::conditions::replication::replication_message;
+use gemel_model::conditions::volumes::{resync, state_of};
 use gemel_node::engine::EngineReport;
-use gemel_pair::ReplicaState;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::VolumeState;
 use gemel_rpc::pool::ratio_percent;
@@ -96,7 +96,7 @@ impl Volumes {
             purge_ms: super::retained::purge_ms(state, record),
             detach: self.detach_message(record),
             snapshot_export: record.is_snapshot_export,
-            replication: replication_message(&self.replication_activities, state, record),
+            replication: replication_message(&self.replication_activities, state, record, now_ms()),
             policies: state.policies_of(record).map(|(name, _)| name.to_string()).collect(),
             protected: Some(state.is_protected(record)),
             protocol: if state.is_nvme(record.id) { "nvme" } else { "iscsi" }.to_owned(),
@@ -111,35 +111,14 @@ impl Volumes {
 
     /// A volume's state, as far as this node knows.
     pub(crate) fn volume_state(&self, record: &VolumeRecord, report: &EngineReport) -> VolumeState {
-        let served = report.volume(record.id);
-        let part = served.and_then(|served| served.part.as_ref());
-        let is_served =
-            part.map_or(record.redundancy == Redundancy::Local, |part| part.state == ReplicaState::Serving);
-        let is_online = match record.primary == self.core.node {
-            _ if record.recovery.is_some() => false,
-            true => served.is_some() && is_served && !report.pool.offline,
-            // Only the primary knows for sure. This node only knows whether the primary is up, directly or through the
-            // witness.
-            false => self.core.is_reachable(&record.primary) || self.core.witness_reaches_other_node(),
-        };
-        let is_resyncing = part.is_some_and(|part| part.resync.is_some());
-        volume_state(record, is_online, is_resyncing)
+        let is_primary_up =
+            || self.core.is_reachable(&record.primary) || self.core.witness_reaches_other_node();
+        state_of(record, &self.core.node, report, &is_primary_up)
     }
 
     /// Whether a volume is out of service.
     pub(crate) fn is_offline(&self, record: &VolumeRecord, report: &EngineReport) -> bool {
         self.volume_state(record, report) == VolumeState::Offline
-    }
-}
-
-fn volume_state(record: &VolumeRecord, is_online: bool, is_resyncing: bool) -> VolumeState {
-    match record.redundancy {
-        _ if !is_online => VolumeState::Offline,
-        // A local volume has all the replicas that it is meant to have.
-        Redundancy::Local => VolumeState::InSync,
-        Redundancy::Mirrored if record.in_sync.len() == 2 => VolumeState::InSync,
-        Redundancy::Mirrored if is_resyncing => VolumeState::Resyncing,
-        Redundancy::Mirrored => VolumeState::Solo,
     }
 }
 

@@ -71,6 +71,8 @@ impl DiskPool {
             damage: self.damage.report(),
             damaged_maps: self.store.volumes_with_damaged_map(),
             is_stopped_on_request: self.is_stopped_on_request.get(),
+            is_starved: array.is_starved(),
+            is_stuck: self.store.is_stuck(),
         }
     }
 

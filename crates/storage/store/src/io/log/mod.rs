@@ -67,7 +67,7 @@ part! {
         /// Per head: whether the last attempt to build a batch found no space.
         stalled: [Cell<bool>; HEADS],
         /// Whether a stall has been found to be permanent.
-        was_stuck: Cell<bool>,
+        pub(crate) was_stuck: Cell<bool>,
         /// No batch may start.
         is_paused: Cell<bool>,
         pacing: Pacing,

@@ -1,7 +1,13 @@
 //! The summary at the end of a status: what would happen if a node or the witness failed now.
 
 use gemel_cluster::name::NodeName;
+use gemel_cluster::quorum::SeatKind;
+use gemel_cluster::state::volume::Redundancy;
 use gemel_message::{Message, ToMessage, message};
+use gemel_rpc::management::VolumeState;
+
+use super::NodeView;
+use super::troubles::Trouble;
 
 /// The effect of the next failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +30,35 @@ pub enum NextLoss {
     Alone(NodeName),
     /// As `Alone`, and this node cannot resume service after a restart without the other node or the witness.
     LastOne(NodeName, NodeName),
+}
+
+impl NodeView<'_> {
+    /// The effect of the next failure. `None` unless the cluster has two nodes and a witness.
+    #[must_use]
+    pub fn next_loss(&self) -> Option<NextLoss> {
+        let witness = self.quorum?.peers.iter().find(|peer| peer.kind == SeatKind::Witness)?;
+        let other = self.other_node()?;
+        let mirrored =
+            || self.state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored);
+        if mirrored().any(|record| self.volume_state(record) == VolumeState::Offline) {
+            return Some(NextLoss::LostInPart);
+        }
+        let hosts = Vec::from_iter(self.observed.troubles.iter().filter_map(|trouble| match trouble {
+            Trouble::SinglePath { host, .. } => Some(host.clone()),
+            _ => None,
+        }));
+        let is_on_both = mirrored().all(|record| record.in_sync.len() == 2);
+        Some(match (self.is_reachable(other), is_on_both, witness.is_reachable) {
+            (false, ..) if self.is_told_of_other_node() => NextLoss::NodesApart,
+            (true, true, true) if !self.do_all_vote() => NextLoss::VoteMissing,
+            (true, true, true) if hosts.is_empty() => NextLoss::StopsNothing,
+            (true, true, true) => NextLoss::NodeStopsHosts(hosts),
+            (true, true, false) => NextLoss::NodeStopsService,
+            (true, false, _) => NextLoss::OneHasAll,
+            (false, _, true) => NextLoss::Alone(self.node.clone()),
+            (false, _, false) => NextLoss::LastOne(self.node.clone(), other.clone()),
+        })
+    }
 }
 
 impl NextLoss {

@@ -3,11 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use super::Monitor;
-use crate::control::NextLoss;
-use crate::control::attention::Kind;
-use crate::control::inventory::why_in_recovery;
-use crate::control::members::decisions::last_decision;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -16,9 +11,15 @@ use gemel_message::{Message, message};
 use gemel_mirror::ResyncProgress;
 use gemel_node::engine::EngineReport;
 use gemel_node::volume_names::list;
-use gemel_rpc::management::{Attention, Resync, Severity, VolumeState, WitnessState};
+use gemel_pair::ReplicaState;
+use gemel_rpc::management::{Attention, Resync, Severity, VolumeState};
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_duration;
+
+use super::NodeView;
+use super::nodes::not_responding;
+use super::pool::has_outgrown_peer;
+use crate::attention::Kind;
 
 /// A problem of a volume. Volumes with the same condition share one alert.
 #[derive(Clone, Debug)]
@@ -34,16 +35,16 @@ struct Condition {
 
 /// A problem and its remedy. Neither names the volumes, so that several volumes can share them.
 #[derive(Clone, Debug)]
-pub(crate) struct Advice {
-    pub problem: Message,
-    pub action: Message,
+struct Advice {
+    problem: Message,
+    action: Message,
     /// Offered after `action`, in case that is permanently impossible.
-    pub last_resort: Option<LastResort>,
+    last_resort: Option<LastResort>,
 }
 
 /// A use of `gemel force primary`, which loses data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum LastResort {
+enum LastResort {
     /// Promote this node, although it lacks acknowledged writes.
     DiscardWrites(NodeName),
     /// During recovery, stop waiting for a node and use the other node's copy.
@@ -82,13 +83,12 @@ impl Advice {
     }
 }
 
-impl Monitor {
+impl NodeView<'_> {
     /// Alerts for volumes that are offline, not redundant, or recently restarted.
-    pub(super) fn volume_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
+    pub(super) fn volume_alerts(&self) -> Vec<Attention> {
         let mut conditions: BTreeMap<_, (Condition, Vec<&VolumeRecord>)> = BTreeMap::new();
-        for record in state.volumes_in_use() {
-            for condition in self.condition(state, record, report).into_iter().chain(self.was_stopped(record))
-            {
+        for record in self.state.volumes_in_use() {
+            for condition in self.condition(record).into_iter().chain(self.was_stopped(record)) {
                 let (_, records) = conditions.entry(condition.key()).or_insert((condition, Vec::new()));
                 records.push(record);
             }
@@ -103,17 +103,7 @@ impl Monitor {
                 _ => message!("status-volumes", volumes, problem),
             };
             let action = condition.advice.action_for(first);
-            let subjects: Vec<&str> =
-                names.iter().map(String::as_str).chain([condition.about.as_str()]).collect();
-            let mut why = self.why(condition.kind, &subjects);
-            // A node that was down has no events for that period, only the last decision in the control state.
-            if let Some(decision) =
-                records.first().and_then(|record| last_decision(record, &self.core.epoch_reason(record)))
-                && condition.kind.is_caused_by(&decision.kind)
-                && !why.iter().any(|event| event.kind == decision.kind)
-            {
-                why.push(decision);
-            }
+            let why = (self.explain)(condition.kind, &records, &condition.about);
             let item = condition.kind.item(condition.severity, &condition.about, message, action);
             Attention { why, node: condition.node, ..item }
         };
@@ -124,7 +114,7 @@ impl Monitor {
     fn was_stopped(&self, record: &VolumeRecord) -> Option<Condition> {
         // In the epochs that follow, a node runs solo and then both are in sync again.
         let is_recent = record.started_in > 0 && record.epoch <= record.started_in + 2;
-        (is_recent && self.started.elapsed() < RESTART_NOTICE_PERIOD).then(|| Condition {
+        (is_recent && self.observed.uptime < RESTART_NOTICE_PERIOD).then(|| Condition {
             severity: Severity::Info,
             kind: Kind::StartedAfterStop,
             node: String::new(),
@@ -136,19 +126,22 @@ impl Monitor {
         })
     }
 
-    fn condition(
-        &self,
-        state: &ControlState,
-        record: &VolumeRecord,
-        report: &EngineReport,
-    ) -> Option<Condition> {
-        let (served, volume_state) = (report.volume(record.id), self.volumes.volume_state(record, report));
+    /// A volume's state, as far as this node knows.
+    pub(super) fn volume_state(&self, record: &VolumeRecord) -> VolumeState {
+        state_of(record, self.node, self.report, &|| {
+            self.is_reachable(&record.primary) || self.is_told_of_other_node()
+        })
+    }
+
+    fn condition(&self, record: &VolumeRecord) -> Option<Condition> {
+        let (state, report) = (self.state, self.report);
+        let (served, volume_state) = (report.volume(record.id), self.volume_state(record));
         let primary = &record.primary;
         let other = state.nodes().map(|(name, _)| name).find(|name| *name != primary);
         let condition = |severity: Severity, kind: Kind, advice: Advice| {
             let about = other.map_or_else(String::new, ToString::to_string);
             // If a node is up but cannot serve, the other members only see that it is up.
-            let is_own = kind == Kind::NotServed && *primary == self.core.node;
+            let is_own = kind == Kind::NotServed && primary == self.node;
             let node = if is_own { primary.to_string() } else { String::new() };
             Some(Condition { severity, kind, node, about, advice })
         };
@@ -156,7 +149,7 @@ impl Monitor {
             (VolumeState::Offline, _) => {
                 let advice = match record.recovery {
                     Some(_) => why_in_recovery(state, record),
-                    None => self.why_offline(record, report, other),
+                    None => self.why_offline(record, other),
                 };
                 condition(Severity::Error, Kind::NotServed, advice)
             }
@@ -165,21 +158,21 @@ impl Monitor {
             _ => {
                 let other = other?;
                 let progress = served.and_then(|served| served.part.as_ref()?.resync.as_ref()).map(resync);
-                let refused = refused_mirror(report, primary, &self.core.node);
-                let is_stuck = *primary == self.core.node
-                    && (self.resync_stall().is_some() || self.mirror_failure(report).is_some());
+                let refused = refused_mirror(report, primary, self.node);
+                let is_stuck = primary == self.node
+                    && (self.observed.stalls.resync.is_some() || self.mirror_failure().is_some());
                 let trouble = served.and_then(|served| served.part.as_ref()?.replica_trouble.as_ref());
                 let (problem, action) = match (progress, refused) {
                     // The witness reports that the primary is up.
-                    _ if !self.core.is_reachable(primary) => (
+                    _ if !self.is_reachable(primary) => (
                         message!("solo-primary-unreachable", primary),
                         message!("action-repair-pair-network", other, primary),
                     ),
-                    _ if *primary == self.core.node && self.disks.has_outgrown_peer() => (
+                    _ if primary == self.node && has_outgrown_peer(self.outlook) => (
                         message!("solo-only-copy", primary),
                         message!("action-see-replica-alerts", other, primary),
                     ),
-                    (_, None) if is_stuck && self.core.is_reachable(other) => (
+                    (_, None) if is_stuck && self.is_reachable(other) => (
                         message!("solo-resync-not-running", primary, other),
                         message!("action-see-replica-alerts", other, primary),
                     ),
@@ -187,15 +180,15 @@ impl Monitor {
                         message!("solo-resyncing", other, progress = show(&progress)),
                         message!("no-action-resync", primary),
                     ),
-                    (None, Some(reason)) if self.core.is_reachable(other) => (
+                    (None, Some(reason)) if self.is_reachable(other) => (
                         message!("solo-mirror-rejected", primary, other, reason),
                         message!("action-fix-mirror-mismatch", other, primary),
                     ),
-                    (None, _) if self.core.is_reachable(other) => (
+                    (None, _) if self.is_reachable(other) => (
                         message!("solo-only-copy", primary),
                         match trouble {
                             Some(_) => message!("action-check-replica-node", other, primary),
-                            None if *primary == self.core.node => {
+                            None if primary == self.node => {
                                 message!("no-action-resync-pending", other, primary)
                             }
                             None => message!("action-ask-primary", primary),
@@ -212,77 +205,93 @@ impl Monitor {
     }
 
     /// Why a volume is offline, and what to do.
-    fn why_offline(&self, record: &VolumeRecord, report: &EngineReport, other: Option<&NodeName>) -> Advice {
-        let primary = &record.primary;
+    fn why_offline(&self, record: &VolumeRecord, other: Option<&NodeName>) -> Advice {
+        let (primary, report) = (&record.primary, self.report);
         if record.is_certified() {
             return Advice::new(message!("offline-planned-stop"), message!("action-start-after-stop"));
         }
-        let has_majority = self.core.quorum().is_none_or(|quorum| quorum.status().view.has_majority());
+        let has_majority = self.quorum.is_none_or(|quorum| quorum.view.has_majority());
         let part = report.volume(record.id).and_then(|served| served.part.as_ref());
         if let Some((part, problem)) = part.and_then(|part| Some((part, part.problem.as_ref()?))) {
-            return cannot_serve(&self.core.node, problem, part.has_lost_writes);
+            return cannot_serve(self.node, problem, part.has_lost_writes);
         }
-        if report.pool.offline && *primary == self.core.node {
+        if report.pool.offline && primary == self.node {
             let problem = message!("offline-pool-offline", node = primary);
             return Advice::new(problem, message!("action-reconnect-pool-disks", node = primary));
         }
-        if self.data_plane.is_stopping() && *primary == self.core.node {
+        if self.observed.is_stopping && primary == self.node {
             let problem = message!("offline-node-stopping", node = primary);
             return Advice::new(problem, message!("action-await-failover", node = primary));
         }
-        if report.is_silent && *primary == self.core.node {
+        if report.is_silent && primary == self.node {
             return Advice::new(
-                self.core.not_responding_message(),
+                not_responding(self.node),
                 message!("action-restart-if-hung", node = primary),
             );
         }
-        if record.redundancy == Redundancy::Local && *primary != self.core.node {
+        if record.redundancy == Redundancy::Local && primary != self.node {
             let problem = message!("offline-local-node-unreachable", node = primary);
             return Advice::new(problem, message!("action-bring-node-back", node = primary));
         }
         if !has_majority {
             return Advice::new(message!("offline-no-quorum"), message!("action-bring-member-back"));
         }
-        if self.volumes.has_failed_to_open(record) {
+        if self.observed.unopened.contains(&record.id) {
             let problem = message!("offline-local-copy-unusable", node = primary);
             return Advice::new(problem, message!("action-restore-local-volume", node = primary));
         }
-        if record.in_sync.len() == 1 && !self.core.is_reachable(primary) {
+        if record.in_sync.len() == 1 && !self.is_reachable(primary) {
             return Advice {
                 problem: message!("offline-only-copy-unreachable", node = primary),
                 action: message!("action-bring-primary-back", node = primary),
-                last_resort: Some(LastResort::DiscardWrites(other.unwrap_or(&self.core.node).clone())),
+                last_resort: Some(LastResort::DiscardWrites(other.unwrap_or(self.node).clone())),
             };
         }
-        Advice::new(message!("offline-starting"), message!("action-wait-for-start", node = self.core.node))
+        Advice::new(message!("offline-starting"), message!("action-wait-for-start", node = self.node))
     }
+}
 
-    /// The effect of the next failure. `None` unless the cluster has two nodes and a witness.
-    pub(super) fn next_loss(&self, state: &ControlState, report: &EngineReport) -> Option<NextLoss> {
-        let witness = self.members.witness()?;
-        let others: Vec<&NodeName> =
-            state.nodes().map(|(name, _)| name).filter(|name| **name != self.core.node).collect();
-        let [other] = others.as_slice() else { return None };
-        let mirrored = || state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored);
-        if mirrored().any(|record| self.volumes.is_offline(record, report)) {
-            return Some(NextLoss::LostInPart);
-        }
-        let is_on_both = mirrored().all(|record| record.in_sync.len() == 2);
-        let has_witness = witness.state() == WitnessState::Up;
-        if !self.core.is_reachable(other) && self.core.witness_reaches_other_node() {
-            return Some(NextLoss::NodesApart);
-        }
-        Some(match (self.core.is_reachable(other), is_on_both, has_witness) {
-            (true, true, true) if !self.members.do_all_vote() => NextLoss::VoteMissing,
-            (true, true, true) => match self.hosts.single_path_hosts() {
-                hosts if hosts.is_empty() => NextLoss::StopsNothing,
-                hosts => NextLoss::NodeStopsHosts(hosts),
-            },
-            (true, true, false) => NextLoss::NodeStopsService,
-            (true, false, _) => NextLoss::OneHasAll,
-            (false, _, true) => NextLoss::Alone(self.core.node.clone()),
-            (false, _, false) => NextLoss::LastOne(self.core.node.clone(), (*other).clone()),
-        })
+/// A volume's state, as far as `node` knows. Only the primary knows for sure. The other node only knows whether the primary is up,
+/// directly or through the witness.
+#[must_use]
+pub fn state_of(
+    record: &VolumeRecord,
+    node: &NodeName,
+    report: &EngineReport,
+    is_primary_up: &dyn Fn() -> bool,
+) -> VolumeState {
+    let served = report.volume(record.id);
+    let part = served.and_then(|served| served.part.as_ref());
+    let is_served =
+        part.map_or(record.redundancy == Redundancy::Local, |part| part.state == ReplicaState::Serving);
+    let is_online = match record.primary == *node {
+        _ if record.recovery.is_some() => false,
+        true => served.is_some() && is_served && !report.pool.offline,
+        false => is_primary_up(),
+    };
+    match record.redundancy {
+        _ if !is_online => VolumeState::Offline,
+        // A local volume has all the replicas that it is meant to have.
+        Redundancy::Local => VolumeState::InSync,
+        Redundancy::Mirrored if record.in_sync.len() == 2 => VolumeState::InSync,
+        Redundancy::Mirrored if part.is_some_and(|part| part.resync.is_some()) => VolumeState::Resyncing,
+        Redundancy::Mirrored => VolumeState::Solo,
+    }
+}
+
+/// Why a volume in recovery is offline, and what to do.
+fn why_in_recovery(state: &ControlState, record: &VolumeRecord) -> Advice {
+    match state.nodes().map(|(name, _)| name).find(|node| record.awaits_report_of(node)) {
+        Some(node) => Advice {
+            problem: message!("offline-awaiting-pool-report", node),
+            action: message!("action-start-node-with-disks", node),
+            last_resort: Some(LastResort::UseOtherCopy),
+        },
+        None => Advice {
+            problem: message!("offline-no-complete-copy"),
+            action: message!("action-reconnect-volume-disks"),
+            last_resort: Some(LastResort::UseIncompleteCopy),
+        },
     }
 }
 
@@ -306,7 +315,8 @@ fn refused_mirror<'a>(report: &'a EngineReport, primary: &NodeName, own: &NodeNa
 }
 
 /// The protocol message for a resync.
-pub(crate) fn resync(progress: &ResyncProgress) -> Resync {
+#[must_use]
+pub fn resync(progress: &ResyncProgress) -> Resync {
     let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
     let (to_copy_bytes, copied_bytes) = (bytes(progress.to_copy_blocks), bytes(progress.copied_blocks));
     let remaining = to_copy_bytes.saturating_sub(copied_bytes);

@@ -1,10 +1,7 @@
-//! The status and the alerts of replicated volumes. Each volume's primary reports them.
+//! The status and the conditions of replicated volumes. Each volume's primary reports them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Remotes;
-use crate::control::attention::Kind;
-use crate::control::now_ms;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::waits_for_migration;
@@ -19,41 +16,51 @@ use gemel_rpc::management::{self as messages, Attention, Severity};
 use gemel_rpc::text::encode;
 use gemel_rpc::time::{show_duration, show_seconds};
 
-impl Remotes {
+use super::NodeView;
+use crate::attention::Kind;
+
+impl NodeView<'_> {
+    pub(super) fn replication_alerts(&self) -> Vec<Attention> {
+        [self.lagging_volumes(), self.orphan_alerts(), self.rehearsal_alerts()].concat()
+    }
+
     /// One alert for each kind and remote. It gives the details of the volume that is furthest behind.
-    pub(crate) fn replication_alerts(&self, state: &ControlState) -> Vec<Attention> {
+    fn lagging_volumes(&self) -> Vec<Attention> {
+        let Self { state, now_ms, .. } = *self;
         let mut affected: BTreeMap<(Kind, &RemoteName), Vec<_>> = BTreeMap::new();
-        for (record, own) in state.replications().filter(|(record, _)| record.primary == self.core.node) {
-            let activity = self.replication_activities.of(record.id);
-            if let Some(kind) = alert_kind(own, &activity).filter(|_| !has_outlived_source(state, own)) {
+        for (record, own) in state.replications().filter(|(record, _)| record.primary == *self.node) {
+            let activity = self.observed.replication.of(record.id);
+            if let Some(kind) =
+                alert_kind(own, &activity, now_ms).filter(|_| !has_outlived_source(state, own))
+            {
                 affected.entry((kind, &own.remote)).or_default().push((record, own, activity));
             }
         }
         let alerts = affected.into_iter().map(|((kind, remote), mut volumes)| {
             volumes.sort_by_key(|(_, own, _)| last_point_ms(own));
             let (record, own, activity) = &volumes[0];
-            let (severity, message, action) = describe(kind, record, own, activity);
+            let (severity, message, action) = describe(kind, record, own, activity, now_ms);
             let is_idle = kind == Kind::ReplicationBehind && activity.transfer.is_none();
             let action = advice_if_replaced(state, record).filter(|_| is_idle).unwrap_or(action);
             let message = match volumes.len() - 1 {
                 0 => message,
                 count => message!("status-replication-and-others", message, count),
             };
-            self.core.own_alert(kind.item(severity, remote.as_str(), message, action))
+            kind.item(severity, remote.as_str(), message, action)
         });
         alerts.collect()
     }
 
     /// One alert for each remote that has orphans, from the primary of the oldest. Platforms delete a few disks every day.
-    pub(crate) fn orphan_alerts(&self, state: &ControlState) -> Vec<Attention> {
+    fn orphan_alerts(&self) -> Vec<Attention> {
+        let Self { state, now_ms, .. } = *self;
         // Other orphans fall behind their objective.
         let silent = state.replications().filter(|(_, own)| has_outlived_source(state, own));
         let remotes = BTreeSet::from_iter(silent.map(|(_, own)| &own.remote));
         let alerts = remotes.into_iter().filter_map(|remote| {
             let all = orphans(state, remote);
-            let count =
-                all.first().filter(|(oldest, _)| oldest.primary == self.core.node).map(|_| all.len())?;
-            let (severity, message, action) = match is_mass_deletion(state, remote, now_ms()) {
+            let count = all.first().filter(|(oldest, _)| oldest.primary == *self.node).map(|_| all.len())?;
+            let (severity, message, action) = match is_mass_deletion(state, remote, now_ms) {
                 true => (
                     Severity::Warning,
                     message!("status-many-orphans", remote, count),
@@ -65,39 +72,37 @@ impl Remotes {
                     message!("action-prune-replicas", remote),
                 ),
             };
-            Some(self.core.own_alert(Kind::ReplicasOrphaned.item(severity, remote.as_str(), message, action)))
+            Some(Kind::ReplicasOrphaned.item(severity, remote.as_str(), message, action))
         });
         alerts.collect()
     }
 
     /// One alert for each rehearsal that has clones, from the primary of the oldest.
-    pub(crate) fn rehearsal_alerts(&self, state: &ControlState) -> Vec<Attention> {
+    fn rehearsal_alerts(&self) -> Vec<Attention> {
+        let Self { state, now_ms, .. } = *self;
         let mut rehearsals: BTreeMap<&str, (&VolumeRecord, usize)> = BTreeMap::new();
         for member in members(state) {
             rehearsals.entry(member.label).or_insert((member.record, 0)).1 += 1;
         }
-        rehearsals.retain(|_, (oldest, _)| oldest.primary == self.core.node);
+        rehearsals.retain(|_, (oldest, _)| oldest.primary == *self.node);
         let alerts = rehearsals.into_iter().map(|(label, (oldest, count))| {
-            let is_forgotten = age_seconds(oldest.created_unix_ms) > Some(MAX_REHEARSAL_SECONDS);
+            let is_forgotten = age_seconds(oldest.created_unix_ms, now_ms) > Some(MAX_REHEARSAL_SECONDS);
             let severity = if is_forgotten { Severity::Warning } else { Severity::Info };
             let message =
                 message!("status-rehearsal", label, count, time = show_seconds(oldest.created_unix_ms));
-            self.core.own_alert(Kind::Rehearsal.item(
-                severity,
-                label,
-                message,
-                message!("action-end-rehearsal", label),
-            ))
+            Kind::Rehearsal.item(severity, label, message, message!("action-end-rehearsal", label))
         });
         alerts.collect()
     }
 }
 
 /// The protocol message for a replicated volume.
-pub(crate) fn replication_message(
+#[must_use]
+pub fn replication_message(
     activities: &Activities,
     state: &ControlState,
     record: &VolumeRecord,
+    now_ms: u64,
 ) -> Option<messages::Replication> {
     let own = state.replication(record.id)?;
     let (activity, source) = (activities.of(record.id), own.source());
@@ -119,7 +124,7 @@ pub(crate) fn replication_message(
             ReplicationRole::Promoted => "promoted",
         }
         .to_owned(),
-        state: match alert_kind(own, &activity) {
+        state: match alert_kind(own, &activity, now_ms) {
             _ if has_outlived_source(state, own) => "stopped",
             Some(Kind::ReplicationDiverged) => "diverged",
             _ if !is_paused && waits_for_migration(state, record).is_some() => "waiting",
@@ -138,7 +143,7 @@ pub(crate) fn replication_message(
         every_seconds: own.every_seconds,
         objective_seconds: own.objective_seconds,
         last_point_ms: last_point_ms(own),
-        age_seconds: last_point_ms(own).and_then(age_seconds),
+        age_seconds: last_point_ms(own).and_then(|unix_ms| age_seconds(unix_ms, now_ms)),
         snapshot: own.shown().map(|point| point.name.clone()).unwrap_or_default(),
         transfer: activity.transfer.map(transfer_message),
         last_transfer: activity.last_transfer.map(transfer_message),
@@ -152,17 +157,17 @@ pub(crate) fn replication_message(
     })
 }
 
-/// Whether this is the replica of a disk that a policy replicated until it was deleted. [`Remotes::orphan_alerts`] reports those.
+/// Whether this is the replica of a disk that a policy replicated until it was deleted. Those have an alert of their own.
 fn has_outlived_source(state: &ControlState, own: &Replication) -> bool {
     own.replica().is_some()
         && state.catalog_entry(own).is_some_and(|entry| entry.is_automatic && entry.is_deleted())
 }
 
-fn alert_kind(own: &Replication, activity: &Activity) -> Option<Kind> {
+fn alert_kind(own: &Replication, activity: &Activity, now_ms: u64) -> Option<Kind> {
     let is_paused = own.source().is_some_and(|source| source.is_paused && !source.is_requested);
     // The first copy may take days, and has no objective while it makes progress.
     let is_first_copy = last_point_ms(own).is_none() && activity.transfer.is_some();
-    let age = age_seconds(last_point_ms(own).unwrap_or(own.since_unix_ms));
+    let age = age_seconds(last_point_ms(own).unwrap_or(own.since_unix_ms), now_ms);
     let is_behind =
         age.is_none_or(|age| age > own.objective_seconds) || is_paused && last_point_ms(own).is_none();
     match activity.problem.as_ref().map(|problem| problem.kind) {
@@ -179,6 +184,7 @@ fn describe(
     record: &VolumeRecord,
     own: &Replication,
     activity: &Activity,
+    now_ms: u64,
 ) -> (Severity, Message, Message) {
     let (volume, remote) = (&record.name, &own.remote);
     let reason = match (&activity.problem, activity.transfer) {
@@ -207,13 +213,14 @@ fn describe(
         ),
         _ => {
             let objective = show_duration(own.objective_seconds);
-            let message = match last_point_ms(own).map(|unix_ms| age_seconds(unix_ms).map(show_duration)) {
-                Some(None) => message!("status-replication-age-unknown", volume, remote, reason),
-                Some(Some(age)) => {
-                    message!("status-replication-behind", volume, remote, age, objective, reason)
-                }
-                None => message!("status-replication-no-point", volume, remote, reason),
-            };
+            let message =
+                match last_point_ms(own).map(|unix_ms| age_seconds(unix_ms, now_ms).map(show_duration)) {
+                    Some(None) => message!("status-replication-age-unknown", volume, remote, reason),
+                    Some(Some(age)) => {
+                        message!("status-replication-behind", volume, remote, age, objective, reason)
+                    }
+                    None => message!("status-replication-no-point", volume, remote, reason),
+                };
             (Severity::Warning, message, message!("action-check-remote", remote))
         }
     }
@@ -227,8 +234,8 @@ fn last_point_ms(own: &Replication) -> Option<u64> {
     }
 }
 
-fn age_seconds(unix_ms: u64) -> Option<u64> {
-    age_ms(unix_ms, now_ms()).map(|ms| ms / 1000)
+fn age_seconds(unix_ms: u64, now_ms: u64) -> Option<u64> {
+    age_ms(unix_ms, now_ms).map(|ms| ms / 1000)
 }
 
 fn transfer_message(transfer: Transfer) -> messages::ReplicationTransfer {
@@ -251,6 +258,7 @@ mod tests {
     use gemel_cluster::state::replication::{Cut, ReceivedPoint, ReplicaState, SourceState};
 
     const HOUR_MS: u64 = 3_600_000;
+    const NOW_MS: u64 = 100 * HOUR_MS;
 
     fn record(since_unix_ms: u64, role: ReplicationRole) -> Replication {
         let (remote, remote_volume) = ("dr".parse().unwrap(), "db".parse().unwrap());
@@ -282,8 +290,8 @@ mod tests {
         };
         let waiting = |since_ms| record(since_ms, ReplicationRole::Replica(ReplicaState::default()));
         for own in [&source as &dyn Fn(u64) -> Replication, &replica, &waiting] {
-            let kinds = [now_ms() - 3 * HOUR_MS, now_ms() - HOUR_MS, now_ms() + HOUR_MS]
-                .map(|unix_ms| alert_kind(&own(unix_ms), &Activity::default()));
+            let kinds = [NOW_MS - 3 * HOUR_MS, NOW_MS - HOUR_MS, NOW_MS + HOUR_MS]
+                .map(|unix_ms| alert_kind(&own(unix_ms), &Activity::default(), NOW_MS));
             assert_eq!(kinds, [Some(Kind::ReplicationBehind), None, Some(Kind::ReplicationBehind)]);
         }
     }
@@ -293,8 +301,9 @@ mod tests {
         let problem = Some(FailureKind::Link.because(Message::plain("no route")));
         let kinds = [false, true].map(|is_overdue| {
             alert_kind(
-                &source(now_ms()),
+                &source(NOW_MS),
                 &Activity { problem: problem.clone(), is_overdue, ..Activity::default() },
+                NOW_MS,
             )
         });
         assert_eq!(kinds, [None, Some(Kind::ReplicationFailed)]);

@@ -1,15 +1,17 @@
 //! Alerts for volumes that approach their quota. At the quota, writes that need new space fail, and hosts pause the
 //! workloads on the volume. The volume's primary raises the alert.
 
-use super::Volumes;
-use crate::control::attention::Kind;
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::engine::EngineReport;
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::size::show as show_size;
+
+use super::NodeView;
+use crate::attention::Kind;
 
 /// A volume's quota usage, including its snapshots, in bytes before parity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,18 +26,31 @@ pub struct QuotaUse {
     pub quota_bytes: u64,
 }
 
-impl Volumes {
-    /// The quota usage of the volumes that this node serves and that have a quota.
-    pub fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
-        self.core.look(|state| self.quotas_by(state, report))
+impl NodeView<'_> {
+    /// Alerts for volumes that are near their quota or have reached it.
+    pub(super) fn quota_alerts(&self) -> Vec<Attention> {
+        let item = |quota: QuotaUse| {
+            let severity = match quota.percent() {
+                100.. => Severity::Error,
+                WARNING_PERCENT.. => Severity::Warning,
+                _ => return None,
+            };
+            let name = &quota.name;
+            let action = message!("action-raise-quota", volume = name);
+            Some(Kind::VolumeQuota.item(severity, name, quota.message(), action))
+        };
+        QuotaUse::all(self.state, self.node, self.report).into_iter().filter_map(item).collect()
     }
+}
 
-    fn quotas_by(&self, state: &ControlState, report: &EngineReport) -> Vec<QuotaUse> {
-        let is_bounded =
-            |record: &&VolumeRecord| record.primary == self.core.node && record.limits.quota_bytes > 0;
+impl QuotaUse {
+    /// That of each volume that `node` serves and that has a quota.
+    #[must_use]
+    pub fn all(state: &ControlState, node: &NodeName, report: &EngineReport) -> Vec<Self> {
+        let is_bounded = |record: &&VolumeRecord| record.primary == *node && record.limits.quota_bytes > 0;
         let quota_use = |record: &VolumeRecord| {
             let served = report.volume(record.id)?;
-            Some(QuotaUse {
+            Some(Self {
                 volume: record.id,
                 name: record.name.to_string(),
                 used_bytes: served.used_bytes + served.snapshot_bytes,
@@ -45,23 +60,6 @@ impl Volumes {
         state.live_volumes().filter(is_bounded).filter_map(quota_use).collect()
     }
 
-    /// Alerts for volumes that are near their quota or have reached it.
-    pub(crate) fn quota_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
-        let item = |quota: QuotaUse| {
-            let severity = match quota.percent() {
-                100.. => Severity::Error,
-                WARNING_PERCENT.. => Severity::Warning,
-                _ => return None,
-            };
-            let name = &quota.name;
-            let action = message!("action-raise-quota", volume = name);
-            Some(self.core.own_alert(Kind::VolumeQuota.item(severity, name, quota.message(), action)))
-        };
-        self.quotas_by(state, report).into_iter().filter_map(item).collect()
-    }
-}
-
-impl QuotaUse {
     /// The percentage of the quota in use; 100 as soon as a large write no longer fits.
     #[must_use]
     pub fn percent(&self) -> u8 {

@@ -1,0 +1,95 @@
+//! Runs a changing call inside its gate, for real or as a dry run.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use futures::{FutureExt, TryFutureExt};
+use tonic::{Request, Response};
+
+use super::{Answer, Call, Calls};
+use crate::management::explain_connection_error;
+use gemel_cluster::state::scope::Scope;
+use gemel_control::control::gate::Gate;
+use gemel_message::Message;
+use gemel_model::impact::{Purpose, Verdict};
+use gemel_rpc::intent::{self, DryRun};
+use gemel_rpc::management::{Impact, Plan};
+use gemel_rpc::text::plan;
+
+impl Calls {
+    /// Runs a call, and adds `warnings` and the consequences that it was not asked for to the reply. A dry run ends with its plan.
+    pub(super) async fn run_gated<C: Call>(
+        &self,
+        mut request: Request<C>,
+        scope: Option<&Scope>,
+        mut warnings: Vec<Message>,
+    ) -> Answer<C::Response> {
+        let run = |request| C::run(&self.service, request).map_err(explain_connection_error).boxed();
+        let (Some(purpose), Some(wanted)) = (C::PURPOSE, intent::current()) else {
+            return run(request).await;
+        };
+        let act = request.get_ref().audit().unwrap_or_default();
+        let is_own_dry_run = intent::dry_run_field(request.get_mut()).is_some_and(|field| {
+            *field |= intent::is_dry_run();
+            *field
+        });
+        let gate = self.gate(purpose, scope, is_own_dry_run);
+        if intent::is_dry_run() {
+            // Some dry runs are audited, because they connect to something.
+            if let Some((actor, act)) =
+                request.extensions().get().zip(request.get_ref().audit()).filter(|_| is_own_dry_run)
+            {
+                self.audit(actor, &act, None);
+            }
+            let DryRun { mut plans, result } = wanted.dry_run(gate.around(run(request))).await;
+            let mut answer = result.transpose()?;
+            let own = answer.as_mut().and_then(as_plan).map(|own| std::mem::take(&mut own.lines));
+            let impact = plans.pop().unwrap_or_else(|| gate.impact());
+            return intent::end_with(completed(impact, act, own.unwrap_or_default(), warnings)).await;
+        }
+        let mut answer = gate.around(run(request)).await?;
+        match as_plan(&mut answer).filter(|_| is_own_dry_run) {
+            Some(own) => own.lines.extend(plan(gate.warnings(), false).lines),
+            None => warnings.extend(gate.warnings()),
+        }
+        gemel_rpc::warnings::attach(&mut answer, warnings);
+        Ok(answer)
+    }
+
+    fn gate(&self, purpose: Purpose, scope: Option<&Scope>, is_own_dry_run: bool) -> Arc<Gate> {
+        let service = self.service.clone();
+        let source = Box::new(move || {
+            let service = service.clone();
+            async move { service.facts().await }.boxed()
+        });
+        Gate::new(purpose, scope.cloned(), is_own_dry_run, source)
+    }
+}
+
+/// Adds what the call has said itself to the model's prediction.
+fn completed(
+    mut impact: Impact,
+    act: String,
+    lines: Vec<gemel_rpc::management::PlanLine>,
+    warnings: Vec<Message>,
+) -> Impact {
+    if !warnings.is_empty() && impact.verdict == Verdict::GoesAhead.name() {
+        impact.verdict = Verdict::Warns.name().to_owned();
+    }
+    Impact { act, lines: [lines, plan(warnings, false).lines, impact.lines].concat(), ..impact }
+}
+
+fn as_plan<T: Any>(answer: &mut Response<T>) -> Option<&mut Plan> {
+    (answer.get_mut() as &mut dyn Any).downcast_mut()
+}
+
+/// The plan of a dry run. One that has ended before its call began takes nothing away.
+///
+/// # Errors
+/// Those of the call.
+pub fn plan_of<T, E>(DryRun { mut plans, result }: DryRun<Result<T, E>>) -> Result<Impact, E> {
+    result.transpose()?;
+    Ok(plans
+        .pop()
+        .unwrap_or_else(|| Impact { verdict: Verdict::GoesAhead.name().to_owned(), ..Impact::default() }))
+}

@@ -1,0 +1,103 @@
+//! `--dry-run` and `--accept-loss` for every command, and `gemel status --if`.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use super::args::{Noun, VolumeVerb};
+use super::client::Client;
+use super::cluster::args::ClusterVerb;
+use super::commands::Output;
+use super::error::CliError;
+use gemel_model::impact::{Effect, Verdict};
+use gemel_rpc::intent::{DryRun, Intent};
+use gemel_rpc::management::{Consequence, GetImpactRequest, Impact};
+use gemel_service::terminal;
+
+/// Runs a command, or prints the plans of its first changes.
+pub async fn run(
+    (is_dry_run, accepts_loss): (bool, bool),
+    output: Output,
+    command: impl Future<Output = Result<u8, CliError>>,
+) -> Result<u8, CliError> {
+    let intent =
+        Intent { accepts_loss, warn: Some(|warning| terminal::notice(&format!("warning: {warning}"))) };
+    if !is_dry_run {
+        return intent.carry_out(command).await;
+    }
+    let DryRun { plans, result } = intent.dry_run(command).await;
+    plans.iter().try_for_each(|plan| output.one(plan, plan_text))?;
+    if result.is_none() && !output.is_json() {
+        super::commands::print("Dry run: nothing was changed.\n")?;
+    }
+    result.unwrap_or(Ok(0))
+}
+
+/// Whether a command changes things only through the node's management service, which makes the dry run.
+pub fn has_dry_run(noun: &Noun) -> bool {
+    use ClusterVerb::{Backup, Init, Join, Rejoin, Restore};
+    let is_local = matches!(noun, Noun::Setup(_) | Noun::Demo(_) | Noun::Initiator(_) | Noun::Man { .. })
+        || matches!(noun, Noun::Cluster(Init(_) | Join(_) | Restore(_) | Rejoin(_) | Backup { .. }));
+    !is_local
+        && !matches!(
+            noun,
+            Noun::Api(_)
+                | Noun::Bench(_)
+                | Noun::Drill(_)
+                | Noun::Support(_)
+                | Noun::Volume(VolumeVerb::Export(_))
+        )
+}
+
+/// Prints what these failures would do. Returns the exit code that the status would have.
+pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<String>) -> Result<u8, CliError> {
+    // A room's name may contain a comma.
+    let parts = |text: &String| match text.to_ascii_lowercase().starts_with("room:") {
+        true => vec![text.clone()],
+        false => text.split(',').map(str::to_owned).collect(),
+    };
+    let request = GetImpactRequest { failures: failures.iter().flat_map(parts).collect() };
+    let impact = client.get_impact(request).await?.into_inner();
+    output.one(&impact, |impact| match body(impact) {
+        body if impact.consequences.is_empty() => {
+            format!("If {} failed: nothing more would stop or lose redundancy.\n{body}", impact.act)
+        }
+        body => format!("If {} failed:\n{body}", impact.act),
+    })?;
+    Ok(impact.consequences.iter().map(|own| 1 + u8::from(own.loss)).max().unwrap_or(0))
+}
+
+/// The plan of an import into an existing volume. The node plans no streams.
+pub fn of_import(file: &Path, volume: &str) -> Impact {
+    let overwritten = Consequence {
+        effect: Effect::Data.name().to_owned(),
+        loss: true,
+        intended: true,
+        volumes: vec![volume.to_owned()],
+        message: format!("volume {volume}: its contents are overwritten"),
+        ..Consequence::default()
+    };
+    let (act, verdict) =
+        (format!("volume import {} {volume}", file.display()), Verdict::GoesAhead.name().to_owned());
+    Impact { act, lines: Vec::new(), consequences: vec![overwritten], verdict }
+}
+
+fn plan_text(plan: &Impact) -> String {
+    let verdict = match plan.verdict.as_str() {
+        "stops" => "  The command would stop. To accept these losses, add --accept-loss.\n",
+        _ if plan.consequences.is_empty() => "  No loss of data, service or redundancy is expected.\n",
+        _ => "",
+    };
+    format!("Plan: {}\n{}{verdict}", terminal::line(&plan.act), body(plan))
+}
+
+fn body(impact: &Impact) -> String {
+    let mut text = String::new();
+    for own in &impact.consequences {
+        let _ =
+            writeln!(text, "  {}: {}", if own.loss { "loss" } else { "risk" }, terminal::line(&own.message));
+    }
+    for line in &impact.lines {
+        let _ = writeln!(text, "  {}", terminal::line(&line.message));
+    }
+    text
+}

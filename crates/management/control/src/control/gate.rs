@@ -1,0 +1,169 @@
+//! The one place that decides whether a call goes ahead, warns or stops.
+//!
+//! A call runs inside its [`Gate`]. Just before its first change, the model predicts the consequences from the facts of that
+//! moment. A change of the control state asks by itself; any other calls [`Core::approve`].
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::BoxFuture;
+use tokio::sync::OnceCell;
+
+use super::core::Core;
+use super::{Refusal, now_ms};
+use gemel_base::sync::Mutex;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::scope::Scope;
+use gemel_message::{Message, message};
+use gemel_model::facts::Facts;
+use gemel_model::impact::{Change, Consequence, Purpose, Verdict};
+use gemel_rpc::intent;
+use gemel_rpc::management::Impact;
+use gemel_rpc::text::plan;
+
+/// Collects the facts of both nodes.
+pub type FactSource = Box<dyn Fn() -> BoxFuture<'static, Facts> + Send + Sync>;
+
+/// One call's purpose, and what has been predicted for it.
+pub struct Gate {
+    purpose: Purpose,
+    scope: Option<Scope>,
+    /// The request has a `dry_run` field that is set, so its handler stops by itself.
+    is_own_dry_run: bool,
+    source: FactSource,
+    facts: OnceCell<Facts>,
+    has_asked: AtomicBool,
+    consequences: Mutex<Vec<Consequence>>,
+}
+
+tokio::task_local! {
+    static CURRENT: Option<Arc<Gate>>;
+}
+
+impl Gate {
+    /// The gate of a call. A caller with a `scope` learns no names outside it.
+    #[must_use]
+    pub fn new(
+        purpose: Purpose,
+        scope: Option<Scope>,
+        is_own_dry_run: bool,
+        source: FactSource,
+    ) -> Arc<Self> {
+        let (facts, has_asked, consequences) = Default::default();
+        Arc::new(Self { purpose, scope, is_own_dry_run, source, facts, has_asked, consequences })
+    }
+
+    /// Runs the call.
+    pub fn around<F: Future>(self: &Arc<Self>, call: F) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT.scope(Some(self.clone()), call)
+    }
+
+    /// The consequences that the call was not asked for.
+    pub fn warnings(&self) -> Vec<Message> {
+        self.messages(&self.consequences.lock(), Verdict::Warns)
+    }
+
+    /// The plan of a dry run.
+    pub fn impact(&self) -> Impact {
+        let consequences = self.consequences.lock();
+        let verdict = |own: &Consequence| self.purpose.verdict(own.effect());
+        let encode = |own: &Consequence| own.encode(self.scope.as_ref(), verdict(own) == Verdict::GoesAhead);
+        let worst = consequences.iter().map(verdict).max().unwrap_or(Verdict::GoesAhead);
+        Impact {
+            act: String::new(),
+            lines: plan(self.facts.get().into_iter().flat_map(silent_nodes), false).lines,
+            consequences: consequences.iter().map(encode).collect(),
+            verdict: if accepts_loss() { worst.min(Verdict::Warns) } else { worst }.name().to_owned(),
+        }
+    }
+
+    fn messages(&self, consequences: &[Consequence], least: Verdict) -> Vec<Message> {
+        let chosen = consequences.iter().filter(|own| self.purpose.verdict(own.effect()) >= least);
+        chosen.map(|own| own.message(self.scope.as_ref())).collect()
+    }
+}
+
+/// A call's gate and intent, for work that another thread does for it.
+pub struct Delegation(Option<Arc<Gate>>, intent::Carried);
+
+impl Delegation {
+    /// Those of this task.
+    #[must_use]
+    pub fn current() -> Self {
+        Self(CURRENT.try_with(Clone::clone).ok().flatten(), intent::Carried::current())
+    }
+
+    /// Runs the work as a part of the call.
+    pub fn around<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self.0, self.1.around(work))
+    }
+}
+
+impl Core {
+    /// Refuses a change that would lose what the call was not asked to destroy. A dry run ends here.
+    pub(crate) async fn approve(&self, change: Change) -> Result<(), Refusal> {
+        let gate = CURRENT.try_with(Clone::clone).ok().flatten();
+        if let Some(gate) = &gate {
+            gate.has_asked.store(true, Ordering::Relaxed);
+            Box::pin(self.judge(gate, &change)).await?;
+        }
+        if !gate.is_some_and(|gate| gate.is_own_dry_run) {
+            intent::before_change().await;
+        }
+        Ok(())
+    }
+
+    /// The same for the first commands of a call. Later ones complete or undo what was approved.
+    pub(super) async fn approve_first(&self, commands: &[Command]) -> Result<(), Refusal> {
+        let is_first = |gate: &Option<Arc<Gate>>| {
+            gate.as_ref().is_some_and(|own| !own.has_asked.load(Ordering::Relaxed))
+        };
+        if CURRENT.try_with(is_first).unwrap_or(false) {
+            self.approve(Change::Commands(commands.to_vec())).await?;
+        }
+        intent::before_change().await;
+        Ok(())
+    }
+
+    async fn judge(&self, gate: &Gate, change: &Change) -> Result<(), Refusal> {
+        let is_dry_run = gate.is_own_dry_run || intent::is_dry_run();
+        if gate.purpose.intends_all() && !is_dry_run {
+            return Ok(());
+        }
+        let mut facts = match change.needs_reports() {
+            true => gate.facts.get_or_init(|| aside((gate.source)())).await.clone(),
+            false => Facts::new(self.state(), now_ms()),
+        };
+        facts.state = self.state();
+        let consequences = match facts.impact(change) {
+            // This node's copy of the state may be behind. The quorum decides.
+            Err(_) if !is_dry_run => return Ok(()),
+            predicted => predicted?,
+        };
+        let losses = gate.messages(&consequences, Verdict::Stops);
+        if !losses.is_empty() && !is_dry_run && !accepts_loss() {
+            let losses = Message::clauses(losses.into_iter().take(MAX_NAMED_LOSSES));
+            return Err(Refusal::Impossible(message!("change-would-lose", losses)));
+        }
+        gate.consequences.lock().extend(consequences);
+        Ok(())
+    }
+}
+
+/// Runs housekeeping that the node would do without the call. It is not judged, and no dry run ends in it.
+pub(super) fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    intent::aside(CURRENT.scope(None, work))
+}
+
+/// What a prediction from these facts leaves out.
+pub fn silent_nodes(facts: &Facts) -> impl Iterator<Item = Message> {
+    let silent = facts.nodes.iter().filter(|(_, own)| own.pool.is_none());
+    silent.map(|(node, _)| message!("impact-node-silent", node))
+}
+
+fn accepts_loss() -> bool {
+    intent::current().is_some_and(|intent| intent.accepts_loss)
+}
+
+/// An error travels in a header, whose size clients limit.
+const MAX_NAMED_LOSSES: usize = 6;

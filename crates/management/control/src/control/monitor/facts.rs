@@ -1,0 +1,89 @@
+//! Collects the facts of the model, and the notices.
+
+use std::time::Instant;
+
+use super::Monitor;
+use crate::control::now_ms;
+use crate::power::PowerAlert;
+use gemel_cluster::quorum::SeatKind;
+use gemel_cluster::state::ControlState;
+use gemel_model::conditions::faults::notices_of_node;
+use gemel_model::conditions::troubles::Trouble;
+use gemel_model::conditions::{Observations, ScrubAge, notices_of_site};
+use gemel_model::facts::{Facts, NodeFacts, PoolFacts};
+use gemel_node::engine::EngineReport;
+use gemel_node::event_log::ReportFaults;
+use gemel_rpc::management::Attention;
+
+impl Monitor {
+    /// What this node reports.
+    pub async fn own_facts(&self) -> NodeFacts {
+        let report = self.data_plane.current_report().await.ok();
+        NodeFacts {
+            pool: report.map(|report| PoolFacts::of(&report, &self.data_plane.outlook())),
+            without_source: self.migrations.without_source(),
+        }
+    }
+
+    /// The facts of the site, from both nodes' reports and the sessions that were last seen.
+    pub fn facts(&self, own: NodeFacts, other: Option<NodeFacts>) -> Facts {
+        let mut facts = Facts::new(self.core.state(), now_ms());
+        facts.is_linked = self.core.are_all_reachable();
+        facts.nodes.retain(|node, _| self.core.is_reachable(node) || self.core.witness_reaches_other_node());
+        for (node, known) in &mut facts.nodes {
+            *known = if *node == self.core.node { own.clone() } else { other.clone().unwrap_or_default() };
+        }
+        let peers = self.core.quorum().map(|quorum| quorum.status().peers.clone()).unwrap_or_default();
+        let witness = peers.iter().find(|peer| peer.kind == SeatKind::Witness && peer.is_reachable);
+        facts.witness = witness.map(|peer| peer.name.clone());
+        facts.sessions = self.hosts.session_facts(&facts.state).into();
+        facts
+    }
+
+    /// What this node's services have seen.
+    pub(super) fn observations(&self, state: &ControlState, report: &EngineReport) -> Observations {
+        let power = self.power().and_then(|power| power.matter(self.core.node.as_str()));
+        let power = power.map(|PowerAlert { is_silence, is_error, message, action }| Trouble::Power {
+            is_silent: is_silence,
+            is_low: is_error,
+            message,
+            action,
+        });
+        let mut troubles = Vec::from_iter(self.inventory.trouble(state));
+        let stalls = self.stalls(&mut troubles);
+        troubles.extend(self.groups.troubles(state));
+        troubles.extend(self.imports.troubles(state));
+        troubles.extend(self.policies.troubles(state));
+        troubles.extend(self.retention.trouble());
+        troubles.extend(self.snapshots.unquiesced_volumes(state));
+        troubles.extend(self.hosts.troubles(state));
+        troubles.extend(self.observed.differences.lock().troubles(Instant::now()));
+        troubles.extend(self.observed.missing_links.lock().troubles());
+        troubles.extend(power);
+        troubles.extend(self.migrations.troubles(state));
+        troubles.extend(self.disks.troubles(&report.pool));
+        troubles.extend(self.snapshots.quiesced_hosts());
+        let nodes = state.nodes().map(|(node, _)| node).filter(|node| self.core.is_reachable(node));
+        Observations {
+            uptime: self.started.elapsed(),
+            is_stopping: self.data_plane.is_stopping(),
+            scrub: ScrubAge::of(&report.pool.scrub, self.scrub_interval_days, now_ms()),
+            windows: self.retention.window_faults(),
+            unreadable_chap: self.secrets.unreadable_chap(),
+            unopened: self.volumes.unopened(state),
+            stop_warnings: nodes.map(|node| (node.clone(), self.hosts.stop_warning(state, node))).collect(),
+            faults: self.core.events.faults().all(),
+            replication: self.remotes.replication_activities(),
+            differences: self.verifications.differences(),
+            stalls,
+            troubles,
+        }
+    }
+
+    /// The notices of the cluster and of this node.
+    pub fn notices(&self) -> Vec<Attention> {
+        let lacks_parity = self.wants_double_parity && self.data_plane.outlook().parity[0] == 1;
+        let own = notices_of_node(&self.core.node, lacks_parity, &self.core.events.faults().all());
+        [notices_of_site(&self.core.state(), now_ms()), own].concat()
+    }
+}

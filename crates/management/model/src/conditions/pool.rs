@@ -1,0 +1,117 @@
+//! The conditions of a node's pool: whether it works, and its space.
+
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::volume::Redundancy;
+use gemel_message::{Message, message};
+use gemel_node::internal_requests::PoolOutlook;
+use gemel_rpc::management::{Attention, Severity};
+use gemel_rpc::size::show as show_size;
+use gemel_store_api::space::Headroom;
+
+use super::NodeView;
+use crate::attention::Kind;
+use crate::space::passed_threshold;
+
+impl NodeView<'_> {
+    pub(super) fn pool_alerts(&self) -> Vec<Attention> {
+        let all = [self.outage(), self.filling().or_else(|| self.savings()), self.resync_reserve()];
+        all.into_iter().flatten().collect()
+    }
+
+    /// Why the pool takes no writes.
+    fn outage(&self) -> Option<Attention> {
+        let node = self.node;
+        let (kind, message, action) = if self.report.pool.offline {
+            let action = match self.other_node().is_some() {
+                true => message!("action-restore-or-recreate-pool", node),
+                false => message!("action-restore-pool", node),
+            };
+            (Kind::PoolOffline, message!("status-pool-offline", node), action)
+        } else if self.outlook.is_starved {
+            (Kind::DiskNoSpace, message!("status-disk-no-space", node), message!("action-free-file-system"))
+        } else if self.outlook.is_stuck {
+            (Kind::PoolStuck, message!("status-pool-stuck", node), message!("action-unblock-pool", node))
+        } else {
+            return None;
+        };
+        Some(kind.item(Severity::Error, "", message, action))
+    }
+
+    fn filling(&self) -> Option<Attention> {
+        let (percent, severity) =
+            passed_threshold(self.state, self.report.pool.used_bytes, self.report.pool.capacity_bytes)?;
+        let (node, room) = (
+            self.node,
+            Headroom { capacity_bytes: self.report.pool.capacity_bytes, free_bytes: self.free_bytes() },
+        );
+        let full = |message: Message| (message, message!("action-free-space-now"));
+        let (message, action) = match self.other_node().is_some() {
+            _ if !room.is_nearly_full() => {
+                (message!("status-pool-filling", node, percent), message!("action-free-space-soon"))
+            }
+            true if self.is_behind(node) && !self.state.has_resync_reserve() => {
+                full(message!("status-pool-full-without-reserve", node))
+            }
+            true => full(message!("status-pool-full-in-pair", node)),
+            false => full(message!("status-pool-full", node)),
+        };
+        Some(Kind::PoolFilling.item(severity, "", message, action))
+    }
+
+    /// The pool would be full if hosts overwrote a quarter of the compressed data.
+    fn savings(&self) -> Option<Attention> {
+        let saved_bytes = self.outlook.compression.saved_bytes;
+        (saved_bytes / 4 > self.free_bytes() && !self.report.pool.offline).then(|| {
+            let (saved, free) = (show_size(saved_bytes), show_size(self.free_bytes()));
+            let message = message!("status-savings-exceed-free-space", node = self.node, saved, free);
+            Kind::PoolFilling.item(Severity::Warning, "", message, message!("action-free-space-soon"))
+        })
+    }
+
+    /// The mirrored volumes approach or exceed what the other node's pool can hold. That node cannot tell, because it lacks
+    /// their data.
+    fn resync_reserve(&self) -> Option<Attention> {
+        let (node, _) = self
+            .state
+            .nodes()
+            .find(|(name, _)| *name != self.node)
+            .filter(|(name, _)| self.is_behind(name))?;
+        let (space, is_on) = (&self.outlook.space, self.state.has_resync_reserve());
+        let (used_bytes, capacity_bytes) = (space.mirrored_bytes, space.peer_capacity_bytes?);
+        let room = Headroom { capacity_bytes, free_bytes: capacity_bytes.saturating_sub(used_bytes) };
+        let (used, capacity) = (show_size(used_bytes), show_size(capacity_bytes));
+        let (severity, message) = match (has_outgrown_peer(self.outlook), is_on) {
+            (true, true) => (Severity::Error, message!("status-resync-does-not-fit", node, used, capacity)),
+            (true, false) => (Severity::Error, message!("status-resync-outgrown", node, used, capacity)),
+            (false, true) if room.is_nearly_full() => {
+                (Severity::Error, message!("status-resync-reserve-full", node, capacity))
+            }
+            // The alert about this node's own pool says the same.
+            _ if self.free_bytes() <= room.free_bytes => return None,
+            _ => {
+                let (percent, severity) = passed_threshold(self.state, used_bytes, capacity_bytes)?;
+                (severity, message!("status-resync-reserve-filling", node, percent, capacity))
+            }
+        };
+        let action = message!("action-make-room-for-resync", node);
+        let action = if is_on { message!("action-or-lift-resync-reserve", action) } else { action };
+        Some(Kind::PoolFilling.item(severity, node.as_str(), message, action))
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.report.pool.capacity_bytes.saturating_sub(self.report.pool.used_bytes)
+    }
+
+    fn is_behind(&self, node: &NodeName) -> bool {
+        let mut volumes = self.state.volumes_in_use();
+        volumes.any(|record| record.redundancy == Redundancy::Mirrored && !record.in_sync.contains(node))
+    }
+}
+
+/// Whether the mirrored volumes on a node exceed what the other node's pool can hold.
+pub(super) fn has_outgrown_peer(outlook: &PoolOutlook) -> bool {
+    outlook
+        .space
+        .peer_capacity_bytes
+        .is_some_and(|capacity_bytes| outlook.space.mirrored_bytes > capacity_bytes)
+}

@@ -1,0 +1,176 @@
+//! The facts of a site as one value: the control state, what each node reports, and the hosts' sessions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::{NodeName, RemoteName};
+use gemel_cluster::state::ControlState;
+use gemel_node::engine::{DiskState, EngineReport};
+use gemel_node::internal_requests::PoolOutlook;
+
+use crate::conditions::replaced_by;
+
+/// The facts at one time.
+#[derive(Clone)]
+pub struct Facts {
+    /// The control state.
+    pub state: Arc<ControlState>,
+    /// The nodes that are up.
+    pub nodes: BTreeMap<NodeName, NodeFacts>,
+    /// The witness's name, if there is one and it is up.
+    pub witness: Option<NodeName>,
+    /// Whether the nodes reach each other.
+    pub is_linked: bool,
+    /// The hosts' sessions.
+    pub sessions: Arc<[Session]>,
+    /// The time.
+    pub now_ms: u64,
+    pub(crate) lost_remotes: BTreeSet<RemoteName>,
+    /// A volume that is to be served by another node than its record says.
+    pub(crate) moved: Option<(VolumeId, NodeName)>,
+}
+
+/// What a node reports. The nodes exchange it as JSON.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeFacts {
+    /// `None` if the node has not reported.
+    pub pool: Option<PoolFacts>,
+    /// The volumes that are being migrated from a source which this node cannot read.
+    pub without_source: BTreeSet<VolumeId>,
+}
+
+/// A pool.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PoolFacts {
+    /// Whether it is offline.
+    pub is_offline: bool,
+    /// Its capacity.
+    pub capacity_bytes: u64,
+    /// The space that each volume takes with its snapshots, also if it is deleted.
+    pub stored_bytes: BTreeMap<VolumeId, u64>,
+    /// The volumes that have recovery points.
+    pub with_points: BTreeSet<VolumeId>,
+    /// The parity disks of the capacity tier and of the fast tier.
+    pub parity: [u32; 2],
+    /// Its members.
+    pub disks: Vec<DiskFacts>,
+}
+
+/// A member of a pool.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskFacts {
+    /// Its ID, its path and its slot, each of which names it.
+    pub names: [String; 3],
+    /// Whether it belongs to the fast tier.
+    pub is_fast: bool,
+    /// Whether it is in service, and has all its data.
+    pub is_whole: bool,
+    /// Whether its failure would take the pool offline.
+    pub is_needed: bool,
+}
+
+/// A host's session.
+#[derive(Clone, Debug)]
+pub struct Session {
+    /// The initiator.
+    pub initiator: String,
+    /// The node that has the session. `None` for a floating address, which leads to any node.
+    pub node: Option<NodeName>,
+    /// What it is logged in to.
+    pub target: Target,
+}
+
+/// What a session is logged in to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Target {
+    /// A volume's own target.
+    Volume(VolumeId),
+    /// The target or subsystem of a host or group.
+    Shared(String),
+}
+
+impl Facts {
+    /// The facts of a site whose nodes are up, have no sessions, and have not reported.
+    #[must_use]
+    pub fn new(state: Arc<ControlState>, now_ms: u64) -> Self {
+        Self {
+            nodes: state.nodes().map(|(name, _)| (name.clone(), NodeFacts::default())).collect(),
+            state,
+            witness: None,
+            is_linked: true,
+            sessions: Arc::new([]),
+            now_ms,
+            lost_remotes: BTreeSet::new(),
+            moved: None,
+        }
+    }
+
+    pub(crate) fn pool(&self, node: &NodeName) -> Option<&PoolFacts> {
+        self.nodes.get(node)?.pool.as_ref()
+    }
+
+    pub(crate) fn pool_mut(&mut self, node: &NodeName) -> Option<&mut PoolFacts> {
+        self.nodes.get_mut(node)?.pool.as_mut()
+    }
+}
+
+impl PoolFacts {
+    /// The facts in the data plane's report.
+    #[must_use]
+    pub fn of(report: &EngineReport, outlook: &PoolOutlook) -> Self {
+        let pool = &report.pool;
+        let live = report.volumes.iter().map(|volume| (volume.id, outlook.stored_bytes(volume)));
+        let members = pool.disks.iter().filter(|disk| replaced_by(pool, disk).is_none());
+        let disks = members.filter_map(|disk| {
+            Some(DiskFacts {
+                names: [disk.id.clone(), disk.path.clone(), disk.slot?.to_string()],
+                is_fast: disk.is_fast,
+                is_whole: disk.state == DiskState::Ok,
+                is_needed: outlook.needed_disks.contains(&disk.id),
+            })
+        });
+        Self {
+            is_offline: pool.offline,
+            capacity_bytes: pool.capacity_bytes,
+            stored_bytes: outlook
+                .space
+                .deleted_bytes
+                .clone()
+                .into_iter()
+                .chain(live)
+                .filter(|(_, bytes)| *bytes > 0)
+                .collect(),
+            with_points: report
+                .volumes
+                .iter()
+                .filter(|volume| volume.moments > 0)
+                .map(|volume| volume.id)
+                .collect(),
+            parity: outlook.parity,
+            disks: disks.collect(),
+        }
+    }
+
+    /// How many more disks can fail. It is negative if too many have.
+    pub(crate) fn redundancy(&self) -> i64 {
+        let of_tier = |is_fast: bool| {
+            let mut disks = self.disks.iter().filter(|disk| disk.is_fast == is_fast).peekable();
+            disks.peek()?;
+            Some(
+                i64::from(self.parity[usize::from(is_fast)])
+                    - disks.filter(|disk| !disk.is_whole).count() as i64,
+            )
+        };
+        [false, true].into_iter().filter_map(of_tier).min().unwrap_or(0)
+    }
+
+    pub(crate) fn stored(&self, volume: VolumeId) -> u64 {
+        self.stored_bytes.get(&volume).copied().unwrap_or(0)
+    }
+}

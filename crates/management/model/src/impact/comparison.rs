@@ -1,0 +1,149 @@
+//! Compares two sets of facts. Each aspect is computed the same way for both, so only what the change takes away is reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::Message;
+use gemel_node::volume_names::furthest_copy;
+use gemel_rpc::time::show_duration;
+
+use super::Change;
+use super::consequence::{Case, Consequence};
+use crate::facts::Facts;
+use crate::protection::Level;
+
+struct Comparison<'a> {
+    before: &'a Facts,
+    after: &'a Facts,
+    found: BTreeMap<Case, BTreeSet<VolumeId>>,
+}
+
+pub(super) fn compare(before: &Facts, after: &Facts, change: &Change) -> Vec<Consequence> {
+    let mut comparison = Comparison { before, after, found: BTreeMap::new() };
+    if change.needs_reports() {
+        before.state.volumes().for_each(|record| comparison.volume(record));
+        comparison.hosts();
+        comparison.pools();
+    } else {
+        let changed = after.state.changed_volumes(Some(&before.state));
+        changed
+            .iter()
+            .filter_map(|id| before.state.volume_by_id(*id))
+            .for_each(|record| comparison.volume(record));
+    }
+    if matches!(change, Change::Fail(_)) {
+        comparison.third_site();
+    }
+    let consequence = |(case, ids): (Case, BTreeSet<VolumeId>)| {
+        let oldest_ms = ids.iter().filter_map(|id| before.sent_ms(*id)).min().unwrap_or(before.now_ms);
+        Consequence {
+            case,
+            volumes: ids.iter().filter_map(|id| before.state.shared_volume(*id).cloned()).collect(),
+            detail: Message::plain(show_duration(before.now_ms.saturating_sub(oldest_ms) / 1000)),
+        }
+    };
+    comparison.found.into_iter().map(consequence).collect()
+}
+
+impl Comparison<'_> {
+    fn add(&mut self, case: Case, volumes: impl IntoIterator<Item = VolumeId>) {
+        self.found.entry(case).or_default().extend(volumes);
+    }
+
+    fn volume(&mut self, old: &VolumeRecord) {
+        let (before, after) = (self.before, self.after);
+        let new = match (old.is_deleted(), after.state.volume_by_id(old.id)) {
+            _ if old.is_snapshot_export => return,
+            (true, None) => return self.add(Case::Purged, [old.id]),
+            (true, Some(_)) => return,
+            (false, None) => return self.add(Case::Destroyed, [old.id]),
+            (false, Some(new)) if new.is_deleted() => return self.add(Case::Deleted, [old.id]),
+            (false, Some(new)) => new,
+        };
+        let [shorter_window, no_schedule, no_replication] =
+            after.protection(new).lacks(&before.protection(old));
+        let has_shorter_past = after.state.window_in_effect(new) < before.state.window_in_effect(old);
+        let stops = before.server(old).is_some() && after.server(new).is_none();
+        let why_stopped = after.primary(new).map_or(Case::Offline, |node| Case::WithoutSource(node.clone()));
+        let is_dropped = |node: &&NodeName| new.redundancy == Redundancy::Local && new.primary != **node;
+        if let Some(node) = furthest_copy(&before.state, old).filter(is_dropped) {
+            self.add(Case::FurthestCopy(node.clone()), [old.id]);
+        }
+        let cases = [
+            (new.size_bytes < old.size_bytes, Case::Truncated),
+            (has_shorter_past && before.has_points(old), Case::PointsExpire),
+            (stops, why_stopped),
+            (!stops && before.is_mirrored(old) && !after.is_mirrored(new), Case::OneCopy),
+            (shorter_window, Case::ShorterWindow),
+            (no_schedule, Case::NoSchedule),
+            (no_replication, Case::NoReplication),
+        ];
+        cases.into_iter().filter(|(applies, _)| *applies).for_each(|(_, case)| self.add(case, [old.id]));
+    }
+
+    fn hosts(&mut self) {
+        let (state, before, after) = (&self.before.state, self.before.paths(), self.after.paths());
+        for (initiator, volume) in before.difference(&after) {
+            let host = initiator.parse().ok().and_then(|name| state.host_of(&name));
+            self.add(
+                Case::HostCut(host.map_or_else(|| (*initiator).to_owned(), ToString::to_string)),
+                [*volume],
+            );
+        }
+    }
+
+    fn pools(&mut self) {
+        let (before, after) = (self.before, self.after);
+        for (node, old, new) in
+            after.nodes.keys().filter_map(|node| Some((node, before.pool(node)?, after.pool(node)?)))
+        {
+            if new.is_offline && !old.is_offline {
+                self.add(Case::PoolOffline(node.clone()), []);
+            } else if new.redundancy() < old.redundancy() && !old.is_offline {
+                self.add(Case::LessParity(node.clone(), new.redundancy()), []);
+            }
+            let (old, new) = (before.forecast(node), after.forecast(node));
+            if new.lacking_bytes > old.lacking_bytes {
+                self.add(Case::Overfull(node.clone(), new.lacking_bytes), []);
+            }
+            new.purged
+                .difference(&old.purged)
+                .for_each(|id| self.add(Case::PurgedForSpace(node.clone()), [*id]));
+            new.shed.difference(&old.shed).for_each(|id| self.add(Case::PointsShed(node.clone()), [*id]));
+        }
+        if before.can_fail_over() && !after.can_fail_over() && after.nodes.len() == 2 {
+            self.add(Case::NoFailover, []);
+        }
+    }
+
+    /// What could be started elsewhere of the volumes that stop.
+    fn third_site(&mut self) {
+        let state = &self.before.state;
+        for id in self.found.get(&Case::Offline).cloned().unwrap_or_default() {
+            let remote = state
+                .replication(id)
+                .map(|own| &own.remote)
+                .filter(|own| !self.after.lost_remotes.contains(*own));
+            match remote.filter(|_| self.before.sent_ms(id).is_some()) {
+                _ if state.is_replica(id) || state.remotes().next().is_none() => {}
+                Some(remote) => self.add(Case::RemoteLacks(remote.to_string()), [id]),
+                None => self.add(Case::NoRemoteCopy, [id]),
+            }
+        }
+    }
+}
+
+impl Facts {
+    fn protection(&self, record: &VolumeRecord) -> Level {
+        let is_lost =
+            self.state.replication(record.id).is_some_and(|own| self.lost_remotes.contains(&own.remote));
+        Level::of(&self.state, record, !is_lost)
+    }
+
+    /// The time of the newest recovery point that a volume's remote has.
+    fn sent_ms(&self, volume: VolumeId) -> Option<u64> {
+        Some(self.state.replication(volume)?.source()?.last.as_ref()?.unix_ms)
+    }
+}

@@ -1,0 +1,209 @@
+//! One consequence of a change, and its text.
+
+use std::sync::Arc;
+
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::scope::Scope;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::{Message, message};
+use gemel_node::volume_names::list;
+use gemel_rpc::management as messages;
+use gemel_rpc::size::show as show_size;
+use gemel_rpc::text::encode;
+
+/// What a change can take away. The losses come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// A volume, a snapshot or writes.
+    Data,
+    /// A deleted volume that could be restored.
+    DeletedVolume,
+    /// Recovery points.
+    RecoveryPoints,
+    /// The service of a volume.
+    Service,
+    /// A connected host's last path to a volume.
+    HostPath,
+    /// The space that hosts' writes need.
+    Space,
+    /// A volume's second copy.
+    Mirror,
+    /// A pool's parity, or the pool.
+    Parity,
+    /// The ability of a node to take over.
+    Failover,
+    /// A window, the schedules or the replication of a volume.
+    Protection,
+    /// What a remote lacks of the volumes that stop.
+    ThirdSite,
+}
+
+impl Effect {
+    /// All effects.
+    pub const ALL: [Self; 11] = [
+        Self::Data,
+        Self::DeletedVolume,
+        Self::RecoveryPoints,
+        Self::Service,
+        Self::HostPath,
+        Self::Space,
+        Self::Mirror,
+        Self::Parity,
+        Self::Failover,
+        Self::Protection,
+        Self::ThirdSite,
+    ];
+
+    /// Whether something is lost. Otherwise only redundancy or protection is reduced.
+    #[must_use]
+    pub fn is_loss(self) -> bool {
+        self <= Self::Space
+    }
+
+    /// Its name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Data => "data",
+            Self::DeletedVolume => "deleted-volume",
+            Self::RecoveryPoints => "recovery-points",
+            Self::Service => "service",
+            Self::HostPath => "host-path",
+            Self::Space => "space",
+            Self::Mirror => "mirror",
+            Self::Parity => "parity",
+            Self::Failover => "failover",
+            Self::Protection => "protection",
+            Self::ThirdSite => "third-site",
+        }
+    }
+}
+
+/// One consequence, for all volumes that it concerns.
+#[derive(Clone, Debug)]
+pub struct Consequence {
+    pub(super) case: Case,
+    pub(super) volumes: Vec<Arc<VolumeRecord>>,
+    /// The message of [`Case::Discarded`], or the age of [`Case::RemoteLacks`].
+    pub(super) detail: Message,
+}
+
+/// What exactly happens, in the order of the effects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Case {
+    Discarded,
+    Destroyed,
+    Deleted,
+    Truncated,
+    /// With the node whose copy has more of a migration's source than the one that stays.
+    FurthestCopy(NodeName),
+    Purged,
+    PurgedForSpace(NodeName),
+    PointsExpire,
+    PointsShed(NodeName),
+    Offline,
+    WithoutSource(NodeName),
+    /// With the host's name.
+    HostCut(String),
+    /// With the bytes that the pool lacks.
+    Overfull(NodeName, u64),
+    OneCopy,
+    PoolOffline(NodeName),
+    /// With the disks that may still fail.
+    LessParity(NodeName, i64),
+    NoFailover,
+    ShorterWindow,
+    NoSchedule,
+    NoReplication,
+    /// With the remote.
+    RemoteLacks(String),
+    NoRemoteCopy,
+}
+
+impl Consequence {
+    pub(super) fn discarding(volumes: Vec<Arc<VolumeRecord>>, detail: Message) -> Self {
+        Self { case: Case::Discarded, volumes, detail }
+    }
+
+    /// What it takes away.
+    #[must_use]
+    pub fn effect(&self) -> Effect {
+        match self.case {
+            Case::Discarded | Case::Destroyed | Case::Deleted | Case::Truncated | Case::FurthestCopy(_) => {
+                Effect::Data
+            }
+            Case::Purged | Case::PurgedForSpace(_) => Effect::DeletedVolume,
+            Case::PointsExpire | Case::PointsShed(_) => Effect::RecoveryPoints,
+            Case::Offline | Case::WithoutSource(_) => Effect::Service,
+            Case::HostCut(_) => Effect::HostPath,
+            Case::Overfull(..) => Effect::Space,
+            Case::OneCopy => Effect::Mirror,
+            Case::PoolOffline(_) | Case::LessParity(..) => Effect::Parity,
+            Case::NoFailover => Effect::Failover,
+            Case::ShorterWindow | Case::NoSchedule | Case::NoReplication => Effect::Protection,
+            Case::RemoteLacks(_) | Case::NoRemoteCopy => Effect::ThirdSite,
+        }
+    }
+
+    /// Its text. A caller with a `scope` learns no names outside it.
+    #[must_use]
+    pub fn message(&self, scope: Option<&Scope>) -> Message {
+        let names = self.names(scope);
+        if names.len() < self.volumes.len() {
+            return message!("impact-outside-scope");
+        }
+        let volumes = list(&names);
+        match &self.case {
+            Case::Discarded => self.detail.clone(),
+            Case::Destroyed => message!("impact-destroyed", volumes),
+            Case::Deleted => message!("impact-deleted", volumes),
+            Case::Truncated => message!("impact-truncated", volumes),
+            Case::FurthestCopy(node) => message!("impact-furthest-copy", volumes, node),
+            Case::Purged => message!("impact-purged", volumes),
+            Case::PurgedForSpace(node) => message!("impact-purged-for-space", volumes, node),
+            Case::PointsExpire => message!("impact-points-expire", volumes),
+            Case::PointsShed(node) => message!("impact-points-shed", volumes, node),
+            Case::Offline => message!("impact-offline", volumes),
+            Case::WithoutSource(node) => message!("impact-without-source", volumes, node),
+            Case::HostCut(host) => message!("impact-host-cut", host, volumes),
+            Case::Overfull(node, bytes) => message!("impact-overfull", node, size = show_size(*bytes)),
+            Case::OneCopy => message!("impact-one-copy", volumes),
+            Case::PoolOffline(node) => message!("impact-pool-offline", node),
+            Case::LessParity(node, 0) => message!("impact-no-parity", node),
+            Case::LessParity(node, _) => message!("impact-single-parity", node),
+            Case::NoFailover => message!("impact-no-failover"),
+            Case::ShorterWindow => message!("impact-shorter-window", volumes),
+            Case::NoSchedule => message!("impact-no-schedule", volumes),
+            Case::NoReplication => message!("impact-no-replication", volumes),
+            Case::RemoteLacks(remote) => message!("impact-remote-lacks", volumes, remote, age = self.detail),
+            Case::NoRemoteCopy => message!("impact-no-remote-copy", volumes),
+        }
+    }
+
+    /// Its protocol message.
+    #[must_use]
+    pub fn encode(&self, scope: Option<&Scope>, is_intended: bool) -> messages::Consequence {
+        let ((message, message_text), volumes) = (encode(&self.message(scope)), self.names(scope));
+        let host = match &self.case {
+            Case::HostCut(host) if volumes.len() == self.volumes.len() => host.clone(),
+            _ => String::new(),
+        };
+        let effect = self.effect();
+        messages::Consequence {
+            effect: effect.name().to_owned(),
+            loss: effect.is_loss(),
+            intended: is_intended,
+            volumes,
+            host,
+            message,
+            message_text,
+        }
+    }
+
+    fn names(&self, scope: Option<&Scope>) -> Vec<String> {
+        let is_visible = |record: &&Arc<VolumeRecord>| {
+            scope.is_none_or(|own| record.labels.get(&own.key) == Some(&own.value))
+        };
+        self.volumes.iter().filter(is_visible).map(|record| record.name.to_string()).collect()
+    }
+}

@@ -1,0 +1,159 @@
+//! What a change or a failure would do: the difference between the facts after it and the facts now.
+//!
+//! No call is compared with another feature. A call says what it changes and what its [`Purpose`] is, and [`Purpose::verdict`] decides.
+
+mod comparison;
+mod consequence;
+
+use std::sync::Arc;
+
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::host::HostCommand;
+use gemel_cluster::state::{Command, Rejection};
+use gemel_message::Message;
+
+pub use self::consequence::{Consequence, Effect};
+use crate::facts::Facts;
+use crate::failure::Failure;
+
+/// What is about to happen.
+#[derive(Clone)]
+pub enum Change {
+    /// These commands are applied to the control state.
+    Commands(Vec<Command>),
+    /// A volume moves to this node.
+    Move(VolumeId, NodeName),
+    /// These parts fail, or are switched off.
+    Fail(Vec<Failure>),
+    /// A node's pool shrinks to this capacity in bytes.
+    Shrink(NodeName, u64),
+    /// Data of a volume is discarded, as the message says. The facts do not list snapshots or writes.
+    Discard(VolumeId, Message),
+}
+
+impl Change {
+    /// Whether its consequences may depend on more than the control state. Asking both nodes would slow the commonest calls.
+    #[must_use]
+    pub fn needs_reports(&self) -> bool {
+        match self {
+            Self::Commands(commands) => commands.iter().any(needs_reports),
+            Self::Discard(..) => false,
+            Self::Move(..) | Self::Fail(_) | Self::Shrink(..) => true,
+        }
+    }
+}
+
+fn needs_reports(command: &Command) -> bool {
+    match command {
+        Command::Batch(commands) => commands.iter().any(needs_reports),
+        Command::SetVolumeLimits { limits, .. } => limits.reserved_bytes > 0,
+        Command::CreateVolume { .. }
+        | Command::CloneVolume { .. }
+        | Command::DescribeVolume { .. }
+        | Command::RenameVolume { .. }
+        | Command::ResizeVolume { .. }
+        | Command::AllowInitiator { .. }
+        | Command::AllowReading { .. }
+        | Command::Hosts(HostCommand::CheckExclusive { .. } | HostCommand::CheckReleased { .. })
+        | Command::Hosts(HostCommand::Map { .. } | HostCommand::SetFormatting { .. }) => false,
+        _ => true,
+    }
+}
+
+impl Facts {
+    /// The consequences of a change, the worst first.
+    ///
+    /// # Errors
+    /// If the control state rejects it.
+    pub fn impact(&self, change: &Change) -> Result<Vec<Consequence>, Rejection> {
+        let mut after = self.clone();
+        match change {
+            Change::Commands(commands) => {
+                let state = Arc::make_mut(&mut after.state);
+                commands
+                    .iter()
+                    .try_for_each(|own| state.apply(state.applied_index() + 1, own.clone()).map(drop))?;
+            }
+            Change::Move(volume, node) => after.moved = Some((*volume, node.clone())),
+            Change::Fail(failures) => failures.iter().for_each(|failure| after.fail(failure)),
+            Change::Shrink(node, bytes) => {
+                after.pool_mut(node).into_iter().for_each(|pool| pool.capacity_bytes = *bytes)
+            }
+            Change::Discard(volume, what) => {
+                let records = self.state.volume_by_id(*volume).into_iter().cloned().map(Arc::new).collect();
+                return Ok(vec![Consequence::discarding(records, what.clone())]);
+            }
+        }
+        Ok(comparison::compare(self, &after, change))
+    }
+}
+
+/// The effects that a call may have without being confirmed.
+#[derive(Clone, Copy, Debug)]
+pub struct Purpose {
+    /// What it is for. It says nothing of these.
+    pub intends: &'static [Effect],
+    /// The losses that its description announces. It goes ahead, and names them.
+    pub accepts: &'static [Effect],
+}
+
+/// What happens to a call that has a consequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// It is carried out.
+    GoesAhead,
+    /// It is carried out, and its reply names the consequence.
+    Warns,
+    /// It is refused until the loss is accepted.
+    Stops,
+}
+
+impl Purpose {
+    /// A call that is meant to take nothing away.
+    pub const HARMLESS: Self = Self::to(&[]);
+    /// A call that removes, stops or disconnects something, and has a confirmation of its own where that is needed.
+    pub const REMOVES: Self = Self::to(&Effect::ALL);
+    /// A call that sets how volumes are protected.
+    pub const SETS_PROTECTION: Self = Self::to(&[Effect::RecoveryPoints, Effect::Protection]);
+    /// A call that assigns space or a name, for which deleted volumes and recovery points are documented to give way.
+    pub const ASSIGNS: Self =
+        Self { intends: &[], accepts: &[Effect::DeletedVolume, Effect::RecoveryPoints, Effect::Space] };
+
+    /// A call that makes replicas the volumes in use. It withdraws a rehearsal's clones, and must work after any disaster.
+    pub const PROMOTES: Self = Self { accepts: &Effect::ALL, ..Self::SETS_PROTECTION };
+
+    /// A call that is meant to have these effects.
+    #[must_use]
+    pub const fn to(intends: &'static [Effect]) -> Self {
+        Self { intends, accepts: &[] }
+    }
+
+    /// Whether no consequence could stop it, or be named in its reply.
+    #[must_use]
+    pub fn intends_all(self) -> bool {
+        self.intends == Effect::ALL
+    }
+
+    /// The verdict on one effect.
+    #[must_use]
+    pub fn verdict(self, effect: Effect) -> Verdict {
+        match effect {
+            _ if self.intends.contains(&effect) => Verdict::GoesAhead,
+            _ if effect.is_loss() && !self.accepts.contains(&effect) => Verdict::Stops,
+            _ => Verdict::Warns,
+        }
+    }
+}
+
+impl Verdict {
+    /// Its name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::GoesAhead => "goes-ahead",
+            Self::Warns => "warns",
+            Self::Stops => "stops",
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! A pool's space: what is used or promised, and what gives way when it is short. The node that sheds and the prediction of a
+//! change use the same rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_rpc::management::Severity;
+use gemel_store_api::space::{Headroom, nearly_full_bytes};
+
+use crate::facts::Facts;
+
+/// A pool's space once its resyncs have ended.
+#[derive(Default)]
+pub(crate) struct Forecast {
+    /// What its volumes need beyond its capacity.
+    pub lacking_bytes: u64,
+    /// The deleted volumes that it purges.
+    pub purged: BTreeSet<VolumeId>,
+    /// The volumes that lose recovery points.
+    pub shed: BTreeSet<VolumeId>,
+}
+
+impl Facts {
+    pub(crate) fn forecast(&self, node: &NodeName) -> Forecast {
+        let Some(pool) = self.pool(node).filter(|pool| !pool.is_offline && pool.capacity_bytes > 0) else {
+            return Forecast::default();
+        };
+        let is_here =
+            |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored || record.primary == *node;
+        let bytes = |record: &VolumeRecord| {
+            let at_primary = self.pool(&record.primary).filter(|_| !record.in_sync.contains(node));
+            pool.stored(record.id).max(at_primary.map_or(0, |other| other.stored(record.id)))
+        };
+        let in_use = Vec::from_iter(self.state.volumes_in_use().filter(is_here));
+        let deleted = Vec::from_iter(self.state.disposable_volumes().filter(is_here));
+        let used_bytes: u64 = in_use.iter().map(|record| bytes(record)).sum();
+        let promised_bytes =
+            in_use.iter().map(|own| bytes(own).max(own.limits.reserved_bytes)).fold(0, u64::saturating_add);
+        let taken_bytes = promised_bytes.saturating_add(deleted.iter().map(|record| bytes(record)).sum());
+        let limit_bytes =
+            pool.capacity_bytes.saturating_sub(shedding_floor(&self.state, pool.capacity_bytes));
+        let is_short = matches!(
+            passed_threshold(&self.state, used_bytes, pool.capacity_bytes),
+            Some((_, Severity::Error))
+        );
+        let has_points =
+            |record: &&&VolumeRecord| is_short && record.primary == *node && self.has_points(record);
+        let purged = to_purge(deleted, bytes, taken_bytes.saturating_sub(limit_bytes));
+        Forecast {
+            lacking_bytes: promised_bytes.saturating_sub(pool.capacity_bytes),
+            purged: purged.iter().map(|record| record.id).collect(),
+            shed: in_use.iter().filter(has_points).map(|record| record.id).collect(),
+        }
+    }
+
+    /// Whether a volume has recovery points in a window. It is assumed while its primary has not reported.
+    pub(crate) fn has_points(&self, record: &VolumeRecord) -> bool {
+        self.state.window_in_effect(record).is_some()
+            && self.pool(&record.primary).is_none_or(|pool| pool.with_points.contains(&record.id))
+    }
+}
+
+/// The highest usage threshold that has been reached, and its severity.
+pub(crate) fn passed_threshold(
+    state: &ControlState,
+    used_bytes: u64,
+    capacity_bytes: u64,
+) -> Option<(u8, Severity)> {
+    let (warning, error) = state.settings().space_thresholds_percent();
+    let is_passed = |(percent, _): &(u8, Severity)| {
+        capacity_bytes > 0
+            && u128::from(used_bytes) * 100 >= u128::from(capacity_bytes) * u128::from(*percent)
+    };
+    [(error, Severity::Error), (warning, Severity::Warning)].into_iter().find(is_passed)
+}
+
+/// The free space at which deleted volumes and recovery points begin to give way.
+#[must_use]
+pub fn shedding_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
+    let (_, percent) = state.settings().space_thresholds_percent();
+    (capacity_bytes / 100 * u64::from(100 - percent))
+        .max(nearly_full_bytes(Headroom { capacity_bytes, free_bytes: 0 }))
+}
+
+/// The free space at which background copies wait, so that they cost no one a deleted volume or a recovery point.
+#[must_use]
+pub fn copying_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
+    shedding_floor(state, capacity_bytes) + capacity_bytes / 100
+}
+
+/// The deleted volumes to purge for `needed_bytes`. `kept` is in the order of the volumes' IDs. The oldest go first, and none that
+/// the others make unnecessary.
+pub fn to_purge(
+    mut kept: Vec<&VolumeRecord>,
+    bytes: impl Fn(&VolumeRecord) -> u64,
+    needed_bytes: u64,
+) -> Vec<&VolumeRecord> {
+    // A volume takes its clones with it, so it is as recent as the last of them. They have higher numbers.
+    let mut times = BTreeMap::new();
+    for record in kept.iter().rev() {
+        let own = *times
+            .entry(record.id)
+            .and_modify(|time| *time = record.deleted_unix_ms.max(*time))
+            .or_insert(record.deleted_unix_ms);
+        if let Some(origin) = &record.origin {
+            times.entry(origin.volume).and_modify(|time| *time = own.max(*time)).or_insert(own);
+        }
+    }
+    kept.sort_by_key(|record| (times[&record.id], std::cmp::Reverse(record.id)));
+    match choose(&Vec::from_iter(kept.iter().map(|record| bytes(record))), needed_bytes) {
+        Some(chosen) => chosen.into_iter().map(|index| kept[index]).collect(),
+        // Even an empty clone keeps a snapshot of its origin.
+        None => kept.into_iter().filter(|record| bytes(record) > 0 || record.origin.is_some()).collect(),
+    }
+}
+
+/// The indices of volumes that together free `needed_bytes`, largest first. `sizes` begins with the oldest. `None` if all
+/// of them are not enough.
+fn choose(sizes: &[u64], needed_bytes: u64) -> Option<Vec<usize>> {
+    let (mut chosen, mut bytes) = (Vec::new(), 0);
+    while bytes < needed_bytes {
+        bytes += sizes.get(chosen.len())?;
+        chosen.push(chosen.len());
+    }
+    chosen.reverse();
+    chosen.retain(|index| {
+        let is_needed = bytes - sizes[*index] < needed_bytes;
+        bytes -= if is_needed { 0 } else { sizes[*index] };
+        is_needed
+    });
+    chosen.sort_by_key(|index| std::cmp::Reverse(sizes[*index]));
+    Some(chosen)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::choose;
+
+    #[test]
+    fn the_oldest_are_chosen_unless_a_later_one_makes_them_unnecessary() {
+        assert_eq!(choose(&[5, 5, 5], 0), Some(vec![]));
+        assert_eq!(choose(&[5, 6, 7], 8), Some(vec![1, 0]));
+        assert_eq!(choose(&[0, 1, 0, 1, 100, 100], 50), Some(vec![4]));
+        assert_eq!(choose(&[2, 2, 2, 100], 103), Some(vec![3, 1, 0]));
+        assert_eq!(choose(&[0, 5], 6), None);
+    }
+}

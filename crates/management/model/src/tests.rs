@@ -1,0 +1,253 @@
+//! The model on a pair whose facts are written by hand.
+
+use std::sync::Arc;
+
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::policy::{PolicyCommand, PolicyReplication, PolicyRules};
+use gemel_cluster::state::redundancy::RedundancyCommand;
+use gemel_cluster::state::retention::RetentionSeconds;
+use gemel_cluster::state::volume::{Redundancy, SectorSize};
+use gemel_cluster::state::{ClusterUuid, Command, ControlState};
+use gemel_node::disks::ScrubProgress;
+use gemel_rpc::management::{Health, PoolState};
+
+use crate::conditions::{NodeView, Observations, ScrubAge, of_site};
+use crate::facts::{DiskFacts, Facts, PoolFacts, Session, Target};
+use crate::impact::{Change, Effect, Purpose, Verdict};
+use crate::protection::strictest;
+
+const GIB: u64 = 1 << 30;
+
+fn founded(nodes: &[&str]) -> ControlState {
+    let cluster = Command::CreateCluster {
+        name: "site".parse().unwrap(),
+        uuid: ClusterUuid([1; 16]),
+        created_unix_ms: 1,
+    };
+    let nodes = nodes.iter().map(|name| Command::AddNode { name: node(name) });
+    ControlState::founded([cluster].into_iter().chain(nodes)).unwrap()
+}
+
+/// Two pools of 100 GiB, and volume 1, which is mirrored and served by node a.
+fn pair() -> Facts {
+    let mut facts = Facts::new(Arc::new(founded(&["a", "b"])), 1);
+    facts.witness = Some(node("w"));
+    for (name, own) in &mut facts.nodes {
+        let disk = |slot: u8| DiskFacts {
+            names: [format!("{name}{slot}"), format!("/dev/{slot}"), slot.to_string()],
+            is_whole: true,
+            ..DiskFacts::default()
+        };
+        let disks = (0..4).map(disk).collect();
+        own.pool =
+            Some(PoolFacts { capacity_bytes: 100 * GIB, parity: [1, 0], disks, ..PoolFacts::default() });
+    }
+    create(&mut facts, "data", Redundancy::Mirrored, 10);
+    facts
+}
+
+fn node(name: &str) -> NodeName {
+    name.parse().unwrap()
+}
+
+fn apply(facts: &mut Facts, command: Command) {
+    let state = Arc::make_mut(&mut facts.state);
+    state.apply(state.applied_index() + 1, command).unwrap();
+}
+
+fn create(facts: &mut Facts, name: &str, redundancy: Redundancy, gibibytes: u64) -> VolumeId {
+    let (name, sector): (gemel_cluster::name::VolumeName, _) =
+        (name.parse().unwrap(), SectorSize::new(512, 4096).unwrap());
+    let primary = node("a");
+    apply(
+        facts,
+        Command::CreateVolume {
+            name: name.clone(),
+            size_bytes: 200 * GIB,
+            sector,
+            redundancy,
+            primary,
+            created_unix_ms: 1,
+        },
+    );
+    let record = facts.state.volume(&name).unwrap().clone();
+    for own in &record.in_sync {
+        facts.pool_mut(own).unwrap().stored_bytes.insert(record.id, gibibytes * GIB);
+    }
+    record.id
+}
+
+fn texts(facts: &Facts, change: Change) -> Vec<String> {
+    facts.impact(&change).unwrap().iter().map(|own| own.message(None).to_string()).collect()
+}
+
+fn effects(facts: &Facts, change: Change) -> Vec<Effect> {
+    facts.impact(&change).unwrap().iter().map(|own| own.effect()).collect()
+}
+
+fn failing(facts: &Facts, parts: &str) -> Change {
+    Change::Fail(parts.split(' ').flat_map(|part| facts.failures(part).unwrap()).collect())
+}
+
+fn mirror(facts: &Facts, id: VolumeId, redundancy: Redundancy) -> Command {
+    let epochs = [(id, facts.state.volume_by_id(id).unwrap().epoch)].into_iter().collect();
+    RedundancyCommand::Set { epochs, redundancy }.into()
+}
+
+#[test]
+fn one_failure_costs_redundancy_and_two_may_cost_service() {
+    let mut facts = pair();
+    for (parts, expected) in [
+        ("node:a", &[Effect::Mirror][..]),
+        ("link", &[Effect::Mirror]),
+        ("disk:b:2", &[Effect::Parity]),
+        ("disk:a0 disk:a1", &[Effect::Mirror, Effect::Parity]),
+        ("node:b disk:a0 disk:a1", &[Effect::Service, Effect::Parity]),
+    ] {
+        assert_eq!(effects(&facts, failing(&facts, parts)), expected, "{parts}");
+    }
+    facts.witness = None;
+    ["node:b", "link"]
+        .iter()
+        .for_each(|part| assert_eq!(effects(&facts, failing(&facts, part)), [Effect::Service]));
+    for unknown in ["node:c", "room:east", "disk:2", "disk:", "rack:1", ""] {
+        assert!(facts.failures(unknown).is_err(), "{unknown}");
+    }
+}
+
+#[test]
+fn a_host_loses_a_volume_with_its_last_usable_session() {
+    let mut facts = pair();
+    apply(
+        &mut facts,
+        Command::AllowInitiator { volume: "data".parse().unwrap(), initiator: "*".parse().unwrap() },
+    );
+    let sessions = [("both", Some("a")), ("both", Some("b")), ("far", Some("b")), ("floating", None)];
+    let target = Target::Volume(VolumeId(1));
+    facts.sessions = sessions
+        .map(|(name, at)| Session { initiator: name.into(), node: at.map(node), target: target.clone() })
+        .into();
+    for change in [failing(&facts, "node:b"), failing(&facts, "link")] {
+        assert_eq!(texts(&facts, change)[..1], ["host far loses its last path to volume data"]);
+    }
+    assert_eq!(effects(&facts, failing(&facts, "node:a")), [Effect::Mirror]);
+}
+
+#[test]
+fn a_resync_that_has_begun_has_its_space() {
+    let mut facts = pair();
+    facts.pool_mut(&node("a")).unwrap().capacity_bytes *= 2;
+    let [one, two] = ["one", "two"].map(|name| create(&mut facts, name, Redundancy::Local, 60));
+    let first = mirror(&facts, one, Redundancy::Mirrored);
+    assert_eq!(effects(&facts, Change::Commands(vec![first.clone()])), []);
+    apply(&mut facts, first);
+    let second = texts(&facts, Change::Commands(vec![mirror(&facts, two, Redundancy::Mirrored)]));
+    assert!(second[0].starts_with("the pool of node b lacks 30G"), "{second:?}");
+}
+
+#[test]
+fn a_smaller_pool_first_purges_and_then_sheds() {
+    let mut facts = pair();
+    create(&mut facts, "old", Redundancy::Mirrored, 30);
+    create(&mut facts, "large", Redundancy::Mirrored, 40);
+    apply(&mut facts, Command::TrashVolume { name: "old".parse().unwrap(), force: true, deleted_unix_ms: 1 });
+    apply(
+        &mut facts,
+        Command::SetRetentionWindow { volume: "data".parse().unwrap(), seconds: RetentionSeconds::new(3600) },
+    );
+    facts.pool_mut(&node("a")).unwrap().with_points.insert(VolumeId(1));
+    let shrunk = |gibibytes: u64| effects(&facts, Change::Shrink(node("a"), gibibytes * GIB));
+    assert_eq!(shrunk(95), []);
+    assert_eq!(shrunk(70), [Effect::DeletedVolume]);
+    assert_eq!(shrunk(51), [Effect::DeletedVolume, Effect::RecoveryPoints]);
+}
+
+#[test]
+fn every_way_to_a_node_without_the_source_loses_service() {
+    let mut facts = pair();
+    facts.nodes.get_mut(&node("b")).unwrap().without_source.insert(VolumeId(1));
+    for change in [
+        Change::Move(VolumeId(1), node("b")),
+        Change::Commands(vec![Command::SetMaintenance { node: node("a"), is_on: true }]),
+        Change::Commands(vec![Command::SetHome { volume: "data".parse().unwrap(), home: Some(node("b")) }]),
+        failing(&facts, "node:a"),
+    ] {
+        assert!(texts(&facts, change)[0].contains("node b, which cannot read the source"));
+    }
+    assert_eq!(
+        effects(&facts, Change::Commands(vec![Command::SetMaintenance { node: node("b"), is_on: true }])),
+        []
+    );
+}
+
+#[test]
+fn only_a_loss_that_was_not_asked_for_stops_a_call() {
+    let verdicts = |purpose: Purpose| {
+        [Effect::HostPath, Effect::DeletedVolume, Effect::Mirror].map(|own| purpose.verdict(own))
+    };
+    assert_eq!(verdicts(Purpose::HARMLESS), [Verdict::Stops, Verdict::Stops, Verdict::Warns]);
+    assert_eq!(verdicts(Purpose::ASSIGNS), [Verdict::Stops, Verdict::Warns, Verdict::Warns]);
+    assert_eq!(verdicts(Purpose::REMOVES), [Verdict::GoesAhead; 3]);
+}
+
+#[test]
+fn the_strictest_schedule_counts_and_another_remote_is_a_conflict() {
+    let mut facts = pair();
+    let mut add = |name: &str, remote: &str, every_seconds, objective_seconds| {
+        let wish = PolicyReplication { remote: remote.parse().unwrap(), every_seconds, objective_seconds };
+        let rules = PolicyRules { replication: Some(wish.clone()), ..PolicyRules::default() };
+        let (name, volumes): (gemel_cluster::name::PolicyName, _) =
+            (name.parse().unwrap(), [VolumeId(1)].into());
+        apply(&mut facts, Command::Policies(PolicyCommand::Set { name: name.clone(), rules }));
+        apply(
+            &mut facts,
+            Command::Policies(PolicyCommand::Attach { name, volumes, labels: [].into(), is_on: true }),
+        );
+        wish
+    };
+    let daily = add("guests", "dr", Some(86_400), None);
+    add("records", "dr", Some(60), Some(300));
+    add("second", "elsewhere", Some(30), None);
+    let settings = strictest(&facts.state, &daily, &[facts.state.volume_by_id(VolumeId(1)).unwrap()]);
+    assert_eq!((settings.every_seconds, settings.objective_seconds), (Some(60), Some(300)));
+    let alerts = of_site(&facts.state, 1);
+    assert!(
+        matches!(&alerts[..], [alert] if alert.message.contains("policy second is not replicating")),
+        "{alerts:?}"
+    );
+}
+
+#[test]
+fn a_scrub_in_the_future_is_overdue() {
+    const DAY_MS: u64 = 86_400_000;
+    let is_overdue = |day: u64| {
+        let scrub = ScrubProgress { finished_unix_ms: Some(day * DAY_MS), ..ScrubProgress::default() };
+        let age = ScrubAge::of(&scrub, 7, 100 * DAY_MS);
+        Some(age.seconds) > age.limit_seconds
+    };
+    assert_eq!([78, 80, 101, 3750].map(is_overdue), [true, false, false, true]);
+}
+
+#[test]
+fn an_offline_pool_is_a_loss_of_service_only_without_another_node() {
+    let observed = Observations::default();
+    let health = |state: &ControlState, pool| {
+        let view = NodeView {
+            state,
+            node: &node("a"),
+            now_ms: 1,
+            report: &Default::default(),
+            outlook: &Default::default(),
+            quorum: None,
+            state_dir: "".as_ref(),
+            observed: &observed,
+            explain: &|_, _, _| Vec::new(),
+        };
+        view.health(pool, &view.alerts())
+    };
+    let [single, pair] = [&["a"][..], &["a", "b"]].map(founded);
+    assert_eq!(health(&single, PoolState::Offline), Health::Down);
+    assert_eq!(health(&pair, PoolState::Offline), Health::Degraded);
+    assert_eq!(health(&pair, PoolState::Ok), Health::Ok);
+}

@@ -1,0 +1,182 @@
+//! What the caller of a task wants: a dry run or the real thing, and whether it accepts losses. The calls that the task makes
+//! pass that on.
+//!
+//! A dry run executes the real code up to its first change, and is dropped there, as a call is whose client has gone. So every
+//! way to change something begins with [`before_change`]: the control state, the data plane, and calls to another node.
+
+use std::any::Any;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status};
+
+use crate::management::{self as messages, Impact};
+
+/// A caller's wishes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Intent {
+    /// Whether a call goes ahead although it loses more than it was asked to.
+    pub accepts_loss: bool,
+    /// Shows the warnings of the calls. Only a client has one: a node passes them on.
+    pub warn: Option<fn(&str)>,
+}
+
+/// The outcome of a dry run.
+pub struct DryRun<T> {
+    /// The plans that nodes have made.
+    pub plans: Vec<Impact>,
+    /// The result, if the work has ended without reaching a change.
+    pub result: Option<T>,
+}
+
+#[derive(Default)]
+struct Stop {
+    // A lock because tasks may move between threads. Held only to add or take plans.
+    plans: Mutex<Vec<Impact>>,
+    reached: Notify,
+}
+
+tokio::task_local! {
+    static CURRENT: Option<(Intent, Option<Arc<Stop>>)>;
+}
+
+impl Intent {
+    /// The intent that came with a request, if any.
+    pub fn of<T>(request: &Request<T>) -> Option<Self> {
+        request
+            .metadata()
+            .get(ACCEPT_LOSS_KEY)
+            .map(|value| Self { accepts_loss: value == "true", warn: None })
+    }
+
+    /// Runs `work` for real.
+    pub fn carry_out<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(Some((self, None)), work)
+    }
+
+    /// Runs `work` up to its first change.
+    pub async fn dry_run<T>(self, work: impl Future<Output = T>) -> DryRun<T> {
+        let stop = Arc::new(Stop::default());
+        let result = tokio::select! {
+            biased;
+            result = CURRENT.scope(Some((self, Some(stop.clone()))), work) => Some(result),
+            () = stop.reached.notified() => None,
+        };
+        DryRun { plans: stop.take(), result }
+    }
+
+    pub(crate) fn is_client(self) -> bool {
+        self.warn.is_some()
+    }
+
+    pub(crate) fn attach<T>(self, request: &mut Request<T>) {
+        let value = MetadataValue::from_static(if self.accepts_loss { "true" } else { "false" });
+        request.metadata_mut().insert(ACCEPT_LOSS_KEY, value);
+    }
+}
+
+impl Stop {
+    fn take(&self) -> Vec<Impact> {
+        self.plans.lock().map(|mut plans| std::mem::take(&mut *plans)).unwrap_or_default()
+    }
+
+    fn add(&self, more: impl IntoIterator<Item = Impact>) {
+        if let Ok(mut plans) = self.plans.lock() {
+            plans.extend(more);
+        }
+    }
+}
+
+/// The intent of this task, if it works for a caller.
+#[must_use]
+pub fn current() -> Option<Intent> {
+    CURRENT.try_with(|current| Some(current.as_ref()?.0)).ok().flatten()
+}
+
+/// Whether this task is a dry run.
+#[must_use]
+pub fn is_dry_run() -> bool {
+    stop().is_some()
+}
+
+/// Ends a dry run. Any other task goes on.
+pub async fn before_change() {
+    if let Some(stop) = stop() {
+        stop.reached.notify_one();
+        std::future::pending().await
+    }
+}
+
+/// Ends a dry run with its plan. It must be called in one.
+pub async fn end_with<T>(plan: Impact) -> T {
+    stop().inspect(|stop| stop.add([plan]));
+    before_change().await;
+    unreachable!("a plan is made only in a dry run")
+}
+
+/// Runs one of several independent steps. In a dry run, its first change ends only this step, and `None` is returned.
+pub async fn step<T>(work: impl Future<Output = T>) -> Option<T> {
+    let Some((intent, stop)) = current().zip(stop()) else { return Some(work.await) };
+    let DryRun { plans, result } = intent.dry_run(work).await;
+    stop.add(plans);
+    result
+}
+
+/// Runs housekeeping that the node would do without the call, also in a dry run.
+pub fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(None, work)
+}
+
+/// The intent of a task, for work that another task does on its behalf.
+pub struct Carried(Option<(Intent, Option<Arc<Stop>>)>);
+
+impl Carried {
+    /// That of this task.
+    #[must_use]
+    pub fn current() -> Self {
+        Self(CURRENT.try_with(Clone::clone).ok().flatten())
+    }
+
+    /// Runs `work` with it. In a dry run, that never goes past its first change.
+    pub fn around<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self.0, work)
+    }
+}
+
+/// Whether the call with this name may change something.
+#[must_use]
+pub fn changes(call: &str) -> bool {
+    // With `catch_up`, a node only waits for the other. With `verify_part` and `check_source`, it has the other read.
+    // `join_cut` only times the other's recovery points.
+    let is_query = ["catch_up", "check_source", "join_cut", "plan_call", "verify_part"].contains(&call);
+    !(is_query || call.starts_with("get_") || call.starts_with("list_"))
+}
+
+/// The request within a [`messages::PlanCallRequest`].
+///
+/// # Errors
+/// If it is malformed.
+pub fn decode<M: prost::Message + Default>(request: &[u8]) -> Result<M, Status> {
+    M::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+macro_rules! dry_runs {
+    ($($Request:ident)*) => {
+        /// The `dry_run` field of a request that has one. Its call then answers with a plan of its own.
+        pub fn dry_run_field(request: &mut dyn Any) -> Option<&mut bool> {
+            $(if request.is::<messages::$Request>() {
+                return request.downcast_mut::<messages::$Request>().map(|request| &mut request.dry_run);
+            })*
+            None
+        }
+    };
+}
+
+include!(concat!(env!("OUT_DIR"), "/dry_runs.rs"));
+
+fn stop() -> Option<Arc<Stop>> {
+    CURRENT.try_with(|current| current.as_ref()?.1.clone()).ok().flatten()
+}
+
+const ACCEPT_LOSS_KEY: &str = "gemel-accept-loss";

@@ -1,0 +1,84 @@
+//! A host that stays logged in to one volume, on one path or two, and logs in again when a session has ended.
+
+use gemel_load::Endpoint;
+
+use super::{Checked, Walk};
+use crate::act::Act;
+use crate::model::Outcome;
+use crate::oracles::Violation;
+use crate::oracles::prediction::Prediction;
+use crate::site::ISCSI_PORT;
+use crate::site::host::Path;
+use crate::view::{Fields, Volume};
+
+pub(super) struct Login {
+    wwid: String,
+    paths: Vec<(&'static str, Endpoint, Option<Path>)>,
+}
+
+impl Walk {
+    /// `login VOLUME NODE…` replaces the last login.
+    pub(super) fn log_in(&mut self, act: &Act) -> Outcome {
+        (self.login, self.causes.has_single_path) = (None, false);
+        let Some(volume) = self.usable(act) else { return Outcome::Inapplicable };
+        let Ok(entry) =
+            self.site.get(self.gateway, &format!("/volumes/{}/access/host:{HOST}", volume.name()))
+        else {
+            return Outcome::Inapplicable;
+        };
+        let path = |node| {
+            let endpoint = Endpoint::new(self.site.address(node, ISCSI_PORT), entry.text("target"));
+            (
+                node,
+                Endpoint { lun: entry.number("lun") as u8, initiator_name: IQN.to_owned(), ..endpoint },
+                None,
+            )
+        };
+        let paths = Vec::from_iter(["a", "b"].into_iter().filter(|node| act.has(node)).map(path));
+        self.causes.has_single_path = paths.len() == 1;
+        self.login = Some(Login { wwid: volume.wwid().to_owned(), paths });
+        if self.has_path() { Outcome::Accepted } else { Outcome::Refused }
+    }
+
+    pub(super) fn lasting_volume(&self) -> Option<&Volume> {
+        self.view.volumes.get(&self.login.as_ref()?.wwid)
+    }
+
+    /// Whether the host can read its volume. It tries all paths.
+    pub(super) fn has_path(&mut self) -> bool {
+        let sector_bytes = self.lasting_volume().map(|volume| volume.facts.number("sector_bytes"));
+        let Some((login, sector_bytes)) = self.login.as_mut().zip(sector_bytes) else { return false };
+        let mut has_path = false;
+        for (node, endpoint, path) in &mut login.paths {
+            if !self.site.is_on(node) || self.unreachable.contains(node) {
+                continue;
+            }
+            let reads = |path: &mut Option<Path>| path.as_mut().is_some_and(|path| path.read(4096).is_ok());
+            has_path |= reads(path) || {
+                *path = None;
+                *path = Path::open(endpoint, sector_bytes).ok();
+                reads(path)
+            };
+        }
+        has_path
+    }
+
+    /// After a command, before which the host could read this volume. Only a command that is meant to may cut it off.
+    pub(super) fn check_path(&mut self, act: &Act, volume: &str, prediction: Option<&Prediction>) -> Checked {
+        let is_meant = matches!(act.verb().as_str(), "volume delete" | "access deny" | "host remove");
+        let is_announced = prediction.filter(|own| own.has_consequences).map(|own| own.cuts(HOST, volume));
+        if is_meant && is_announced.is_none() {
+            return Ok(());
+        }
+        let is_cut = is_meant && is_announced == Some(true);
+        let signature = if is_meant { "prediction/host-path" } else { "isolation/host-cut-off" };
+        self.eventually(|walk, _| {
+            Ok((walk.has_path() != is_cut).then_some(()).ok_or_else(|| Violation::new(signature, act)))
+        })?;
+        self.report.counts.add_check("lasting sessions");
+        Ok(())
+    }
+}
+
+pub(super) const HOST: &str = "kept";
+const IQN: &str = "iqn.2026-01.org.example:kept";

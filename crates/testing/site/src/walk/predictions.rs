@@ -1,0 +1,121 @@
+//! Asks for the dry run of a command and the impact of an accident, and compares them with what happens.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Deserializer, Value};
+
+use super::lasting::HOST;
+use super::{Checked, Walk};
+use crate::act::Act;
+use crate::model::Outcome;
+use crate::oracles::prediction::{Prediction, check_dry_run};
+use crate::oracles::{Answer, Step, Violation, progress};
+use crate::view::{Cluster, View};
+
+/// The impact of the accident that is going on, and the WWIDs of the volumes that no command has named since.
+pub(super) struct Forecast(Prediction, BTreeSet<String>);
+
+impl Walk {
+    /// The dry run of a command as root. `None` during a fault, when the answer may be outdated at once.
+    pub(super) fn predict(&mut self, act: &Act) -> Checked<Option<Prediction>> {
+        let is_local =
+            matches!(act.verb().as_str(), "volume export" | "cluster backup") || act.input().is_some();
+        if !self.predicts || self.is_disturbed || is_local || act.token().is_some() {
+            return Ok(None);
+        }
+        let mut prediction = self.dry_run(act);
+        if prediction.as_ref().is_some_and(|own| own.is_refused) {
+            // The node may not have noticed yet that the last session has ended.
+            thread::sleep(Duration::from_millis(300));
+            prediction = self.dry_run(act);
+        }
+        let before = self.view.clone();
+        self.refresh()?;
+        self.record(check_dry_run(&self.step(act, &Outcome::Accepted.into(), &before)));
+        Ok(prediction)
+    }
+
+    /// Repeats a dry run that has not foreseen a refusal, in case its cause is new.
+    pub(super) fn check_outcome(&mut self, act: &Act, prediction: &Prediction, answer: &Answer) {
+        let is_quiet = progress::pending_work(&self.view, &self.causes).is_empty();
+        let kind = match answer.outcome {
+            Outcome::Accepted if prediction.is_refused && is_quiet => "refusal-did-not-happen",
+            Outcome::Refused
+                if !prediction.is_refused && self.dry_run(act).is_some_and(|own| !own.is_refused) =>
+            {
+                "refusal-not-announced"
+            }
+            _ => return self.report.counts.add_check("dry runs"),
+        };
+        let signature = format!("prediction/{kind}/{}", act.verb().replace(' ', "-"));
+        self.record([Violation::new(signature, format!("{act}: {}", answer.text))]);
+    }
+
+    pub(super) fn check_consequences(&mut self, act: &Act, prediction: &Prediction, before: &View) {
+        if prediction.has_consequences {
+            self.record(prediction.check_command(&self.step(act, &Outcome::Accepted.into(), before)));
+        }
+    }
+
+    /// Notes the impact of a failure, such as `node:a`, that is about to happen to a site with all its redundancy.
+    pub(super) fn forecast(&mut self, failure: &str) -> Checked {
+        if self.predicts {
+            self.has_path();
+            let impact = self.site.get(self.gateway, &format!("/impact?failures={failure}"));
+            let impact = impact.map_err(|error| Violation::new("progress/no-answer", error))?;
+            let volumes = self
+                .view
+                .of(Cluster::Pair)
+                .filter(|own| own.facts["state"] == "in-sync" && !own.is_auxiliary());
+            self.forecast =
+                Some(Forecast(Prediction::of(&[impact]), volumes.map(|own| own.wwid().to_owned()).collect()));
+        }
+        Ok(())
+    }
+
+    /// A command may change what the accident does to its volumes, and maintenance what it does to all.
+    pub(super) fn narrow_forecast(&mut self, act: &Act) {
+        self.forecast.take_if(|_| act.has("maintenance") || act.has("rotate-ca") || act.has("--mirror"));
+        if let Some(Forecast(_, volumes)) = &mut self.forecast {
+            volumes.retain(|wwid| self.view.volumes.get(wwid).is_some_and(|own| !own.is_named_by(act)));
+        }
+    }
+
+    /// Waits until the accident has had its predicted effect.
+    pub(super) fn check_forecast(&mut self) -> Checked {
+        let Some(Forecast(prediction, volumes)) = self.forecast.take() else { return Ok(()) };
+        self.eventually(|walk, _| {
+            walk.refresh()?;
+            let name = walk
+                .lasting_volume()
+                .filter(|own| volumes.contains(own.wwid()))
+                .map(|own| own.name().to_owned());
+            let found = prediction.check_accident(&walk.view, &volumes).or_else(|| {
+                let name = name.filter(|name| prediction.cuts(HOST, name) == walk.has_path())?;
+                Some(Violation::new("prediction/host-path", name))
+            });
+            Ok(found.map_or(Ok(()), Err))
+        })?;
+        self.report.counts.add_check("predicted accidents");
+        Ok(())
+    }
+
+    /// `None` if the node has not answered.
+    fn dry_run(&self, act: &Act) -> Option<Prediction> {
+        let line = format!("{} --dry-run", act.command_line().join(" "));
+        let output = self.site.gemel(self.node_for(act), &line);
+        let plans =
+            Vec::from_iter(Deserializer::from_str(&output.text).into_iter::<Value>().map_while(Result::ok));
+        match output.code? {
+            0 => Some(Prediction::of(&plans)),
+            64 | 65 | 74 => Some(Prediction::refusal()),
+            _ => None,
+        }
+    }
+
+    fn step<'a>(&'a self, act: &'a Act, answer: &'a Answer, before: &'a View) -> Step<'a> {
+        Step { act, answer, before, after: &self.view, causes: &self.causes }
+    }
+}

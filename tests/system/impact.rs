@@ -1,0 +1,191 @@
+//! Dry runs, calls that would lose more than was asked for, `status --if`, and conditions that last as long as their causes.
+
+use serde_json::{Value, json};
+
+use crate::api::script;
+use crate::replication::noise;
+use crate::support::cluster::{Cluster, ClusterSettings};
+use crate::support::host::Host;
+use crate::support::service::{Service, create_disk, errors, wait_until};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn effects(impact: &Value) -> Vec<&str> {
+    impact["consequences"].as_array().unwrap().iter().map(|own| own["effect"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn no_dry_run_changes_anything() {
+    let service = Service::serving();
+    let [spare, image] = ["spare", "image"].map(|name| service.folder.path().join(name));
+    create_disk(&spare, 256 << 20);
+    std::fs::write(&image, noise(2, 1 << 20)).unwrap();
+    service.fill("data", &noise(1, 2 << 20));
+    let mut rest = script(&service);
+    for line in [
+        "volume create old --size 8M",
+        "volume create other --size 8M",
+        "volume delete old",
+        "snapshot create data@one",
+        "snapshot create other@one",
+        "policy add gold --window 1h",
+        "host add kvm iqn.2026-01.org:kvm",
+        "access allow other host:kvm",
+        "alert add webhook --name hook --url http://127.0.0.1:1/",
+    ] {
+        service.succeed(&words(line));
+    }
+    let look = || {
+        let lists = [
+            "cluster show",
+            "disk list",
+            "snapshot list",
+            "event list",
+            "pool scrub status",
+            "volume verify data --status",
+        ];
+        lists.map(|line| service.gemel(&words(&format!("--json {line}"))).stdout)
+    };
+    let before = look();
+    for (line, expected) in [
+        ("volume create new --size 8M", ""),
+        ("volume clone data copy", ""),
+        ("volume clone data@one copy", ""),
+        ("volume rename data renamed", ""),
+        ("volume resize data --size 16M", ""),
+        ("volume resize data --size 1M --shrink", "data"),
+        ("volume set data other --iops 500", ""),
+        ("volume verify data", ""),
+        ("volume delete data", "data"),
+        ("volume undelete old", ""),
+        ("volume purge old", "deleted-volume"),
+        ("volume import IMAGE data --force", "data"),
+        ("snapshot create data@two", ""),
+        ("snapshot create data other@two", ""),
+        ("snapshot delete data@one", "data"),
+        ("snapshot rollback data@one", ""),
+        ("snapshot rollback data other@one", ""),
+        ("snapshot window data 1h", ""),
+        ("snapshot schedule data --every 1h --keep 3", ""),
+        ("policy attach gold data", ""),
+        ("policy remove gold", ""),
+        ("remote token --name campus", ""),
+        ("disk fail 1", "parity"),
+        ("disk replace 1 SPARE", ""),
+        ("disk spare add SPARE", ""),
+        ("pool scrub start", ""),
+        ("pool rebuild-priority low", ""),
+        ("access allow data *", ""),
+        ("access allow data@one host:kvm", ""),
+        ("access deny other host:kvm", ""),
+        ("host add new iqn.2026-01.org:new", ""),
+        ("reservation clear data", ""),
+        ("alert test", ""),
+        ("alert remove hook", ""),
+        ("user add anne --role viewer --link", ""),
+        ("user token create administrator more", ""),
+        ("cluster set --space-warning 50", ""),
+        ("node room a east", ""),
+        ("node shutdown a", "service"),
+        ("cluster shutdown", "service"),
+    ] {
+        let line = line.replace("SPARE", spare.to_str().unwrap()).replace("IMAGE", image.to_str().unwrap());
+        let plan = service.json(&words(&format!("{line} --dry-run"))).remove(0);
+        assert_eq!(
+            (effects(&plan).join(" ").as_str(), &plan["verdict"]),
+            (expected, &json!("goes-ahead")),
+            "{line}"
+        );
+    }
+    assert_eq!(effects(&rest("DELETE", "volumes/data?dry_run=true", Value::Null).1), ["data"]);
+    assert_eq!(
+        rest("PATCH", "volumes/data", json!({ "iops": 500, "dry_run": true })).1["verdict"],
+        "goes-ahead"
+    );
+    assert_eq!(rest("DELETE", "volumes/data?dry_run=maybe", Value::Null).0, 400);
+    assert!(service.refuse(&words("volume create data --size 8M --dry-run")).1.contains("already exists"));
+    assert!(service.refuse(&words("cluster backup - --dry-run")).1.contains("has no dry run"));
+    assert!(look() == before);
+}
+
+#[test]
+fn a_prediction_comes_true_and_an_unasked_loss_stops_a_call_on_either_node() {
+    let cluster = Cluster::start(ClusterSettings::on_plain_files());
+    let target = cluster.create_volume("data", "16M", &["--primary", "a"]);
+    cluster.create_volume("alone", "16M", &["--local", "--primary", "b"]);
+    cluster.administer("a", &words("node room b east"));
+    let mut host = Host::new("host", &target, [cluster.portal("b"); 2], 0..8);
+    host.write(0, 1);
+    let ask = |line: &str| {
+        let output = cluster.gemel("b", &words(&format!("--json {line}")));
+        (output.status.code().unwrap(), serde_json::from_slice::<Value>(&output.stdout).unwrap())
+    };
+    let (code, east) = ask("status --if room:East");
+    assert_eq!((code, effects(&east)), (2, vec!["service", "host-path", "mirror"]));
+    assert_eq!(ask("status --if witness").0, 1);
+    assert_eq!(ask("status --if node:a witness").1["consequences"][0]["volumes"], json!(["data"]));
+    assert_eq!(ask("volume move data --to b --dry-run").1["verdict"], "goes-ahead");
+    assert_eq!(cluster.volume("b", "data", "primary"), "a");
+    for node in ["a", "b"] {
+        let refused = errors(&cluster.gemel(node, &words("volume set data --mirror off --yes")));
+        assert!(refused.contains("loses its last path to volume data"), "{refused}");
+    }
+    host.check(0);
+    cluster.kill("b");
+    cluster.wait_until("node a runs solo", || cluster.volume("a", "data", "state") == "solo");
+    assert_eq!(
+        (&east["consequences"][0]["volumes"], cluster.volume("a", "alone", "state")),
+        (&json!(["alone"]), "offline".into())
+    );
+    cluster.spawn("b");
+    cluster.wait_in_sync("a", "data");
+    host.check(0);
+    let accepted = cluster.gemel("b", &words("volume set data --mirror off --yes --accept-loss"));
+    assert!(
+        accepted.status.success() && errors(&accepted).contains("warning: host"),
+        "{}",
+        errors(&accepted)
+    );
+}
+
+#[test]
+fn a_healthy_node_has_only_notices_and_a_closed_window_is_an_alert() {
+    let service = Service::serving();
+    let mut rest = script(&service);
+    service.fill("data", &noise(1, 4 << 20));
+    let kinds = |status: &Value, list: &str| {
+        Vec::from_iter(status[list].as_array().unwrap().iter().map(|own| own["kind"].clone()))
+    };
+    for status in [service.status(), rest("GET", "status", Value::Null).1] {
+        assert_eq!(
+            (kinds(&status, "attention"), kinds(&status, "notices")),
+            (vec![], vec![json!("no-recipient"), json!("unprotected")])
+        );
+    }
+    for line in [
+        "policy add gold --window 8h",
+        "policy attach gold --label app=epr",
+        "volume set data --label app=epr --quota 6M",
+    ] {
+        service.succeed(&words(line));
+    }
+    let mut shown = rest("GET", "volumes/data", Value::Null).1;
+    shown["labels"] = json!({});
+    assert_eq!(
+        rest("PUT", "volumes/data", shown).1["retention_seconds"],
+        28_800,
+        "it has left its policy, and keeps the window"
+    );
+    let target = service.json(&words("volume show data"))[0]["target"].as_str().unwrap().to_owned();
+    service.succeed(&words("access allow data *"));
+    let mut host = Host::new("host", &target, [([127, 0, 0, 1], service.iscsi).into(); 2], 0..1024);
+    let is_closed = || kinds(&service.status(), "attention").contains(&json!("window-interrupted"));
+    wait_until("the window is closed", || {
+        host.fill();
+        is_closed()
+    });
+    service.succeed(&words("snapshot window data off"));
+    wait_until("the alert has ended", || !is_closed());
+}
