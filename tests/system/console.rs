@@ -294,8 +294,11 @@ fn confirm_plan(web: &mut Web, call: &str, fields: &[(&str, &str)]) -> String {
     let page = web.post(&format!("/plan/{call}"), &[fields, &[("form_key", &key)]].concat()).body;
     let form = page.split_once(&action).and_then(|(_, rest)| rest.split("</form>").next());
     let inputs = form.unwrap_or_else(|| panic!("no plan: {page}")).split("<input").skip(1).map(|input| {
-        let attribute = |name| input.split_once(name).and_then(|(_, rest)| rest.split('"').next()).unwrap();
-        (attribute(" name=\""), attribute(" value=\""))
+        let attribute = |name| input.split_once(name).and_then(|(_, rest)| rest.split('"').next());
+        match attribute(" name=\"").unwrap() {
+            "confirm" => ("confirm", "demo"),
+            name => (name, attribute(" value=\"").unwrap()),
+        }
     });
     assert_eq!(web.post(&action, &Vec::from_iter(inputs)).status, 303);
     page

@@ -6,7 +6,9 @@ use crate::api::script;
 use crate::replication::noise;
 use crate::support::cluster::{Cluster, ClusterSettings};
 use crate::support::host::Host;
+use crate::support::pair::Pair;
 use crate::support::service::{Service, create_disk, errors, wait_until};
+use crate::support::web::Web;
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -61,12 +63,13 @@ fn no_dry_run_changes_anything() {
         ("volume delete data", "data"),
         ("volume undelete old", ""),
         ("volume purge old", "deleted-volume"),
-        ("volume import IMAGE data --force", "data"),
+        ("volume import IMAGE data --confirm data", "data"),
         ("snapshot create data@two", ""),
         ("snapshot create data other@two", ""),
         ("snapshot delete data@one", "data"),
         ("snapshot rollback data@one", ""),
         ("snapshot rollback data other@one", ""),
+        ("snapshot rollback data other@one --discard", "data data"),
         ("snapshot window data 1h", ""),
         ("snapshot schedule data --every 1h --keep 3", ""),
         ("policy attach gold data", ""),
@@ -105,7 +108,23 @@ fn no_dry_run_changes_anything() {
         "goes-ahead"
     );
     assert_eq!(rest("DELETE", "volumes/data?dry_run=maybe", Value::Null).0, 400);
-    assert!(service.refuse(&words("volume create data --size 8M --dry-run")).1.contains("already exists"));
+    assert_eq!(rest("POST", "pool/expand?dry_run", json!({ "paths": [spare] })).0, 200);
+    assert_eq!(effects(&service.json(&words("volume set data --quota 1M --dry-run"))[0]), ["space"]);
+    for (line, refusal) in [
+        ("volume create data --size 8M", "already exists"),
+        ("snapshot create data@one", "already has a snapshot"),
+        ("snapshot create data other@one", "already has a snapshot"),
+        ("clone create data,other@two --suffix .copy", "has no snapshot two"),
+        ("access deny data host:kvm", "not on the access list"),
+        ("user remove nobody", "nobody"),
+        ("disk replace 1 IMAGE", "--force"),
+        ("disk replace 1 IMAGE --force", "too small"),
+        ("disk spare remove IMAGE", "no disk"),
+    ] {
+        let line = format!("{line} --dry-run").replace("IMAGE", image.to_str().unwrap());
+        let (_, errors) = service.refuse(&words(&line));
+        assert!(errors.contains(refusal), "{line}: {errors}");
+    }
     assert!(service.refuse(&words("cluster backup - --dry-run")).1.contains("has no dry run"));
     assert!(look() == before);
 }
@@ -115,11 +134,11 @@ fn a_prediction_comes_true_and_an_unasked_loss_stops_a_call_on_either_node() {
     let cluster = Cluster::start(ClusterSettings::on_plain_files());
     let target = cluster.create_volume("data", "16M", &["--primary", "a"]);
     cluster.create_volume("alone", "16M", &["--local", "--primary", "b"]);
-    cluster.administer("a", &words("node room b east"));
+    cluster.administer("b", &words("node room b east"));
     let mut host = Host::new("host", &target, [cluster.portal("b"); 2], 0..8);
     host.write(0, 1);
     let ask = |line: &str| {
-        let output = cluster.gemel("b", &words(&format!("--json {line}")));
+        let output = cluster.gemel("b", &words(line));
         (output.status.code().unwrap(), serde_json::from_slice::<Value>(&output.stdout).unwrap())
     };
     let (code, east) = ask("status --if room:East");
@@ -148,6 +167,36 @@ fn a_prediction_comes_true_and_an_unasked_loss_stops_a_call_on_either_node() {
         "{}",
         errors(&accepted)
     );
+}
+
+#[test]
+fn a_plan_for_a_token_respects_its_scope_and_quota_on_either_node() {
+    let pair = Pair::start();
+    let created = pair
+        .ask("a", &words("user token create admin k --role administrator --scope platform=k --quota 20M"));
+    let address = pair.demo.fact("sign in").split('/').nth(2).unwrap().parse().unwrap();
+    let mut web = Web::new(address, &pair.dir.join("a/state/console-ca.crt"))
+        .script(created["token"].as_str().unwrap());
+    for node in ["a", "b"] {
+        for line in [
+            "volume create own-N --size 4M --primary N --label platform=k",
+            "snapshot create own-N@one",
+            "volume clone own-N@one secret-N --label platform=other",
+            "volume delete secret-N",
+        ] {
+            pair.list(node, &words(&line.replace('N', node)));
+        }
+        let (status, plan) =
+            web.json("DELETE", &format!("/api/v1/volumes/own-{node}/snapshots/one?dry_run"), None);
+        assert_eq!((status, effects(&plan)), (200, vec!["data", "deleted-volume"]), "{plan}");
+        assert!(!plan.to_string().contains("secret"), "{plan}");
+    }
+    for (name, mebibytes, is_accepted) in [("new", 4, true), ("own-a", 4, false), ("new", 100, false)] {
+        let body = json!({ "name": name, "size_bytes": mebibytes << 20 });
+        let (status, plan) = web.json("POST", "/api/v1/volumes?dry_run=true", Some(&body));
+        assert_eq!(status == 200, is_accepted, "{plan}");
+    }
+    pair.demo.interrupt();
 }
 
 #[test]

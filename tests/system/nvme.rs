@@ -61,7 +61,7 @@ fn a_volume_is_used_by_one_protocol_at_a_time_through_both_nodes() {
     wait_until("b takes over", || b.transfer((8, 2048), 1 << 20, None).is_ok_and(|read| read == data));
 
     pair.list("b", &["host", "set", "h", "--add", IQN]);
-    pair.list("b", &["volume", "set", "db", "--protocol", "iscsi"]);
+    pair.list("b", &["volume", "set", "db", "--protocol", "iscsi", "--accept-loss"]);
     let late = b.transfer((8, 1), 512, Some(vec![0xff; 512].into()));
     assert!(
         matches!(late, Err(LoadError::Status(Status::INVALID_NAMESPACE) | LoadError::Connection(_))),

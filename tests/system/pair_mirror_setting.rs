@@ -25,7 +25,8 @@ fn a_volume_and_its_clone_go_from_one_node_to_the_other_and_back() {
         assert!(String::from_utf8_lossy(&set("off").stderr).contains("gemel volume move"));
         cluster.move_volume("copy", to);
         load.wait_for_more();
-        cluster.administer("a", &["volume", "set", "data", "--mirror", "off"]);
+        // Each host has one session at a time, which may be on the other node.
+        cluster.administer("a", &["volume", "set", "data", "--mirror", "off", "--accept-loss"]);
         cluster.kill(other(to));
         load.wait_for_more();
         of_clone.check_all();

@@ -62,6 +62,8 @@ fn a_witness_without_its_log_has_no_vote_until_it_is_readmitted() {
     assert_eq!(pair.ask("a", &["cluster", "show"])["has_majority"], false);
     pair.restart("b");
     wait_until("there is quorum", || pair.ask("a", &["cluster", "show"])["has_majority"] == true);
+    assert!(pair.gemel("b", &["node", "replace", "w", "--dry-run"]).status.success());
+    assert!(pair.list("b", &["event", "list", "--kind", "member-replaced"]).is_empty());
     let replaced = pair.gemel("b", &["node", "replace", "w"]);
     assert!(replaced.status.success(), "{}", errors(&replaced));
     assert_eq!(pair.voters("b"), ["a", "b", "w"]);

@@ -132,7 +132,11 @@ fn hosts_log_in_at_either_node_by_secrets_that_the_witness_cannot_read() {
     site.cluster.spawn("b");
     site.cluster.wait_until("the key is the only problem", || {
         let alerts = site.cluster.try_ask("b", &["status"]).map(|status| status["attention"].clone());
-        alerts.is_some_and(|alerts| alerts[0]["about"] == "pair.tls_dir" && alerts[1].is_null())
+        alerts.is_some_and(|alerts| {
+            alerts[0]["kind"] == "chap-unreadable"
+                && alerts[1]["about"] == "pair.tls_dir"
+                && alerts[2].is_null()
+        })
     });
     site.cluster.wait_until("the event is logged", || {
         site.cluster.has_event("b", "chap-unreadable", "copy it from the other node")

@@ -16,6 +16,7 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::migration::{Migration, waits_for_migration};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord, Watermark};
 use gemel_message::Message;
 use gemel_mirror::verify::Verified;
@@ -85,6 +86,8 @@ pub(super) struct Shared<S: Restore + 'static> {
     pub(super) peer_stalls: PeerStalls,
     /// Whether this node and the peer are in maintenance mode.
     pub(super) in_maintenance: Cell<(bool, bool)>,
+    /// The volumes that do not fail back yet, because their home may be unable to read the source of their migration.
+    pub(super) migrating: RefCell<BTreeSet<VolumeId>>,
     /// Until this time, volumes are stopped cleanly and none is started.
     stopping_until: Cell<Instant>,
     /// The rate limit shared by all resyncs.
@@ -134,6 +137,7 @@ impl<S: LocalStore + 'static> Node<S> {
                 heartbeat_at: Cell::default(),
                 peer_stalls: PeerStalls::default(),
                 in_maintenance: Cell::default(),
+                migrating: RefCell::default(),
                 stopping_until: Cell::default(),
                 resync_pace: Rc::default(),
                 resyncs: Rc::default(),
@@ -157,6 +161,12 @@ impl<S: LocalStore + 'static> Node<S> {
         let is_in_maintenance =
             |own: &NodeName| state.nodes().any(|(name, node)| name == own && node.is_in_maintenance);
         self.shared.in_maintenance.set((is_in_maintenance(&services.own), is_in_maintenance(&services.peer)));
+        let is_any_migrating = state.migrations().values().any(Migration::is_active);
+        let migrating = state
+            .volumes()
+            .take_while(|_| is_any_migrating)
+            .filter(|own| waits_for_migration(state, own).is_some());
+        self.shared.migrating.replace(migrating.map(|record| record.id).collect());
         self.shared.resync_pace.limit(state.settings().resync_limit_bytes_per_second);
         let records = changed.iter().filter_map(|id| state.shared_volume(*id));
         let mirrored = records.filter(|record| record.redundancy == Redundancy::Mirrored);

@@ -246,7 +246,10 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
                 Some(message!("epoch-reason-maintenance", node = own))
             }
             (false, false)
-                if record.home.as_ref() == Some(peer) && on_both_for >= timeouts.home && is_peer_reliable =>
+                if record.home.as_ref() == Some(peer)
+                    && on_both_for >= timeouts.home
+                    && is_peer_reliable
+                    && !node.migrating.borrow().contains(&self.id) =>
             {
                 Some(message!("epoch-reason-failback", peer))
             }

@@ -245,12 +245,12 @@ mod tests {
 
     #[test]
     fn an_event_comes_with_what_is_safe_and_what_to_do() {
-        let stuck = [event(EventSeverity::Error, "pool-stuck", "")];
+        let lost = [event(EventSeverity::Error, "pool-map-lost", "")];
         let notices =
-            RecentEvents::default().look(Duration::ZERO, &stuck, Severity::Warning, None, "b", |_| false);
+            RecentEvents::default().look(Duration::ZERO, &lost, Severity::Warning, None, "b", |_| false);
         let Attention { action, safe, .. } = &notices[0].alert;
         assert!(action.contains("restart gemeld on node b"), "{action}");
-        assert!(safe.starts_with("all acknowledged writes"), "{safe}");
+        assert!(safe.starts_with("in a pair, all data"), "{safe}");
         assert!(NOTIFIED_WARNINGS.iter().all(|kind| !super::safe(kind).is_empty()));
         // A pool that has stopped cannot resync the other node.
         assert!(super::action("map-damaged", "b").contains("wait until"));

@@ -291,7 +291,9 @@ impl Calls {
             None => None,
         };
         request.extensions_mut().insert(tenant.scope.clone());
-        let answered = self.run_checked(actor, Some(&tenant.scope), request).await;
+        let answered =
+            intent::within_scope(tenant.scope.label(), self.run_checked(actor, Some(&tenant.scope), request))
+                .await;
         if let Some(claim) = claim {
             control.scopes.release(claim).await;
         }

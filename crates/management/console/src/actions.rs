@@ -130,7 +130,8 @@ impl Submission {
     }
 
     async fn run_one(&self, call: &Call) -> Result<Response, Refusal> {
-        let (request, accepts_loss) = (self.request(call).await?, self.fields.get(ACCEPT_LOSS) == "on");
+        let request = self.request(call).await?;
+        let accepts_loss = super::plan_page::accepts_loss(self, call, &request).await?;
         if let Some(name) = confirmation::missing(
             &self.console,
             (call.name, accepts_loss),

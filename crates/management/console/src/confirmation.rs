@@ -139,7 +139,7 @@ fn unconfirmed<'a>(
         "replace_disk" if has("force") => text("path"),
         "expand_pool" if has("force") => text("node"),
         "shutdown_node" => text("node"),
-        "shutdown_cluster" => cluster,
+        "shutdown_cluster" | "rotate_ca" => cluster,
         _ => return None,
     };
     (name.is_empty() || typed.trim() != name).then_some(name)

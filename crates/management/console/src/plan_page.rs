@@ -8,7 +8,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tonic::Request;
 
 use super::actions::{self, ACCEPT_LOSS, Refusal, Submission};
@@ -63,10 +63,37 @@ pub async fn failure(page: Page) -> Result<Response, Unavailable> {
     Ok(page.respond(Content { title: &title, actions, main, ..Content::default() }))
 }
 
+/// Whether a form has accepted the losses that its call would have now. They may have grown since its plan.
+pub async fn accepts_loss(
+    form: &Submission,
+    call: &Call,
+    request: &Map<String, Value>,
+) -> Result<bool, Refusal> {
+    let accepted = form.fields.get(ACCEPT_LOSS);
+    if accepted.is_empty() {
+        return Ok(false);
+    }
+    Ok(losses(&plan(form, call, request).await?).split_whitespace().all(|loss| accepted.contains(loss)))
+}
+
+async fn plan(form: &Submission, call: &Call, request: &Map<String, Value>) -> Result<Impact, Refusal> {
+    let planning = form.call(call.name, Value::Object(request.clone()));
+    plan_of(Intent::default().dry_run(planning).await)
+}
+
+/// One word for each loss of each volume.
+fn losses(plan: &Impact) -> String {
+    let losses = plan.consequences.iter().filter(|own| own.loss);
+    let words = losses.map(|own| {
+        let volumes = own.volumes.iter().map(String::as_str).chain([""]);
+        String::from_iter(volumes.map(|volume| format!("[{}/{}/{volume}] ", own.effect, own.host)))
+    });
+    words.collect()
+}
+
 async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, Refusal> {
     let request = form.request(call).await?;
-    let planning = form.call(call.name, Value::Object(request.clone()));
-    let plan = plan_of(Intent::default().dry_run(planning).await)?;
+    let plan = plan(form, call, &request).await?;
     let back = form.fields.get("back");
     let mut start = page.dialog(call.name, "console-plan", "console-start-plan").inline().returning(back);
     for (name, value) in form.fields.request().filter(|(name, _)| *name != ACCEPT_LOSS) {
@@ -81,7 +108,7 @@ async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, R
     }
     let stops = plan.verdict == Verdict::Stops.name();
     if stops {
-        start = start.hidden(ACCEPT_LOSS, "on");
+        start = start.hidden(ACCEPT_LOSS, losses(&plan));
     }
     if let Some(name) = confirmation::missing(&page.console, (call.name, stops), &request, "").await {
         start = start.danger(&name, if stops { "console-plan-stops" } else { "console-plan-destroys" });

@@ -151,6 +151,8 @@ kinds! {
     WindowInterrupted = ("window-interrupted", "snapshots", None),
     /// Policies want a volume at different remotes.
     PoliciesConflict = ("policies-conflict", "replication", None),
+    /// A replication that was set up or paused by hand does less than a policy wants.
+    PolicyOverridden = ("policy-overridden", "replication", None),
     /// The disks of one machine are not replicated as one group.
     MachineSplit = ("machine-split", "replication", None),
     /// Volumes have no snapshot schedule, retention window or replication.

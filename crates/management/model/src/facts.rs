@@ -28,6 +28,8 @@ pub struct Facts {
     pub sessions: Arc<[Session]>,
     /// The time.
     pub now_ms: u64,
+    /// Whether a node that is gone has handed its volumes over, so that the other needs no quorum to keep them.
+    pub(crate) has_handed_over: bool,
     pub(crate) lost_remotes: BTreeSet<RemoteName>,
     /// A volume that is to be served by another node than its record says.
     pub(crate) moved: Option<(VolumeId, NodeName)>,
@@ -53,6 +55,8 @@ pub struct PoolFacts {
     pub capacity_bytes: u64,
     /// The space that each volume takes with its snapshots, also if it is deleted.
     pub stored_bytes: BTreeMap<VolumeId, u64>,
+    /// What counts towards each volume's quota: its data with its snapshots, before compression.
+    pub counted_bytes: BTreeMap<VolumeId, u64>,
     /// The volumes that have recovery points.
     pub with_points: BTreeSet<VolumeId>,
     /// The parity disks of the capacity tier and of the fast tier.
@@ -80,8 +84,10 @@ pub struct DiskFacts {
 pub struct Session {
     /// The initiator.
     pub initiator: String,
-    /// The node that has the session. `None` for a floating address, which leads to any node.
-    pub node: Option<NodeName>,
+    /// The node that has the session.
+    pub node: NodeName,
+    /// Whether it came through a floating address, which moves if that node fails.
+    pub is_floating: bool,
     /// What it is logged in to.
     pub target: Target,
 }
@@ -108,6 +114,7 @@ impl Facts {
             now_ms,
             lost_remotes: BTreeSet::new(),
             moved: None,
+            has_handed_over: false,
         }
     }
 
@@ -145,6 +152,11 @@ impl PoolFacts {
                 .into_iter()
                 .chain(live)
                 .filter(|(_, bytes)| *bytes > 0)
+                .collect(),
+            counted_bytes: report
+                .volumes
+                .iter()
+                .map(|own| (own.id, own.used_bytes + own.snapshot_bytes))
                 .collect(),
             with_points: report
                 .volumes

@@ -10,6 +10,8 @@ use crate::facts::Facts;
 pub enum Failure {
     /// A node.
     Node(NodeName),
+    /// A node that is shut down in order.
+    Shutdown(NodeName),
     /// The witness.
     Witness,
     /// The link between the nodes.
@@ -74,6 +76,9 @@ impl Facts {
     pub(crate) fn fail(&mut self, failure: &Failure) {
         match failure {
             Failure::Node(node) => drop(self.nodes.remove(node)),
+            Failure::Shutdown(node) => {
+                self.has_handed_over = self.nodes.remove(node).is_some() && self.is_linked
+            }
             Failure::Witness => self.witness = None,
             Failure::Link => self.is_linked = false,
             Failure::Remote(remote) => drop(self.lost_remotes.insert(remote.clone())),

@@ -3,6 +3,7 @@
 use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::PolicyReplication;
+use gemel_cluster::state::replication::Replication;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_replication::Settings;
 
@@ -18,11 +19,6 @@ pub fn replication_wishes<'a>(
 /// of its volumes at that remote.
 #[must_use]
 pub fn strictest(state: &ControlState, chosen: &PolicyReplication, group: &[&VolumeRecord]) -> Settings {
-    let settings = |wish: &PolicyReplication| Settings {
-        every_seconds: wish.every_seconds,
-        objective_seconds: wish.objective_seconds,
-        is_paused: None,
-    };
     let wishes = group.iter().flat_map(|record| replication_wishes(state, record)).map(|(_, wish)| wish);
     wishes.filter(|wish| wish.remote == chosen.remote && *wish != chosen).fold(
         settings(chosen),
@@ -60,29 +56,54 @@ pub(crate) fn machines_of<'a>(
 }
 
 /// How a volume is protected.
-pub(crate) struct Level {
+pub(crate) struct Level<'a> {
     window_seconds: u32,
-    has_schedule: bool,
-    is_replicated: bool,
+    /// The snapshots that each schedule keeps, by its policy and its frequency.
+    schedules: Vec<((Option<&'a PolicyName>, Frequency), u32)>,
+    /// The interval of its replication.
+    every_seconds: Option<u64>,
 }
 
-impl Level {
-    pub(crate) fn of(state: &ControlState, record: &VolumeRecord, is_remote_up: bool) -> Self {
-        let source = state.replication(record.id).and_then(|own| own.source());
+type Frequency = (u64, u8, u8);
+
+impl<'a> Level<'a> {
+    pub(crate) fn of(state: &'a ControlState, record: &'a VolumeRecord, is_remote_up: bool) -> Self {
+        let own = record.snapshot_schedules.iter().map(|own| ((None, (own.every_seconds, 0, 0)), own.keep));
+        let of_policies = state.policies_of(record).flat_map(|(name, policy)| {
+            policy.rules.schedules.iter().map(move |own| ((Some(name), own.frequency()), own.interval.keep))
+        });
+        let is_running =
+            |own: &&Replication| is_remote_up && own.source().is_some_and(|source| !source.is_paused);
         Self {
             window_seconds: state.retention_of(record).map_or(0, |seconds| seconds.get()),
-            has_schedule: !record.snapshot_schedules.is_empty()
-                || state.policies_of(record).any(|(_, policy)| !policy.rules.schedules.is_empty()),
-            is_replicated: is_remote_up && source.is_some_and(|source| !source.is_paused),
+            schedules: own.chain(of_policies).collect(),
+            every_seconds: state
+                .replication(record.id)
+                .filter(is_running)
+                .map(|own| wanted_interval(state, record).unwrap_or(own.every_seconds)),
         }
     }
 
-    /// Whether it has a shorter window than `before`, has lost its schedules, and has lost its replication.
-    pub(crate) fn lacks(&self, before: &Self) -> [bool; 3] {
+    /// Whether it has a shorter window than `before`, no schedules, fewer snapshots of one, no replication, and a rarer one.
+    pub(crate) fn lacks(&self, before: &Self) -> [bool; 5] {
+        let keeps_fewer = |(schedule, keep): &(_, u32)| {
+            before.schedules.iter().any(|(own, old)| own == schedule && old > keep)
+        };
         [
             self.window_seconds < before.window_seconds,
-            before.has_schedule && !self.has_schedule,
-            before.is_replicated && !self.is_replicated,
+            self.schedules.is_empty() && !before.schedules.is_empty(),
+            self.schedules.iter().any(keeps_fewer),
+            self.every_seconds.is_none() && before.every_seconds.is_some(),
+            before.every_seconds.is_some() && self.every_seconds > before.every_seconds,
         ]
     }
+}
+
+/// The shortest interval at which a policy wants a volume replicated.
+pub(crate) fn wanted_interval(state: &ControlState, record: &VolumeRecord) -> Option<u64> {
+    replication_wishes(state, record).map(|(_, wish)| settings(wish).usable_schedule(None).0).min()
+}
+
+fn settings(wish: &PolicyReplication) -> Settings {
+    Settings { every_seconds: wish.every_seconds, objective_seconds: wish.objective_seconds, is_paused: None }
 }

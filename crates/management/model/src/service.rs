@@ -1,11 +1,12 @@
 //! Which node serves a volume, and which hosts reach it. docs/internals/protocol.md has the rules that this follows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_node::volume_access::volume_access;
+use gemel_node::volume_access::{VolumeAccess, volume_access};
 
 use crate::facts::{Facts, Session, Target};
 
@@ -25,7 +26,8 @@ impl Facts {
         let is_in_service =
             |node: &&NodeName| self.state.nodes().any(|(name, own)| name == *node && !own.is_in_maintenance);
         let moved = self.moved.as_ref().filter(|(id, _)| *id == record.id).map(|(_, node)| node);
-        let planned = moved.or(record.home.as_ref()).filter(|_| self.is_linked);
+        let home = record.home.as_ref().filter(|_| waits_for_migration(&self.state, record).is_none());
+        let planned = moved.or(home).filter(|_| self.is_linked);
         let candidates =
             || planned.into_iter().chain([&record.primary]).chain(&record.in_sync).filter(is_able);
         candidates().find(is_in_service).or_else(|| candidates().next()).filter(|_| record.recovery.is_none())
@@ -47,26 +49,32 @@ impl Facts {
         self.witness.is_some() && self.nodes.len() == 2
     }
 
-    /// Each initiator with each volume that it can use through one of its sessions.
-    pub(crate) fn paths(&self) -> BTreeSet<(&str, VolumeId)> {
+    /// Each initiator with each volume that it can use through one of its sessions, and whether it may write.
+    pub(crate) fn paths(&self) -> BTreeMap<(&str, VolumeId), bool> {
         let mut by_target = BTreeMap::<&Target, Vec<&Session>>::new();
         self.sessions.iter().for_each(|session| by_target.entry(&session.target).or_default().push(session));
-        let mut paths = BTreeSet::new();
+        let mut paths = BTreeMap::new();
         for (target, sessions) in by_target {
             for record in self.volumes_behind(target) {
                 let Some(server) = self.server(record) else { continue };
-                let allowed = volume_access(&self.state, record).allowed;
+                let VolumeAccess { allowed, write_access, .. } = volume_access(&self.state, record);
+                let may_write = |name: &str| {
+                    write_access
+                        .as_ref()
+                        .and_then(|rules| rules.get(name).or(rules.get("*")))
+                        .is_none_or(|may| *may)
+                };
                 let forwards = record.redundancy == Redundancy::Mirrored && self.is_linked;
                 let is_usable = |session: &&&Session| {
-                    session
-                        .node
-                        .as_ref()
-                        .is_none_or(|node| node == server || forwards && self.nodes.contains_key(node))
+                    let node = match self.nodes.contains_key(&session.node) {
+                        true => Some(&session.node),
+                        false => self.nodes.keys().find(|_| session.is_floating),
+                    };
+                    node.is_some_and(|node| node == server || forwards)
                         && allowed.iter().any(|name| name == "*" || *name == session.initiator)
                 };
-                paths.extend(
-                    sessions.iter().filter(is_usable).map(|session| (session.initiator.as_str(), record.id)),
-                );
+                let initiators = sessions.iter().filter(is_usable).map(|session| session.initiator.as_str());
+                paths.extend(initiators.map(|name| ((name, record.id), may_write(name))));
             }
         }
         paths
@@ -100,7 +108,9 @@ impl Facts {
     }
 
     fn has_majority(&self, node: &NodeName) -> bool {
-        self.witness.is_some() || self.is_linked && self.nodes.keys().any(|other| other != node)
+        self.witness.is_some()
+            || self.has_handed_over
+            || self.is_linked && self.nodes.keys().any(|other| other != node)
     }
 
     /// A clone reads through its origin.

@@ -39,7 +39,7 @@ impl Facts {
         let used_bytes: u64 = in_use.iter().map(|record| bytes(record)).sum();
         let promised_bytes =
             in_use.iter().map(|own| bytes(own).max(own.limits.reserved_bytes)).fold(0, u64::saturating_add);
-        let taken_bytes = promised_bytes.saturating_add(deleted.iter().map(|record| bytes(record)).sum());
+        let taken_bytes = used_bytes.saturating_add(deleted.iter().map(|record| bytes(record)).sum());
         let limit_bytes =
             pool.capacity_bytes.saturating_sub(shedding_floor(&self.state, pool.capacity_bytes));
         let is_short = matches!(
@@ -54,6 +54,19 @@ impl Facts {
             purged: purged.iter().map(|record| record.id).collect(),
             shed: in_use.iter().filter(has_points).map(|record| record.id).collect(),
         }
+    }
+
+    /// Whether a volume's quota costs it recovery points, and whether it is used up with none to give way.
+    pub(crate) fn at_quota(&self, record: &VolumeRecord) -> [bool; 2] {
+        let counted = self.pool(&record.primary).and_then(|pool| pool.counted_bytes.get(&record.id));
+        let has_reached = |percent: u64| {
+            let quota_bytes = record.limits.quota_bytes;
+            quota_bytes > 0 && counted.is_some_and(|bytes| *bytes >= quota_bytes / 100 * percent)
+        };
+        [
+            has_reached(SHEDDING_QUOTA_PERCENT) && self.has_points(record),
+            has_reached(100) && !self.has_points(record),
+        ]
     }
 
     /// Whether a volume has recovery points in a window. It is assumed while its primary has not reported.
@@ -134,6 +147,9 @@ fn choose(sizes: &[u64], needed_bytes: u64) -> Option<Vec<usize>> {
     chosen.sort_by_key(|index| std::cmp::Reverse(sizes[*index]));
     Some(chosen)
 }
+
+/// The quota usage at which a volume starts to drop recovery points.
+pub const SHEDDING_QUOTA_PERCENT: u64 = 95;
 
 #[cfg(test)]
 mod tests {

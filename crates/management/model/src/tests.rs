@@ -14,6 +14,7 @@ use gemel_rpc::management::{Health, PoolState};
 
 use crate::conditions::{NodeView, Observations, ScrubAge, of_site};
 use crate::facts::{DiskFacts, Facts, PoolFacts, Session, Target};
+use crate::failure::Failure;
 use crate::impact::{Change, Effect, Purpose, Verdict};
 use crate::protection::strictest;
 
@@ -123,14 +124,23 @@ fn a_host_loses_a_volume_with_its_last_usable_session() {
         &mut facts,
         Command::AllowInitiator { volume: "data".parse().unwrap(), initiator: "*".parse().unwrap() },
     );
-    let sessions = [("both", Some("a")), ("both", Some("b")), ("far", Some("b")), ("floating", None)];
+    let sessions = [("both", "a"), ("both", "b"), ("far", "b"), ("floating", "b")];
     let target = Target::Volume(VolumeId(1));
     facts.sessions = sessions
-        .map(|(name, at)| Session { initiator: name.into(), node: at.map(node), target: target.clone() })
+        .map(|(name, at)| Session {
+            initiator: name.into(),
+            node: node(at),
+            is_floating: name == "floating",
+            target: target.clone(),
+        })
         .into();
-    for change in [failing(&facts, "node:b"), failing(&facts, "link")] {
-        assert_eq!(texts(&facts, change)[..1], ["host far loses its last path to volume data"]);
-    }
+    let cut = |host| format!("host {host} loses its last path to volume data");
+    assert_eq!(texts(&facts, failing(&facts, "node:b"))[..1], [cut("far")]);
+    assert_eq!(texts(&facts, failing(&facts, "link"))[..2], [cut("far"), cut("floating")]);
+    facts.witness = None;
+    let stopped = effects(&facts, Change::Fail(vec![Failure::Shutdown(node("b"))]));
+    assert_eq!(stopped, [Effect::HostPath, Effect::Mirror], "an orderly stop needs no witness");
+    facts.witness = Some(node("w"));
     assert_eq!(effects(&facts, failing(&facts, "node:a")), [Effect::Mirror]);
 }
 
@@ -250,4 +260,34 @@ fn an_offline_pool_is_a_loss_of_service_only_without_another_node() {
     assert_eq!(health(&single, PoolState::Offline), Health::Down);
     assert_eq!(health(&pair, PoolState::Offline), Health::Degraded);
     assert_eq!(health(&pair, PoolState::Ok), Health::Ok);
+}
+
+#[test]
+fn a_quota_or_an_access_entry_that_takes_something_away_is_predicted() {
+    let mut facts = pair();
+    let record = facts.state.volumes().next().unwrap().clone();
+    let (volume, initiator) = (&record.name, "iqn.2026-01.org:kvm");
+    apply(
+        &mut facts,
+        Command::AllowInitiator { volume: volume.clone(), initiator: initiator.parse().unwrap() },
+    );
+    facts.sessions = [Session {
+        initiator: initiator.into(),
+        node: node("a"),
+        is_floating: false,
+        target: Target::Volume(record.id),
+    }]
+    .into();
+    facts.pool_mut(&node("a")).unwrap().counted_bytes.insert(record.id, 10 * GIB);
+    let effects = |command| {
+        Vec::from_iter(facts.impact(&Change::Commands(vec![command])).unwrap().iter().map(|own| own.effect()))
+    };
+    let quota = |gibibytes| {
+        let mut limits = record.limits;
+        limits.quota_bytes = gibibytes * GIB;
+        Command::SetVolumeLimits { volume: volume.clone(), limits }
+    };
+    assert_eq!([effects(quota(20)), effects(quota(9))], [vec![], vec![Effect::Space]]);
+    let read_only = Command::AllowReading { volume: volume.clone(), initiator: initiator.parse().unwrap() };
+    assert_eq!(effects(read_only), [Effect::HostPath]);
 }

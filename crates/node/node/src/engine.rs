@@ -228,6 +228,8 @@ pub enum Request {
     Migration(crate::internal_requests::MigrationRequest),
     /// Take the disks in these slots out of the pool, unless it is a dry run. Returns the remaining capacity in bytes.
     ShrinkPool(Vec<u8>, bool, Reply<u64>),
+    /// Refuse a change of the disks as [`Self::ChangeDisks`] would, but change nothing.
+    CheckDisks(DiskChange, Reply<()>),
     /// Free the replica of a volume that has become local to the other node.
     FreeReplica(VolumeId, Reply<()>),
     /// Makes a new version of a served volume durable, without changing its data.
@@ -257,7 +259,8 @@ impl Request {
             Self::ExpandPool(ExpandRequest { is_dry_run, .. }, ..) | Self::ShrinkPool(_, is_dry_run, _) => {
                 *is_dry_run
             }
-            Self::Sessions(_)
+            Self::CheckDisks(..)
+            | Self::Sessions(_)
             | Self::FreeSpace(_)
             | Self::Inventory(_)
             | Self::Report(_)

@@ -39,6 +39,7 @@ struct Stop {
 
 tokio::task_local! {
     static CURRENT: Option<(Intent, Option<Arc<Stop>>)>;
+    static SCOPE: String;
 }
 
 impl Intent {
@@ -73,6 +74,9 @@ impl Intent {
     pub(crate) fn attach<T>(self, request: &mut Request<T>) {
         let value = MetadataValue::from_static(if self.accepts_loss { "true" } else { "false" });
         request.metadata_mut().insert(ACCEPT_LOSS_KEY, value);
+        if let Ok(label) = SCOPE.try_with(|label| MetadataValue::from_bytes(label.as_bytes())) {
+            request.metadata_mut().insert_bin(SCOPE_KEY, label);
+        }
     }
 }
 
@@ -92,6 +96,16 @@ impl Stop {
 #[must_use]
 pub fn current() -> Option<Intent> {
     CURRENT.try_with(|current| Some(current.as_ref()?.0)).ok().flatten()
+}
+
+/// Runs `work` for a caller who may know only of the volumes with this label. The other node is told so.
+pub fn within_scope<F: Future>(label: String, work: F) -> impl Future<Output = F::Output> {
+    SCOPE.scope(label, work)
+}
+
+/// The label that came with a request from [`within_scope`].
+pub fn scope_of<T>(request: &Request<T>) -> Option<String> {
+    String::from_utf8(request.metadata().get_bin(SCOPE_KEY)?.to_bytes().ok()?.into()).ok()
 }
 
 /// Whether this task is a dry run.
@@ -180,3 +194,4 @@ fn stop() -> Option<Arc<Stop>> {
 }
 
 const ACCEPT_LOSS_KEY: &str = "gemel-accept-loss";
+const SCOPE_KEY: &str = "gemel-scope-bin";

@@ -9,7 +9,7 @@ use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf, Encoder};
 use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
-use tonic::{GrpcMethod, Request, Response, Status, client, server};
+use tonic::{Code, GrpcMethod, Request, Response, Status, client, server};
 
 use crate::intent;
 use crate::management::{Impact, PlanCallRequest};
@@ -55,7 +55,13 @@ where
         // An older release knows no such call, where it would ignore a flag.
         let request = request
             .map(|request| PlanCallRequest { call: name.to_owned(), request: request.into() }.to_bytes());
-        let plan = send(client, "/gemel.management.v1.Management/PlanCall", request).await?;
+        let plan = send(client, "/gemel.management.v1.Management/PlanCall", request).await;
+        let plan = plan.map_err(|status| match status.code() {
+            Code::Unimplemented => {
+                Status::failed_precondition("a node runs an older release, which has no dry run of this call")
+            }
+            _ => status,
+        })?;
         return intent::end_with(Impact::from_bytes(plan.get_ref())?).await;
     }
     let response = send(client, path, request).await?;

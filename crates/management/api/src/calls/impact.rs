@@ -33,7 +33,11 @@ impl Calls {
             *field |= intent::is_dry_run();
             *field
         });
-        let gate = self.gate(purpose, scope, is_own_dry_run);
+        let forwarded = intent::scope_of(&request).and_then(|label| {
+            let (key, value) = label.split_once('=')?;
+            Some(Scope { key: key.to_owned(), value: value.to_owned(), quota_bytes: None })
+        });
+        let gate = self.gate(purpose, scope.or(forwarded.as_ref()), is_own_dry_run);
         if intent::is_dry_run() {
             // Some dry runs are audited, because they connect to something.
             if let Some((actor, act)) =
@@ -49,7 +53,7 @@ impl Calls {
         }
         let mut answer = gate.around(run(request)).await?;
         match as_plan(&mut answer).filter(|_| is_own_dry_run) {
-            Some(own) => own.lines.extend(plan(gate.warnings(), false).lines),
+            Some(own) => own.lines.extend(plan(gate.plan_lines(), false).lines),
             None => warnings.extend(gate.warnings()),
         }
         gemel_rpc::warnings::attach(&mut answer, warnings);

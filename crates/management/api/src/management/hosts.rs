@@ -213,7 +213,7 @@ impl Call for messages::ClearReservationsRequest {
 impl Call for messages::AllowAccessRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/access/{initiator}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PURPOSE: Option<Purpose> = Some(Purpose { accepts: &[Effect::HostPath], ..Purpose::HARMLESS });
 
     fn audit(&self) -> Option<String> {
         let options = [flag(self.read_only, "read-only"), option("lun", &self.lun), forced(self.force)];

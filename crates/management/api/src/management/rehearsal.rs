@@ -64,6 +64,7 @@ impl Call for messages::EndRehearsalRequest {
                 return Err(failed_precondition(message!("rehearsal-in-use", volume)));
             }
         }
+        core.announce_destruction(&names_of(&core.state(), &label, |_| true));
         let commands = withdrawal(&core.state(), &BTreeSet::from([label.as_str()]));
         if !commands.is_empty() {
             service.control.remotes.apply_replication_batch(commands).await.map_err(status)?;

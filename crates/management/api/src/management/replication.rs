@@ -29,6 +29,9 @@ impl Call for messages::CreateRemoteTokenRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let create = async {
             service.control.core.check_format(REPLICATION_FORMAT)?;
+            if !request.get_ref().addresses.is_empty() {
+                checked_addresses(&request.get_ref().addresses, u16::MAX)?;
+            }
             let listening = service.replication.listen().await?;
             let port = listening
                 .first()

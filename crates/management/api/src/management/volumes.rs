@@ -165,8 +165,7 @@ fn retires(labels: &std::collections::BTreeMap<String, String>) -> bool {
 impl Call for messages::SetVolumeRequest {
     const ROUTES: &[Route] = &[patch("/volumes/{name}"), put("/volumes/{name}").named("put_volume")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> =
-        Some(Purpose { intends: Purpose::SETS_PROTECTION.intends, ..Purpose::ASSIGNS });
+    const PURPOSE: Option<Purpose> = Some(Purpose { intends: &[Effect::Protection], ..Purpose::ASSIGNS });
 
     fn role(&self, _: &Actor) -> Role {
         if self.retention_seconds.is_some() || retires(&self.labels) {

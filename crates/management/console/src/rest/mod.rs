@@ -77,6 +77,9 @@ pub async fn answer(
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
     let answered = async {
         let mut body = object(&body).map_err(invalid)?;
+        if has_own_dry_run(route) && take_switch(DRY_RUN, &mut fields, &mut body).map_err(invalid)? {
+            body.insert(DRY_RUN.to_owned(), true.into());
+        }
         let options = call_options(route)
             .into_iter()
             .map(|name| Ok((name, take_switch(name, &mut fields, &mut body)?)));
@@ -126,10 +129,15 @@ async fn call(
 
 /// The switches that a route has beside the fields of its request. A call with a `dry_run` field answers with a plan of its own.
 fn call_options(route: &Route) -> Vec<&'static str> {
-    let is_field =
-        |name: &&str| route.request().is_some_and(|own| own.fields.iter().any(|field| field.name == *name));
     let is_change = route.method != "GET" && intent::changes(route.call);
-    [DRY_RUN, ACCEPT_LOSS].into_iter().filter(|name| is_change && !is_field(name)).collect()
+    [DRY_RUN, ACCEPT_LOSS]
+        .into_iter()
+        .filter(|name| is_change && !(*name == DRY_RUN && has_own_dry_run(route)))
+        .collect()
+}
+
+fn has_own_dry_run(route: &Route) -> bool {
+    route.request().is_some_and(|own| own.fields.iter().any(|field| field.name == DRY_RUN))
 }
 
 /// Removes a switch from the query and the body. It is set if either sets it.

@@ -100,6 +100,16 @@ impl Core {
         Ok(changed(&self.apply(vec![command]).await?))
     }
 
+    /// The same for a command that removes something. A dry run goes on if that is not there, to be refused like the call.
+    pub(super) async fn remove(&self, command: Command) -> Result<bool, Refusal> {
+        Ok(!self.foresees_no_change(&command) && self.change(command).await?)
+    }
+
+    pub(super) fn foresees_no_change(&self, command: &Command) -> bool {
+        gemel_rpc::intent::is_dry_run()
+            && applied(&self.state(), vec![command.clone()]).is_ok_and(|(_, outcomes)| !changed(&outcomes))
+    }
+
     /// Applies all of `commands` or none, if the cluster's format can. Returns whether anything has changed.
     pub(super) async fn apply_together(&self, commands: Vec<Command>) -> Result<bool, Refusal> {
         let is_batch = commands.len() > 1 && self.check_format(SITE_FORMAT).is_ok();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Refusal;
 use super::core::Core;
+use super::gate::aside;
 use super::secrets::Secrets;
 use crate::disk_errors::DiskErrors;
 use crate::opaque::Opaque;
@@ -105,7 +106,8 @@ impl DataPlane {
             let secrets = self.secrets.clone();
             Arc::new(move |state: &ControlState| secrets.chap_rules(state)) as ChapSource
         });
-        let followed = self.engine.start(|reply| Request::CatchUp(state, source, reply)).await?;
+        // The data plane follows the state anyway, so no dry run ends here.
+        let followed = aside(self.engine.start(|reply| Request::CatchUp(state, source, reply))).await?;
         *sent() = Some(chap);
         Ok(followed.await.map_err(|_| EngineError::Ended)??)
     }

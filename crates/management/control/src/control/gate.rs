@@ -12,11 +12,14 @@ use tokio::sync::OnceCell;
 use super::core::Core;
 use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
+use gemel_base::units::VolumeId;
+use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::scope::Scope;
 use gemel_message::{Message, message};
 use gemel_model::facts::Facts;
 use gemel_model::impact::{Change, Consequence, Purpose, Verdict};
+use gemel_node::volume_names::list;
 use gemel_rpc::intent;
 use gemel_rpc::management::Impact;
 use gemel_rpc::text::plan;
@@ -34,6 +37,7 @@ pub struct Gate {
     facts: OnceCell<Facts>,
     has_asked: AtomicBool,
     consequences: Mutex<Vec<Consequence>>,
+    notes: Mutex<Vec<Message>>,
 }
 
 tokio::task_local! {
@@ -49,8 +53,8 @@ impl Gate {
         is_own_dry_run: bool,
         source: FactSource,
     ) -> Arc<Self> {
-        let (facts, has_asked, consequences) = Default::default();
-        Arc::new(Self { purpose, scope, is_own_dry_run, source, facts, has_asked, consequences })
+        let (facts, has_asked, consequences, notes) = Default::default();
+        Arc::new(Self { purpose, scope, is_own_dry_run, source, facts, has_asked, consequences, notes })
     }
 
     /// Runs the call.
@@ -63,6 +67,12 @@ impl Gate {
         self.messages(&self.consequences.lock(), Verdict::Warns)
     }
 
+    /// The same for a plan that the call makes itself, and whether the call would stop.
+    pub fn plan_lines(&self) -> Vec<Message> {
+        let stops = !accepts_loss() && !self.messages(&self.consequences.lock(), Verdict::Stops).is_empty();
+        self.warnings().into_iter().chain(stops.then(|| message!("change-would-stop"))).collect()
+    }
+
     /// The plan of a dry run.
     pub fn impact(&self) -> Impact {
         let consequences = self.consequences.lock();
@@ -71,7 +81,11 @@ impl Gate {
         let worst = consequences.iter().map(verdict).max().unwrap_or(Verdict::GoesAhead);
         Impact {
             act: String::new(),
-            lines: plan(self.facts.get().into_iter().flat_map(silent_nodes), false).lines,
+            lines: plan(
+                self.notes.lock().iter().cloned().chain(self.facts.get().into_iter().flat_map(silent_nodes)),
+                false,
+            )
+            .lines,
             consequences: consequences.iter().map(encode).collect(),
             verdict: if accepts_loss() { worst.min(Verdict::Warns) } else { worst }.name().to_owned(),
         }
@@ -113,12 +127,36 @@ impl Core {
         Ok(())
     }
 
-    /// The same for the first commands of a call. Later ones complete or undo what was approved.
-    pub(super) async fn approve_first(&self, commands: &[Command]) -> Result<(), Refusal> {
+    /// Tells the plan of a dry run about data that the call is meant to discard.
+    pub(crate) fn announce_discard(&self, volume: VolumeId, what: Message) {
+        if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten().filter(|_| intent::is_dry_run()) {
+            let records = self.state().shared_volume(volume).into_iter().cloned().collect();
+            gate.consequences.lock().push(Consequence::discarding(records, what));
+        }
+    }
+
+    /// The same for volumes that a later step of the call destroys.
+    pub fn announce_destruction(&self, names: &[String]) {
+        let state = self.state();
+        for record in names.iter().filter_map(|name| state.volume(&name.parse().ok()?)) {
+            self.announce_discard(
+                record.id,
+                message!("impact-destroyed", volumes = list(&[record.name.to_string()])),
+            );
+        }
+    }
+
+    /// Approves the first commands of a call. Later ones complete or undo what was approved.
+    pub(crate) async fn approve_first(&self, commands: &[Command]) -> Result<(), Refusal> {
         let is_first = |gate: &Option<Arc<Gate>>| {
             gate.as_ref().is_some_and(|own| !own.has_asked.load(Ordering::Relaxed))
         };
         if CURRENT.try_with(is_first).unwrap_or(false) {
+            if intent::is_dry_run()
+                && self.quorum().is_some_and(|quorum| !quorum.status().view.has_majority())
+            {
+                return Err(ProposalError::NotProposed.into());
+            }
             self.approve(Change::Commands(commands.to_vec())).await?;
         }
         intent::before_change().await;
@@ -130,7 +168,7 @@ impl Core {
         if gate.purpose.intends_all() && !is_dry_run {
             return Ok(());
         }
-        let mut facts = match change.needs_reports() {
+        let mut facts = match change.needs_reports(&self.state()) {
             true => gate.facts.get_or_init(|| aside((gate.source)())).await.clone(),
             false => Facts::new(self.state(), now_ms()),
         };
@@ -150,8 +188,15 @@ impl Core {
     }
 }
 
+/// Adds a line to the plan of a dry run, unless it is empty.
+pub(crate) fn note(line: Message) {
+    if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten().filter(|_| !line.is_empty()) {
+        gate.notes.lock().push(line);
+    }
+}
+
 /// Runs housekeeping that the node would do without the call. It is not judged, and no dry run ends in it.
-pub(super) fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub(crate) fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
     intent::aside(CURRENT.scope(None, work))
 }
 

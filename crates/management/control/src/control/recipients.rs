@@ -48,7 +48,7 @@ impl Recipients {
         let name: AlertName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         let command = Command::RemoveAlert { name: name.clone() };
-        if !self.core.change(command).await? {
+        if !self.core.remove(command).await? {
             return Err(Refusal::NotFound(message!("alert-recipient-not-found", name)));
         }
         self.core.events.log_info("alert-removed", message!("alert-recipient-removed", name), &[]);

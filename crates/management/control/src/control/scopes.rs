@@ -15,6 +15,7 @@ use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::scope::{Claim, Scope, ScopeCommand, Usage};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
+use gemel_rpc::intent;
 use gemel_rpc::management as messages;
 
 /// The space of the other node's local volumes.
@@ -58,7 +59,12 @@ impl Scopes {
         let snapshot_bytes = self.extra_bytes(scope, origin.map(|id| (id, size_bytes)), peer.await).await?;
         let id = getrandom::u64().map_err(random_failed)?;
         let claim = Claim { scope: scope.clone(), volume, size_bytes, unix_ms: now_ms() };
-        self.core.change(Command::Scopes(ScopeCommand::Claim { id, claim, snapshot_bytes })).await?;
+        let command = Command::Scopes(ScopeCommand::Claim { id, claim, snapshot_bytes });
+        if intent::is_dry_run() {
+            self.core.check(command)?;
+            return Ok(None);
+        }
+        self.core.change(command).await?;
         Ok(Some(id))
     }
 

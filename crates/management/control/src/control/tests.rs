@@ -61,13 +61,10 @@ fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
     let disk = DiskReport { id: "1".to_owned(), state: DiskState::Failed, ..DiskReport::default() };
     let answer = answer_once(&mut requests, disk);
     let (status, ()) = runtime.block_on(async { tokio::join!(control.monitor.status(), answer) });
-    assert_eq!(kinds(&status.unwrap()), [Kind::DiskOutOfService.name(), Kind::NoRecipient.name()]);
+    assert_eq!(kinds(&status.unwrap()), [Kind::DiskOutOfService.name()]);
     let status = runtime.block_on(control.monitor.status()).unwrap();
     // The pool's alert stays active.
-    assert_eq!(
-        kinds(&status),
-        [Kind::DataServiceSilent.name(), Kind::DiskOutOfService.name(), Kind::NoRecipient.name()]
-    );
+    assert_eq!(kinds(&status), [Kind::DataServiceSilent.name(), Kind::DiskOutOfService.name()]);
     assert_eq!((status.health(), status.pools.len()), (Health::Degraded, 0));
 
     // A data plane that has exited is an error, except during shutdown.
@@ -75,7 +72,7 @@ fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
     assert!(runtime.block_on(control.monitor.status()).is_err());
     control.data_plane.begin_stop();
     let status = runtime.block_on(control.monitor.status()).unwrap();
-    assert_eq!(kinds(&status), [Kind::DiskOutOfService.name(), Kind::NoRecipient.name()]);
+    assert_eq!(kinds(&status), [Kind::DiskOutOfService.name()]);
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl Users {
     pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
-        if !self.core.change(Command::RemoveUser { name: name.clone() }).await? {
+        if !self.core.remove(Command::RemoveUser { name: name.clone() }).await? {
             return Err(Rejection::NoSuchUser(name).into());
         }
         self.core.events.log_info("user-removed", message!("user-removed", user = name), &[]);
@@ -257,7 +257,7 @@ impl Users {
         self.count_token_change(&user, asking)?;
         let _change_lock = self.core.change_lock().await;
         let command = Command::RemoveToken { user: user.clone(), name: name.clone() };
-        if !self.core.change(command).await? {
+        if !self.core.remove(command).await? {
             return Err(Refusal::NotFound(message!("api-token-not-found", user, name)));
         }
         self.core.events.log_info("token-removed", message!("api-token-removed", name, user), &[]);

@@ -12,7 +12,7 @@ use gemel_rpc::time::show_seconds;
 use super::MAX_HOST_ALERTS;
 use super::troubles::shown_name;
 use crate::attention::Kind;
-use crate::protection::{machines_of, replication_wishes};
+use crate::protection::{machines_of, replication_wishes, wanted_interval};
 
 /// The cluster's alerts.
 #[must_use]
@@ -40,7 +40,7 @@ pub fn notices_of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
         Kind::Unprotected.item(Severity::Info, "", message, message!("action-protect"))
     });
     let token = token_alert(state, now_ms).filter(|alert| alert.severity() == Severity::Info);
-    [no_recipient, unprotected, token].into_iter().flatten().collect()
+    [no_recipient, unprotected, overridden_policies(state), token].into_iter().flatten().collect()
 }
 
 /// A volume that an NVMe host has in two subsystems. It was forced, undeleted, or mapped by an earlier release.
@@ -54,6 +54,19 @@ fn duplicate_namespaces(state: &ControlState) -> Vec<Attention> {
         Some(Kind::DuplicateNamespace.item(Severity::Warning, volume.as_str(), message, action))
     });
     alerts.take(MAX_HOST_ALERTS).collect()
+}
+
+fn overridden_policies(state: &ControlState) -> Option<Attention> {
+    let overridden = state.replications().filter(|(record, own)| {
+        let is_elsewhere = replication_wishes(state, record).all(|(_, wish)| wish.remote != own.remote);
+        own.source().zip(wanted_interval(state, record)).is_some_and(|(source, seconds)| {
+            !record.is_retired() && (source.is_paused || is_elsewhere || own.every_seconds > seconds)
+        })
+    });
+    let names = names(overridden.map(|(record, _)| record));
+    let message = message!("status-policy-overridden", volumes = list(&names));
+    let action = message!("action-follow-policy", volume = names.first()?);
+    Some(Kind::PolicyOverridden.item(Severity::Info, "", message, action))
 }
 
 /// A volume is sent to one remote only, so a policy that names another is not carried out.
@@ -85,14 +98,23 @@ fn policy_conflicts(state: &ControlState) -> Vec<Attention> {
 }
 
 fn split_machines(state: &ControlState) -> Option<Attention> {
+    state.replications().next()?;
     let mut machines = BTreeMap::<_, Vec<_>>::new();
-    for (record, replication) in
-        state.replications().filter(|(record, own)| own.source().is_some() && !record.is_retired())
-    {
-        machines_of(state, record)
-            .for_each(|machine| machines.entry(machine).or_default().push((record, replication)));
+    for record in state.live_volumes().filter(|record| !record.is_retired() && !record.is_snapshot_export) {
+        let replication = state.replication(record.id);
+        // A policy is about to replicate a new disk.
+        let is_left_out = || !record.is_scratch() && replication_wishes(state, record).next().is_none();
+        if replication.map_or_else(is_left_out, |own| own.source().is_some()) {
+            machines_of(state, record)
+                .for_each(|machine| machines.entry(machine).or_default().push((record, replication)));
+        }
     }
-    machines.retain(|_, disks| disks[1..].iter().any(|(_, own)| !own.is_in_group_with(disks[0].1)));
+    machines.retain(|_, disks| {
+        disks[1..].iter().any(|(_, own)| match (own, disks[0].1) {
+            (Some(own), Some(first)) => !own.is_in_group_with(first),
+            (own, first) => own.is_some() != first.is_some(),
+        })
+    });
     let (machine, disks) = machines.first_key_value()?;
     let (label, volumes) =
         (format!("{}={}", machine.key, machine.value), list(&names(disks.iter().map(|(own, _)| *own))));

@@ -22,7 +22,7 @@ struct Comparison<'a> {
 
 pub(super) fn compare(before: &Facts, after: &Facts, change: &Change) -> Vec<Consequence> {
     let mut comparison = Comparison { before, after, found: BTreeMap::new() };
-    if change.needs_reports() {
+    if change.needs_reports(&before.state) {
         before.state.volumes().for_each(|record| comparison.volume(record));
         comparison.hosts();
         comparison.pools();
@@ -62,7 +62,7 @@ impl Comparison<'_> {
             (false, Some(new)) if new.is_deleted() => return self.add(Case::Deleted, [old.id]),
             (false, Some(new)) => new,
         };
-        let [shorter_window, no_schedule, no_replication] =
+        let [shorter_window, no_schedule, keeps_fewer, no_replication, is_rarer] =
             after.protection(new).lacks(&before.protection(old));
         let has_shorter_past = after.state.window_in_effect(new) < before.state.window_in_effect(old);
         let stops = before.server(old).is_some() && after.server(new).is_none();
@@ -71,26 +71,33 @@ impl Comparison<'_> {
         if let Some(node) = furthest_copy(&before.state, old).filter(is_dropped) {
             self.add(Case::FurthestCopy(node.clone()), [old.id]);
         }
+        let ([was_shedding, was_full], [is_shedding, is_full]) = (before.at_quota(old), after.at_quota(new));
         let cases = [
             (new.size_bytes < old.size_bytes, Case::Truncated),
             (has_shorter_past && before.has_points(old), Case::PointsExpire),
+            (is_shedding && !was_shedding, Case::PointsOverQuota),
+            (is_full && !was_full, Case::OverQuota),
             (stops, why_stopped),
             (!stops && before.is_mirrored(old) && !after.is_mirrored(new), Case::OneCopy),
             (shorter_window, Case::ShorterWindow),
             (no_schedule, Case::NoSchedule),
+            (keeps_fewer, Case::FewerSnapshots),
             (no_replication, Case::NoReplication),
+            (is_rarer, Case::RarerReplication),
         ];
         cases.into_iter().filter(|(applies, _)| *applies).for_each(|(_, case)| self.add(case, [old.id]));
     }
 
     fn hosts(&mut self) {
         let (state, before, after) = (&self.before.state, self.before.paths(), self.after.paths());
-        for (initiator, volume) in before.difference(&after) {
+        for ((initiator, volume), could_write) in &before {
+            let case = match after.get(&(*initiator, *volume)) {
+                None => Case::HostCut,
+                Some(false) if *could_write => Case::HostReadOnly,
+                Some(_) => continue,
+            };
             let host = initiator.parse().ok().and_then(|name| state.host_of(&name));
-            self.add(
-                Case::HostCut(host.map_or_else(|| (*initiator).to_owned(), ToString::to_string)),
-                [*volume],
-            );
+            self.add(case(host.map_or_else(|| (*initiator).to_owned(), ToString::to_string)), [*volume]);
         }
     }
 
@@ -136,7 +143,7 @@ impl Comparison<'_> {
 }
 
 impl Facts {
-    fn protection(&self, record: &VolumeRecord) -> Level {
+    fn protection<'a>(&'a self, record: &'a VolumeRecord) -> Level<'a> {
         let is_lost =
             self.state.replication(record.id).is_some_and(|own| self.lost_remotes.contains(&own.remote));
         Level::of(&self.state, record, !is_lost)

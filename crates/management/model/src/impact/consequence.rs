@@ -100,11 +100,15 @@ pub(super) enum Case {
     Purged,
     PurgedForSpace(NodeName),
     PointsExpire,
+    FewerSnapshots,
     PointsShed(NodeName),
+    PointsOverQuota,
     Offline,
     WithoutSource(NodeName),
     /// With the host's name.
     HostCut(String),
+    HostReadOnly(String),
+    OverQuota,
     /// With the bytes that the pool lacks.
     Overfull(NodeName, u64),
     OneCopy,
@@ -115,13 +119,16 @@ pub(super) enum Case {
     ShorterWindow,
     NoSchedule,
     NoReplication,
+    RarerReplication,
     /// With the remote.
     RemoteLacks(String),
     NoRemoteCopy,
 }
 
 impl Consequence {
-    pub(super) fn discarding(volumes: Vec<Arc<VolumeRecord>>, detail: Message) -> Self {
+    /// Data of these volumes is discarded, as `detail` says. The facts do not list snapshots or writes.
+    #[must_use]
+    pub fn discarding(volumes: Vec<Arc<VolumeRecord>>, detail: Message) -> Self {
         Self { case: Case::Discarded, volumes, detail }
     }
 
@@ -133,14 +140,18 @@ impl Consequence {
                 Effect::Data
             }
             Case::Purged | Case::PurgedForSpace(_) => Effect::DeletedVolume,
-            Case::PointsExpire | Case::PointsShed(_) => Effect::RecoveryPoints,
+            Case::PointsExpire | Case::FewerSnapshots | Case::PointsShed(_) | Case::PointsOverQuota => {
+                Effect::RecoveryPoints
+            }
             Case::Offline | Case::WithoutSource(_) => Effect::Service,
-            Case::HostCut(_) => Effect::HostPath,
-            Case::Overfull(..) => Effect::Space,
+            Case::HostCut(_) | Case::HostReadOnly(_) => Effect::HostPath,
+            Case::Overfull(..) | Case::OverQuota => Effect::Space,
             Case::OneCopy => Effect::Mirror,
             Case::PoolOffline(_) | Case::LessParity(..) => Effect::Parity,
             Case::NoFailover => Effect::Failover,
-            Case::ShorterWindow | Case::NoSchedule | Case::NoReplication => Effect::Protection,
+            Case::ShorterWindow | Case::NoSchedule | Case::NoReplication | Case::RarerReplication => {
+                Effect::Protection
+            }
             Case::RemoteLacks(_) | Case::NoRemoteCopy => Effect::ThirdSite,
         }
     }
@@ -166,6 +177,9 @@ impl Consequence {
             Case::Offline => message!("impact-offline", volumes),
             Case::WithoutSource(node) => message!("impact-without-source", volumes, node),
             Case::HostCut(host) => message!("impact-host-cut", host, volumes),
+            Case::HostReadOnly(host) => message!("impact-host-read-only", host, volumes),
+            Case::PointsOverQuota => message!("impact-points-over-quota", volumes),
+            Case::OverQuota => message!("impact-over-quota", volumes),
             Case::Overfull(node, bytes) => message!("impact-overfull", node, size = show_size(*bytes)),
             Case::OneCopy => message!("impact-one-copy", volumes),
             Case::PoolOffline(node) => message!("impact-pool-offline", node),
@@ -173,6 +187,8 @@ impl Consequence {
             Case::LessParity(node, _) => message!("impact-single-parity", node),
             Case::NoFailover => message!("impact-no-failover"),
             Case::ShorterWindow => message!("impact-shorter-window", volumes),
+            Case::FewerSnapshots => message!("impact-fewer-snapshots", volumes),
+            Case::RarerReplication => message!("impact-rarer-replication", volumes),
             Case::NoSchedule => message!("impact-no-schedule", volumes),
             Case::NoReplication => message!("impact-no-replication", volumes),
             Case::RemoteLacks(remote) => message!("impact-remote-lacks", volumes, remote, age = self.detail),
@@ -185,7 +201,9 @@ impl Consequence {
     pub fn encode(&self, scope: Option<&Scope>, is_intended: bool) -> messages::Consequence {
         let ((message, message_text), volumes) = (encode(&self.message(scope)), self.names(scope));
         let host = match &self.case {
-            Case::HostCut(host) if volumes.len() == self.volumes.len() => host.clone(),
+            Case::HostCut(host) | Case::HostReadOnly(host) if volumes.len() == self.volumes.len() => {
+                host.clone()
+            }
             _ => String::new(),
         };
         let effect = self.effect();

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::{Command, Rejection};
-use gemel_message::Message;
+use gemel_cluster::state::{Command, ControlState, Rejection};
 
 pub use self::consequence::{Consequence, Effect};
 use crate::facts::Facts;
@@ -28,35 +27,35 @@ pub enum Change {
     Fail(Vec<Failure>),
     /// A node's pool shrinks to this capacity in bytes.
     Shrink(NodeName, u64),
-    /// Data of a volume is discarded, as the message says. The facts do not list snapshots or writes.
-    Discard(VolumeId, Message),
 }
 
 impl Change {
     /// Whether its consequences may depend on more than the control state. Asking both nodes would slow the commonest calls.
     #[must_use]
-    pub fn needs_reports(&self) -> bool {
+    pub fn needs_reports(&self, state: &ControlState) -> bool {
         match self {
-            Self::Commands(commands) => commands.iter().any(needs_reports),
-            Self::Discard(..) => false,
+            Self::Commands(commands) => commands.iter().any(|command| needs_reports(state, command)),
             Self::Move(..) | Self::Fail(_) | Self::Shrink(..) => true,
         }
     }
 }
 
-fn needs_reports(command: &Command) -> bool {
+fn needs_reports(state: &ControlState, command: &Command) -> bool {
+    let is_in_use = |volume| state.volume(volume).is_some_and(|record| !record.access.is_empty());
     match command {
-        Command::Batch(commands) => commands.iter().any(needs_reports),
-        Command::SetVolumeLimits { limits, .. } => limits.reserved_bytes > 0,
+        Command::Batch(commands) => commands.iter().any(|command| needs_reports(state, command)),
+        Command::SetVolumeLimits { limits, .. } => limits.reserved_bytes > 0 || limits.quota_bytes > 0,
+        // An entry of an access list may replace or override another.
+        Command::AllowInitiator { volume, .. }
+        | Command::AllowReading { volume, .. }
+        | Command::Hosts(HostCommand::Map { volume, .. }) => is_in_use(volume),
         Command::CreateVolume { .. }
         | Command::CloneVolume { .. }
         | Command::DescribeVolume { .. }
         | Command::RenameVolume { .. }
         | Command::ResizeVolume { .. }
-        | Command::AllowInitiator { .. }
-        | Command::AllowReading { .. }
         | Command::Hosts(HostCommand::CheckExclusive { .. } | HostCommand::CheckReleased { .. })
-        | Command::Hosts(HostCommand::Map { .. } | HostCommand::SetFormatting { .. }) => false,
+        | Command::Hosts(HostCommand::SetFormatting { .. }) => false,
         _ => true,
     }
 }
@@ -79,10 +78,6 @@ impl Facts {
             Change::Fail(failures) => failures.iter().for_each(|failure| after.fail(failure)),
             Change::Shrink(node, bytes) => {
                 after.pool_mut(node).into_iter().for_each(|pool| pool.capacity_bytes = *bytes)
-            }
-            Change::Discard(volume, what) => {
-                let records = self.state.volume_by_id(*volume).into_iter().cloned().map(Arc::new).collect();
-                return Ok(vec![Consequence::discarding(records, what.clone())]);
             }
         }
         Ok(comparison::compare(self, &after, change))

@@ -53,6 +53,80 @@ impl DiskPool {
         }
     }
 
+    /// The checks of [`Self::do_change`] that need no change.
+    pub(super) async fn check_change(&self, change: &DiskChange) -> Result<(), PoolError> {
+        let array = self.store.array();
+        match change {
+            DiskChange::Fail { disk, force: false }
+                if array.needed_disks().contains(self.find(disk)?.slot) =>
+            {
+                Err(message!("disk-fail-without-redundancy", disk).into())
+            }
+            DiskChange::Replace { disk, path, force } if !path.as_os_str().is_empty() => {
+                let slot = disk.as_deref().map(|disk| self.find(disk)).transpose()?.map(|status| status.slot);
+                slot.filter(|slot| array.live().contains(*slot))
+                    .map_or(Ok(()), |slot| self.check_replaceable(slot))?;
+                let (slot, spares) = (slot.or(self.empty_slots().first().copied()), array.spares());
+                let is_spare =
+                    blocking::find_same(spares.into_iter().map(|spare| spare.path), path).await.is_some();
+                let is_former = !is_spare
+                    && self.check_offered(path, slot.map(|slot| array.tier_of_slot(slot)), *force).await?;
+                if slot.is_some() || is_former { Ok(()) } else { Err(no_slot()) }
+            }
+            DiskChange::AddSpare(path) => self.check_offered(path, None, false).await.map(drop),
+            DiskChange::RemoveSpare(path) => self.check_spare(path),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a disk that could not join this tier, or the one that it suits. Returns whether it has been in this pool.
+    async fn check_offered(&self, path: &Path, tier: Option<Tier>, force: bool) -> Result<bool, PoolError> {
+        let array = self.store.array();
+        let left = array.status().into_iter().filter(|disk| !array.live().contains(disk.slot));
+        let held =
+            left.filter_map(|disk| disk.path).chain(array.former_disks().into_iter().map(|(_, path)| path));
+        if blocking::find_same(held, path).await.is_some() {
+            return Ok(true);
+        }
+        let (disk, own, _) = self.examine(path, force).await?;
+        let tier = match tier {
+            Some(tier) => tier,
+            None => tier_for_spare(&self.store, &disk).await,
+        };
+        array.refuse_unfit_for(tier, &disk, true).await.map_err(|error| with_hint(&error, false))?;
+        Ok(own.is_some())
+    }
+
+    fn check_replaceable(&self, slot: Slot) -> Result<(), PoolError> {
+        let array = self.store.array();
+        if let Some(other) = array.successor_status().filter(|_| array.is_replacing()) {
+            return Err(message!("disk-replacement-in-progress", slot = other.slot.0).into());
+        }
+        if !array.can_be_replaced(slot) {
+            return Err(message!("disk-cannot-be-replaced-now", slot = slot.0).into());
+        }
+        Ok(())
+    }
+
+    fn check_spare(&self, path: &Path) -> Result<(), PoolError> {
+        let array = self.store.array();
+        let is_kept = array.spares().iter().any(|spare| Path::new(&spare.path) == path);
+        let mut members =
+            array.status().into_iter().chain(array.successor_status()).filter_map(|disk| disk.path);
+        if !is_kept && members.any(|member| Path::new(&member) == path) {
+            return Err(message!("disk-is-not-a-spare", path = path.display()).into());
+        }
+        match is_kept || self.registry.pages().spares.iter().any(|spare| spare == path) {
+            true => Ok(()),
+            false => Err(PoolError::NoSuchDisk(path.display().to_string())),
+        }
+    }
+
+    fn empty_slots(&self) -> Vec<Slot> {
+        let is_empty = |status: &DiskStatus| matches!(status.state, DiskState::Failed | DiskState::Missing);
+        self.store.array().status().into_iter().filter(is_empty).map(|status| status.slot).collect()
+    }
+
     fn find(&self, disk: &str) -> Result<DiskStatus, PoolError> {
         let is_it = |status: &DiskStatus| {
             status.uuid.to_string() == disk
@@ -126,12 +200,7 @@ impl DiskPool {
     /// Begins to replace a working disk with the spare or the new disk at `path`.
     async fn replace_online(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
         let array = self.store.array();
-        if let Some(other) = array.successor_status().filter(|_| array.is_replacing()) {
-            return Err(message!("disk-replacement-in-progress", slot = other.slot.0).into());
-        }
-        if !array.can_be_replaced(slot) {
-            return Err(message!("disk-cannot-be-replaced-now", slot = slot.0).into());
-        }
+        self.check_replaceable(slot)?;
         let refusal = |error: ReplaceError| match error {
             ReplaceError::Disk(error) => {
                 message!("disk-replacement-not-writable", new = path.display(), error).into()
@@ -152,9 +221,7 @@ impl DiskPool {
 
     /// Adds a disk to `slot`, or to any empty one. A disk that was in the pool prefers its own, where it still has data.
     async fn add(&self, slot: Option<Slot>, path: &Path, force: bool) -> Result<(), PoolError> {
-        let (array, no_slot) = (self.store.array(), || message!("pool-no-empty-slot").into());
-        let is_empty = |status: &DiskStatus| matches!(status.state, DiskState::Failed | DiskState::Missing);
-        let empty = Vec::from_iter(array.status().into_iter().filter(is_empty).map(|status| status.slot));
+        let (array, empty) = (self.store.array(), self.empty_slots());
         let offered = self.open_offered(path, force).await;
         let former = offered.as_ref().ok().and_then(|offered| offered.former.clone());
         let own = former.as_ref().map(|(own, _)| *own).filter(|own| empty.contains(own));
@@ -247,16 +314,8 @@ impl DiskPool {
     }
 
     async fn remove_spare(&self, path: &Path) -> Result<(), PoolError> {
-        let was_kept = self.store.array().remove_spare(&path.display().to_string());
-        let members = self.store.array().status().into_iter().chain(self.store.array().successor_status());
-        let members = members.filter_map(|disk| disk.path);
-        if !was_kept && members.map(PathBuf::from).any(|member| member == path) {
-            return Err(message!("disk-is-not-a-spare", path = path.display()).into());
-        }
-        let was_known = self.registry.pages().spares.iter().any(|spare| spare == path);
-        if !was_kept && !was_known {
-            return Err(PoolError::NoSuchDisk(path.display().to_string()));
-        }
+        self.check_spare(path)?;
+        self.store.array().remove_spare(&path.display().to_string());
         self.registry
             .change(|pages| pages.spares.retain(|spare| spare != path))
             .await
@@ -279,16 +338,29 @@ impl DiskPool {
     pub(super) async fn open_offered(&self, path: &Path, force: bool) -> Result<Offered, PoolError> {
         let array = self.store.array();
         let_go_of(array, path).await;
+        let (plain, own, has_contents) = self.examine(path, force).await?;
+        let former = match own {
+            Some(unlocked) => array.keep_if_former(&unlocked).await.map(|slot| (slot, unlocked)),
+            None => None,
+        };
+        Ok(Offered { plain, former, has_contents })
+    }
+
+    /// Returns the disk, the same unlocked if it has been in this pool, and whether it has other contents.
+    async fn examine(
+        &self,
+        path: &Path,
+        force: bool,
+    ) -> Result<(Rc<dyn Disk>, Option<Rc<dyn Disk>>, bool), PoolError> {
         let plain = self.discovery.driven(blocking::open(path).await.map_err(|error| open_failed(&error))?);
         if let Ok(unlocked) = self.encryption.open(plain.clone()).await
-            && pool_of(&unlocked).await == Some(array.pool())
+            && pool_of(&unlocked).await == Some(self.store.array().pool())
         {
-            let former = array.keep_if_former(&unlocked).await.map(|slot| (slot, unlocked));
-            return Ok(Offered { plain, former, has_contents: false });
+            return Ok((plain, Some(unlocked), false));
         }
         match new_pool::contents(&plain, &self.encryption).await {
             Some(contents) if !force => Err(message!("disk-needs-force", contents).into()),
-            contents => Ok(Offered { plain, former: None, has_contents: contents.is_some() }),
+            contents => Ok((plain, None, contents.is_some())),
         }
     }
 
@@ -312,6 +384,10 @@ impl DiskPool {
         let opened = self.encryption.open_new(plain, Some(array.pool()), force).await;
         Ok(opened.map_err(|refusal| refusal.to_message())?)
     }
+}
+
+fn no_slot() -> PoolError {
+    message!("pool-no-empty-slot").into()
 }
 
 /// The tier that a spare is for: the fast one if it fits only there, or if it is an SSD beside hard disks.

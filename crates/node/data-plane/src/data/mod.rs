@@ -564,6 +564,9 @@ impl<P: Pool> DataThread<P> {
                 Request::ChangeDisks(change, reply) => {
                     answer(reply, self.pool.change_disks(change).await.map_err(EngineError::from));
                 }
+                Request::CheckDisks(change, reply) => {
+                    answer(reply, self.pool.check_disks(&change).await.map_err(EngineError::from));
+                }
                 Request::ExpandPool(request, parity, reply) => {
                     answer(
                         reply,

@@ -185,6 +185,10 @@ pub trait Pool: 'static {
     async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), Message>;
     /// Applies a change to the disks.
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError>;
+    /// Refuses what [`Self::change_disks`] would, as far as that is known without writing.
+    async fn check_disks(&self, _change: &DiskChange) -> Result<(), PoolError> {
+        Ok(())
+    }
     /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan. Also returns the tier's
     /// parity before and after.
     async fn expand_with_parity(

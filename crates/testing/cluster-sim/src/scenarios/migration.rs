@@ -97,6 +97,19 @@ fn a_written_source_stops_the_migration_until_one_copy_is_accepted() {
 }
 
 #[test]
+fn a_volume_fails_back_only_after_its_migration() {
+    migrating(Phase::Copying, |cluster| async move {
+        let home = Command::SetHome { volume: "x".parse().unwrap(), home: Some(name(S)) };
+        cluster.incarnation(P).unwrap().propose(home).await;
+        pass(&cluster, 400).await;
+        assert!(cluster.serves(P, VOLUME), "its home may be unable to read the source");
+        cluster.source.held_from.take();
+        finish(&cluster).await.unwrap();
+        until(&cluster, "it is at home", || cluster.serves(S, VOLUME)).await;
+    });
+}
+
+#[test]
 fn a_pool_is_replaced_in_each_phase() {
     for phase in [Phase::Copying, Phase::Comparing, Phase::Checking, Phase::Unlinking] {
         migrating(phase, |cluster| async move {

@@ -18,7 +18,8 @@ fn reported(text: &str, ways: &[&str]) -> BTreeSet<String> {
     let kind = ways.iter().flat_map(|way| text.split(way).skip(1)).filter_map(|rest| {
         let rest = rest.trim_start();
         let quoted = rest.strip_prefix("kind: ").unwrap_or(rest).strip_prefix('"')?;
-        quoted.split('"').next()
+        // What follows the severity of an alert is its subject.
+        quoted.split('"').next().filter(|kind| !kind.is_empty())
     });
     kind.map(str::to_owned).collect()
 }

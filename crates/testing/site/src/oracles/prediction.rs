@@ -11,7 +11,7 @@ use crate::view::{Cluster, Fields, View, Volume};
 /// What the plans of a dry run, or the impact of a failure, have announced.
 #[derive(Default)]
 pub struct Prediction {
-    /// Each identifier of a consequence's message, with each of its volumes.
+    /// Each consequence's message, with each of its volumes.
     consequences: BTreeSet<(String, String)>,
     /// The hosts that lose a last path, each with the volume.
     paths: BTreeSet<(String, String)>,
@@ -22,17 +22,27 @@ pub struct Prediction {
 }
 
 impl Prediction {
-    pub fn of(plans: &[Value]) -> Self {
+    /// `is_partial` says that a promotion may leave out missing disks.
+    pub fn of(plans: &[Value], is_partial: bool) -> Self {
+        let lacks_disks = |plan: &Value| {
+            let mut disks = plan.list("machines").iter().flat_map(|machine| machine.list("disks"));
+            plan["act"].is_null()
+                && plan["missing_disks"].as_u64().is_some_and(|missing| {
+                    missing > 0 && !is_partial
+                        || disks.all(|disk| {
+                            disk["missing"] == true
+                                || matches!(disk.text("state"), "deleted" | "stopped" | "replaced")
+                        })
+                })
+        };
         let mut prediction = Self {
-            is_refused: plans.iter().any(|plan| plan["verdict"] == "stops"),
+            is_refused: plans.iter().any(|plan| plan["verdict"] == "stops" || lacks_disks(plan)),
             has_consequences: plans.iter().any(|plan| plan["consequences"].is_array()),
             ..Self::default()
         };
         for own in plans.iter().flat_map(|plan| plan.list("consequences")) {
             for volume in own.list("volumes").iter().filter_map(Value::as_str) {
-                prediction
-                    .consequences
-                    .insert((own["message_text"].text("id").to_owned(), volume.to_owned()));
+                prediction.consequences.insert((own.text("message").to_owned(), volume.to_owned()));
                 prediction.paths.insert((own.text("host").to_owned(), volume.to_owned()));
             }
         }
@@ -48,7 +58,8 @@ impl Prediction {
     }
 
     fn has(&self, id: &str, volume: &Volume) -> bool {
-        self.consequences.contains(&(format!("impact-{id}"), volume.name().to_owned()))
+        let (_, words) = WORDS.iter().find(|(own, _)| *own == id).unwrap();
+        self.consequences.iter().any(|(message, own)| own == volume.name() && message.contains(words))
     }
 
     /// After a command that was accepted.
@@ -121,6 +132,17 @@ pub fn check_dry_run(step: &Step) -> Option<Violation> {
     is_changed.then(|| Violation::new("prediction/dry-run-changed-something", step.act))
 }
 
+/// The words by which a consequence is known.
+const WORDS: &[(&str, &str)] = &[
+    ("destroyed", "permanently deleted, with"),
+    ("deleted", ": deleted;"),
+    ("purged", "purged, and"),
+    ("truncated", "beyond the new size"),
+    ("one-copy", "on one node only"),
+    ("no-replication", "replication stops"),
+    ("offline", ": offline"),
+];
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -128,8 +150,8 @@ mod tests {
     use super::*;
     use crate::oracles::synthetic::{judge, signatures, view};
 
-    fn announcing(id: &str) -> Prediction {
-        Prediction::of(&[json!({ "consequences": [{ "message_text": { "id": id }, "volumes": ["db"] }] })])
+    fn announcing(message: &str) -> Prediction {
+        Prediction::of(&[json!({ "consequences": [{ "message": message, "volumes": ["db"] }] })], false)
     }
 
     #[test]
@@ -137,14 +159,15 @@ mod tests {
         let [mirrored, local] =
             [true, false].map(|is_on| view(json!({ "mirrored": is_on, "state": "in-sync" })));
         let silent = |step: &Step| Prediction::default().check_command(step);
-        let warned = |step: &Step| announcing("impact-one-copy").check_command(step);
+        let warned = |step: &Step| announcing("stored on one node only").check_command(step);
         let line = "gemel volume set db --mirror off";
         assert_eq!(judge(warned, line, &mirrored, &local), "");
         assert_eq!(judge(silent, line, &mirrored, &local), "prediction/not-announced/one-copy");
         assert_eq!(judge(warned, line, &mirrored, &mirrored), "prediction/did-not-happen/one-copy");
         let changed = judge(|step| Vec::from_iter(check_dry_run(step)), line, &mirrored, &local);
         assert_eq!(changed, "prediction/dry-run-changed-something");
-        let after = |id| signatures(announcing(id).check_accident(&local, &["1".to_owned()].into()));
-        assert_eq!([after("other"), after("impact-offline")], ["", "prediction/not-offline"]);
+        let after =
+            |message| signatures(announcing(message).check_accident(&local, &["1".to_owned()].into()));
+        assert_eq!([after("other"), after("volume db: offline")], ["", "prediction/not-offline"]);
     }
 }

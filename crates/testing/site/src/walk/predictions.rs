@@ -69,8 +69,10 @@ impl Walk {
                 .view
                 .of(Cluster::Pair)
                 .filter(|own| own.facts["state"] == "in-sync" && !own.is_auxiliary());
-            self.forecast =
-                Some(Forecast(Prediction::of(&[impact]), volumes.map(|own| own.wwid().to_owned()).collect()));
+            self.forecast = Some(Forecast(
+                Prediction::of(&[impact], false),
+                volumes.map(|own| own.wwid().to_owned()).collect(),
+            ));
         }
         Ok(())
     }
@@ -109,7 +111,7 @@ impl Walk {
         let plans =
             Vec::from_iter(Deserializer::from_str(&output.text).into_iter::<Value>().map_while(Result::ok));
         match output.code? {
-            0 => Some(Prediction::of(&plans)),
+            0 => Some(Prediction::of(&plans, act.has("--partial"))),
             64 | 65 | 74 => Some(Prediction::refusal()),
             _ => None,
         }

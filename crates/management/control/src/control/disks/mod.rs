@@ -82,8 +82,9 @@ impl Disks {
             let (disk, other, path) = (request.disk, other.slot.unwrap_or_default(), &other.path);
             return Err(Refusal::Impossible(message!("disk-fail-beside-failing-disk", disk, other, path)));
         }
-        self.core.approve(Change::Fail(vec![Failure::Disk(self.core.node.clone(), id.clone())])).await?;
         let change = DiskChange::Fail { disk: id.clone(), force: request.force };
+        self.check_in_dry_run(&change).await?;
+        self.core.approve(Change::Fail(vec![Failure::Disk(self.core.node.clone(), id.clone())])).await?;
         self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
         self.core.events.log_warning(
             "disk-failed-by-administrator",
@@ -122,6 +123,14 @@ impl Disks {
             .first()
             .copied()
             .filter(|_| disk.state == DiskState::Ok && failing.len() >= pool.redundancy as usize)
+    }
+
+    /// A real change is checked while it is made.
+    async fn check_in_dry_run(&self, change: &DiskChange) -> Result<(), Refusal> {
+        if gemel_rpc::intent::is_dry_run() {
+            self.data_plane.ask(|reply| Request::CheckDisks(change.clone(), reply)).await?;
+        }
+        Ok(())
     }
 
     /// Refuses disks that a migration still reads.
@@ -181,6 +190,7 @@ impl Disks {
             old = Some(find(&before, &request.disk)?.id.clone());
         }
         let change = DiskChange::Replace { disk: old, path: path.clone(), force: request.force };
+        self.check_in_dry_run(&change).await?;
         self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
         let report = self.data_plane.report().await?;
         // Only a former member that has found its slot taken is not listed.
@@ -212,6 +222,7 @@ impl Disks {
             self.check_not_source(vec![path.clone()]).await?;
         }
         let change = if request.keep { DiskChange::AddSpare(path) } else { DiskChange::RemoveSpare(path) };
+        self.check_in_dry_run(&change).await?;
         self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
         self.pool().await
     }

@@ -86,6 +86,11 @@ impl Groups {
             members.push((origin.clone(), clone));
         }
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
+        if gemel_rpc::intent::is_dry_run() && moment != Moment::Now {
+            let wanted =
+                GetGroupSourcesRequest { for_clones: false, ..self.wanted_sources(&members, moment, "")? };
+            self.sources(&wanted, others.as_ref()).await?;
+        }
         gemel_rpc::intent::before_change().await;
         let task = tokio::spawn(async move {
             groups.core.change(GroupCommand::Hold(hold, origins).into_command()).await?;
@@ -99,6 +104,29 @@ impl Groups {
         task.await.map_err(|error| Refusal::Broken(Message::plain(error)))?
     }
 
+    /// `taken` names the snapshots of [`Moment::Now`].
+    fn wanted_sources(
+        &self,
+        members: &[(VolumeRecord, NewClone)],
+        moment: Moment,
+        taken: &str,
+    ) -> Result<GetGroupSourcesRequest, Refusal> {
+        let mut wanted = GetGroupSourcesRequest { for_clones: true, ..Default::default() };
+        for (origin, clone) in members {
+            let snapshot = match moment {
+                Moment::At(at_ms) => {
+                    wanted.at_ms = Some(at_ms);
+                    String::new()
+                }
+                Moment::Named => self.core.or_shown(&origin.name, &clone.snapshot)?,
+                Moment::Now => taken.to_owned(),
+            };
+            wanted.volume_ids.push(origin.id.0);
+            wanted.snapshots.push(snapshot);
+        }
+        Ok(wanted)
+    }
+
     async fn clone_held(
         &self,
         hold: u64,
@@ -107,24 +135,10 @@ impl Groups {
         moment: Moment,
         others: Option<PeerClients>,
     ) -> Result<(), Refusal> {
-        let mut wanted = GetGroupSourcesRequest { for_clones: true, ..Default::default() };
-        let (mut live, taken) = (Vec::new(), format!("clone-group-{hold:016x}"));
-        for (origin, clone) in members {
-            let snapshot = match moment {
-                Moment::At(at_ms) => {
-                    wanted.at_ms = Some(at_ms);
-                    String::new()
-                }
-                Moment::Named => self.core.or_shown(&origin.name, &clone.snapshot)?,
-                Moment::Now => {
-                    live.push(origin.name.to_string());
-                    taken.clone()
-                }
-            };
-            wanted.volume_ids.push(origin.id.0);
-            wanted.snapshots.push(snapshot);
-        }
-        if !live.is_empty() {
+        let taken = format!("clone-group-{hold:016x}");
+        let wanted = self.wanted_sources(members, moment, &taken)?;
+        if moment == Moment::Now {
+            let live = members.iter().map(|(origin, _)| origin.name.to_string()).collect();
             self.take_snapshots(live, taken, others.as_ref()).await?;
         }
         let sources = self.sources(&wanted, others.as_ref()).await?;

@@ -53,6 +53,10 @@ impl Groups {
         self.core.check(begin.clone())?;
         for record in &records {
             self.core.end_formatting(&record.name).await?;
+            if discard {
+                self.core
+                    .announce_discard(record.id, message!("impact-contents-discarded", volume = record.name));
+            }
         }
         self.core.change(begin).await?;
         self.changed.notify_one();

@@ -91,7 +91,7 @@ impl Hosts {
             true => Command::Hosts(HostCommand::Release { volume: volume.clone(), owner: initiator.clone() }),
             false => Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() },
         };
-        let is_changed = self.core.change(command).await?;
+        let is_changed = self.core.remove(command).await?;
         // Also if there was no entry: this may repeat a request that was interrupted.
         self.data_plane.catch_up().await?;
         if !is_changed {

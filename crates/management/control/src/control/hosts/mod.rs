@@ -180,8 +180,8 @@ impl Hosts {
                 "" => Target::Shared(path.target.clone()),
                 name => Target::Volume(state.volume(&name.parse().ok()?)?.id),
             };
-            let node = path.node.parse().ok().filter(|_| !known.is_floating(path));
-            Some(Session { initiator: path.initiator.clone(), node, target })
+            let (node, is_floating) = (path.node.parse().ok()?, known.is_floating(path));
+            Some(Session { initiator: path.initiator.clone(), node, is_floating, target })
         };
         known.paths().filter_map(session).collect()
     }

@@ -198,7 +198,7 @@ impl Hosts {
             AllowedInitiator::Named(initiator) => Command::ClearChap { initiator },
             owner => Command::Hosts(HostCommand::SetChap { owner, chap: None }),
         };
-        if !self.apply_keeping_credentials(command).await? {
+        if self.core.foresees_no_change(&command) || !self.apply_keeping_credentials(command).await? {
             return Err(Refusal::NotFound(message!("chap-secrets-not-found", initiator)));
         }
         self.data_plane.catch_up().await?;

@@ -110,6 +110,7 @@ impl Members {
                 reason = peer.reason
             )));
         };
+        gemel_rpc::intent::before_change().await;
         let is_accepted = |status: &QuorumStatus| {
             status.view.voters.contains_key(&member) && !status.view.is_changing_voters
         };

@@ -103,6 +103,7 @@ impl Operation {
         };
         if request.on {
             self.check_dispensable(&node, |volumes| message!("maintenance-not-in-sync", node, volumes))?;
+            super::gate::note(self.hosts.stop_warning(&self.core.state(), &node));
         }
         let _change_lock = self.core.change_lock().await;
         let command = Command::SetMaintenance { node: node.clone(), is_on: request.on };
@@ -128,7 +129,7 @@ impl Operation {
 
     /// Predicts what a shutdown does. A dry run ends here.
     pub async fn approve_shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
-        self.core.approve(Change::Fail(vec![Failure::Node(self.check_shutdown(request)?)])).await
+        self.core.approve(Change::Fail(vec![Failure::Shutdown(self.check_shutdown(request)?)])).await
     }
 
     fn check_shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<NodeName, Refusal> {

@@ -35,6 +35,7 @@ use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::WindowFault;
+use gemel_model::space::SHEDDING_QUOTA_PERCENT;
 use gemel_node::engine::{EngineReport, Request};
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show_duration, show_seconds};
@@ -276,7 +277,7 @@ impl Retention {
         };
         let over_quota = |report: &EngineReport| {
             let own = report.volume(kept.id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
-            excess(own, kept.quota_bytes, QUOTA_PERCENT)
+            excess(own, kept.quota_bytes, SHEDDING_QUOTA_PERCENT)
         };
         let over_quota_now =
             || async { self.data_plane.report().await.map_or(0, |report| over_quota(&report)) };
@@ -293,6 +294,7 @@ impl Retention {
         let wanted = self.snapshots.snapshot_named(id, &volume, &request.name).await?;
         self.imports.check_not_needed_by_import(id, &request.name)?;
         self.snapshots.check_not_shown(&volume, &wanted)?;
+        self.core.announce_discard(id, message!("impact-snapshot-deleted", volume, snapshot = request.name));
         if !request.deferred {
             self.volumes.purge_deleted_clones(&wanted).await?;
         }
@@ -341,5 +343,3 @@ const TICK: Duration = Duration::from_secs(1);
 const SLACK_MS: u64 = 100;
 /// Ticks between checks of free space and of expired recovery points.
 const TICKS_PER_CHECK: u64 = 5;
-/// The quota usage at which a volume starts to drop recovery points.
-const QUOTA_PERCENT: u64 = 95;

@@ -198,9 +198,12 @@ impl Snapshots {
     }
 
     pub(crate) fn note_cloning(&self, snapshot: (VolumeId, Version), epoch: Option<u32>) {
+        let mut cloning = self.cloning.lock();
+        // A check meanwhile has kept the snapshot, and the clone may be purged before the next.
+        cloning.checked.remove(&snapshot.0);
         match epoch {
-            Some(epoch) => drop(self.cloning.lock().pending.insert(snapshot, epoch)),
-            None => drop(self.cloning.lock().pending.remove(&snapshot)),
+            Some(epoch) => drop(cloning.pending.insert(snapshot, epoch)),
+            None => drop(cloning.pending.remove(&snapshot)),
         }
     }
 }

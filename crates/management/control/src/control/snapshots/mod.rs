@@ -22,11 +22,11 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_message::message;
-use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_node::importing;
 use gemel_node::snapshot_commands::SnapshotCommands;
 use gemel_node::steady_clock::SteadyClock;
+use gemel_rpc::intent;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::show_seconds;
 use gemel_store_api::{MAX_SNAPSHOTS, StoreError};
@@ -72,6 +72,9 @@ impl Snapshots {
         let volume: VolumeName = request.volume.parse()?;
         let (id, _) = self.core.find(&volume)?;
         let (name, protected_until_unix_ms) = checked(request.name, request.protected_until_ms, now_ms())?;
+        if self.foresees_name_clash(id, &volume, &name).await? {
+            return Err(Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name)));
+        }
         let taking = self.take(id, &volume, &name, (SnapshotKind::Manual, protected_until_unix_ms));
         let taken = match request.crash_consistent {
             true => taking.await?,
@@ -80,6 +83,16 @@ impl Snapshots {
         let message = message!("snapshot-created", volume, snapshot = name);
         self.core.events.log_info("snapshot-created", message, &[("volume", volume.to_string())]);
         Ok(self.snapshot_message(&volume, &taken))
+    }
+
+    /// Whether this is a dry run, and the volume has a snapshot of this name. A real call learns that from the data plane.
+    async fn foresees_name_clash(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        name: &str,
+    ) -> Result<bool, Refusal> {
+        Ok(intent::is_dry_run() && self.list(id, volume).await?.iter().any(|own| own.record.name == name))
     }
 
     /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
@@ -140,7 +153,7 @@ impl Snapshots {
         let before = Self::record(&name, (SnapshotKind::Manual, None))?;
         let (to, name) = (wanted.version, &wanted.record.name);
         if request.discard {
-            self.core.approve(Change::Discard(id, message!("impact-contents-discarded", volume))).await?;
+            self.core.announce_discard(id, message!("impact-contents-discarded", volume));
         }
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
@@ -316,11 +329,8 @@ impl Snapshots {
         let _change_lock = self.core.change_lock().await;
         self.check_not_cloned(volume, snapshot)?;
         let VolumeSnapshot { volume: id, version, record } = snapshot;
-        // A real call drops only the snapshot that it names, or one that it has taken itself.
-        if gemel_rpc::intent::is_dry_run() {
+        if intent::is_dry_run() {
             self.check_unprotected(volume, std::slice::from_ref(&snapshot.record))?;
-            let lost = message!("impact-snapshot-deleted", volume, snapshot = record.name);
-            self.core.approve(Change::Discard(*id, lost)).await?;
         }
         match self.data_plane.ask(|reply| Request::DropSnapshot(*id, *version, now_ms, reply)).await {
             Ok(()) => Ok(true),

@@ -1,6 +1,7 @@
 //! Clones: volumes that start as a copy of another volume or of one of its snapshots.
 
 use super::Volumes;
+use crate::control::gate::aside;
 use crate::control::snapshots::for_clones::is_named_for;
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
@@ -36,7 +37,8 @@ impl Volumes {
         let is_taken = request.snapshot.is_empty() && request.at_ms.is_none();
         if is_taken {
             // This frees the snapshot's name after a purge. If it fails, the snapshot gets another name.
-            let _ = self.snapshots.drop_unused_clone_snapshots(self.core.find(&volume)?.0, &volume).await;
+            let _ =
+                aside(self.snapshots.drop_unused_clone_snapshots(self.core.find(&volume)?.0, &volume)).await;
         }
         let change_lock = self.core.change_lock().await;
         let (id, size_bytes) = self.core.find_source(&volume).map(|of| (of.id, of.size_bytes))?;
@@ -101,6 +103,9 @@ impl Volumes {
             may_shrink: false,
         };
         let mut applied = self.core.check_all([&commands[..], &[resize]].concat());
+        if applied.is_ok() {
+            applied = self.core.approve_first(&commands).await;
+        }
         if applied.is_ok() {
             self.snapshots.note_cloning((id, snapshot.version), Some(of.epoch));
             applied = self.core.apply_together(commands).await.map(drop);

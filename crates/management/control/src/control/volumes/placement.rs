@@ -5,10 +5,11 @@ use crate::control::Refusal;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
-use gemel_message::message;
+use gemel_message::{ToMessage, message};
 use gemel_model::impact::Change;
 use gemel_node::engine::Request;
-use gemel_rpc::management as messages;
+use gemel_pair::ForceRefused;
+use gemel_rpc::{intent, management as messages};
 
 impl Volumes {
     /// Sets a volume's home: the node to which it fails back automatically.
@@ -50,13 +51,16 @@ impl Volumes {
         if record.redundancy == Redundancy::Local {
             return Err(Rejection::NotMirrored(name).into());
         }
-        self.core
-            .approve(Change::Discard(record.id, message!("impact-writes-discarded", volume = name, node)))
-            .await?;
+        self.core.announce_discard(record.id, message!("impact-writes-discarded", volume = name, node));
         if record.recovery.is_some() {
             self.core.change(Command::ForceRecovery { volume: record.id, node }).await?;
             self.core.wait_for_record(record.id, |now| now.proposer_life != 0).await;
             return self.volume_by_id(record.id).await;
+        }
+        if intent::is_dry_run() && !self.is_offline(&record, &*self.data_plane.report().await?) {
+            let refused =
+                if record.primary == node { ForceRefused::NotNeeded } else { ForceRefused::PeerThere };
+            return Err(Refusal::Impossible(refused.to_message()));
         }
         self.data_plane.ask(|reply| Request::ForcePrimary(record.id, reply)).await?;
         let is_forced = |now: &VolumeRecord| {
@@ -106,6 +110,9 @@ impl Volumes {
                 volume = name,
                 node = primary
             )));
+        }
+        if intent::is_dry_run() && !(record.in_sync.contains(&to) && self.core.is_reachable(&to)) {
+            return Err(Refusal::Impossible(message!("move-volume-not-in-sync", volume = name, node = to)));
         }
         self.core.approve(Change::Move(id, to.clone())).await?;
         if record.home.as_ref().is_some_and(|home| *home != to) {

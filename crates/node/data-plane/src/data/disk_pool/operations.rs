@@ -304,6 +304,10 @@ impl Pool for DiskPool {
         self.registry.change(|pages| pages.awaited = blocks).await
     }
 
+    async fn check_disks(&self, change: &DiskChange) -> Result<(), PoolError> {
+        self.check_change(change).await
+    }
+
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
         let changed = self.do_change(change).await;
         self.departures.save(self.store.array()).await;
