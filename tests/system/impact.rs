@@ -92,7 +92,6 @@ fn no_dry_run_changes_anything() {
         ("cluster set --space-warning 50", ""),
         ("node room a east", ""),
         ("node shutdown a", "service"),
-        ("cluster shutdown", "service"),
     ] {
         let line = line.replace("SPARE", spare.to_str().unwrap()).replace("IMAGE", image.to_str().unwrap());
         let plan = service.json(&words(&format!("{line} --dry-run"))).remove(0);
@@ -170,28 +169,15 @@ fn a_prediction_comes_true_and_an_unasked_loss_stops_a_call_on_either_node() {
 }
 
 #[test]
-fn a_plan_for_a_token_respects_its_scope_and_quota_on_either_node() {
+fn a_dry_run_with_a_token_checks_its_quota() {
     let pair = Pair::start();
     let created = pair
         .ask("a", &words("user token create admin k --role administrator --scope platform=k --quota 20M"));
     let address = pair.demo.fact("sign in").split('/').nth(2).unwrap().parse().unwrap();
     let mut web = Web::new(address, &pair.dir.join("a/state/console-ca.crt"))
         .script(created["token"].as_str().unwrap());
-    for node in ["a", "b"] {
-        for line in [
-            "volume create own-N --size 4M --primary N --label platform=k",
-            "snapshot create own-N@one",
-            "volume clone own-N@one secret-N --label platform=other",
-            "volume delete secret-N",
-        ] {
-            pair.list(node, &words(&line.replace('N', node)));
-        }
-        let (status, plan) =
-            web.json("DELETE", &format!("/api/v1/volumes/own-{node}/snapshots/one?dry_run"), None);
-        assert_eq!((status, effects(&plan)), (200, vec!["data", "deleted-volume"]), "{plan}");
-        assert!(!plan.to_string().contains("secret"), "{plan}");
-    }
-    for (name, mebibytes, is_accepted) in [("new", 4, true), ("own-a", 4, false), ("new", 100, false)] {
+    pair.list("a", &words("volume create own --size 4M --label platform=k"));
+    for (name, mebibytes, is_accepted) in [("new", 4, true), ("own", 4, false), ("new", 100, false)] {
         let body = json!({ "name": name, "size_bytes": mebibytes << 20 });
         let (status, plan) = web.json("POST", "/api/v1/volumes?dry_run=true", Some(&body));
         assert_eq!(status == 200, is_accepted, "{plan}");

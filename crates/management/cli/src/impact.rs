@@ -10,7 +10,7 @@ use super::commands::Output;
 use super::error::CliError;
 use gemel_model::impact::{Effect, Verdict};
 use gemel_rpc::intent::{DryRun, Intent};
-use gemel_rpc::management::{Consequence, GetImpactRequest, Impact};
+use gemel_rpc::management::{Consequence, GetImpactRequest, GetVolumeRequest, Impact};
 use gemel_service::terminal;
 
 /// Runs a command, or prints the plans of its first changes.
@@ -67,7 +67,10 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
 }
 
 /// The plan of an import into an existing volume. The node plans no streams.
-pub fn of_import(file: &Path, volume: &str) -> Impact {
+pub async fn of_import(client: &mut Client, file: &Path, volume: &str) -> Result<Impact, CliError> {
+    if client.get_volume(GetVolumeRequest { name: volume.to_owned() }).await?.get_ref().sessions > 0 {
+        return Err(CliError::Refused(format!("volume {volume} has host sessions: log the hosts out first")));
+    }
     let overwritten = Consequence {
         effect: Effect::Data.name().to_owned(),
         loss: true,
@@ -78,7 +81,7 @@ pub fn of_import(file: &Path, volume: &str) -> Impact {
     };
     let (act, verdict) =
         (format!("volume import {} {volume}", file.display()), Verdict::GoesAhead.name().to_owned());
-    Impact { act, lines: Vec::new(), consequences: vec![overwritten], verdict }
+    Ok(Impact { act, lines: Vec::new(), consequences: vec![overwritten], verdict })
 }
 
 fn plan_text(plan: &Impact) -> String {

@@ -59,6 +59,10 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
             let wanted = to_be_retired(&report.pool, &known).filter(|_| retires);
             // If retiring a disk is refused, that is reported once and left to the administrator.
             if let Some((disk, reason)) = wanted.filter(|(disk, _)| !refused.contains(&disk.id))
+                && control
+                    .monitor
+                    .facts(control.monitor.own_facts().await, None)
+                    .may_retire(control.core.node(), &disk.id)
                 && !control.disks.retire_disk(disk, reason, !conduct.is_slow(disk)).await
             {
                 refused.insert(disk.id.clone());
@@ -72,7 +76,7 @@ fn is_there(disk: &&DiskReport) -> bool {
     !disk.path.is_empty() && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
 }
 
-/// The disk to retire and the reason, if exactly one disk is failing and it can be retired safely.
+/// The disk to retire and the reason, if exactly one disk is failing and there is a healthy spare.
 fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&'a DiskReport, &'a Message)> {
     let failing = |disk: &'a DiskReport| match known.get(&disk.path) {
         Some(Health::Failing(reason)) => Some((disk, reason)),
@@ -83,12 +87,12 @@ fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&
         .iter()
         .filter(|disk| !is_failed_successor(pool, disk))
         .partition(|disk| disk.state == DiskState::Spare);
-    let is_whole = members.iter().all(|disk| disk.state == DiskState::Ok) && !pool.offline;
+    let is_idle = members.iter().all(|disk| disk.state != DiskState::Rebuilding);
     // The pool chooses the spare, so all spares must be healthy.
     let has_spare = !spares.is_empty() && spares.into_iter().all(|spare| failing(spare).is_none());
     let failing: Vec<_> = members.into_iter().filter_map(failing).collect();
     match failing.as_slice() {
-        [one] if is_whole && has_spare => Some(*one),
+        [one] if is_idle && has_spare => Some(*one),
         _ => None,
     }
 }
@@ -124,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_retired_only_when_nothing_is_put_at_risk() {
+    fn a_disk_is_retired_only_if_it_fails_alone_and_there_is_a_healthy_spare() {
         let disk = |path: &str, state| DiskReport { path: path.to_owned(), state, ..DiskReport::default() };
         let pool = |states: &[DiskState]| {
             let disks = ["a", "b", "c", "spare"].into_iter().zip(states);
@@ -146,8 +150,6 @@ mod tests {
         assert_eq!(found(&whole, &["a", "b"]), None, "two: the cause may be elsewhere");
         assert_eq!(found(&whole, &["b", "spare"]), None);
         assert_eq!(found(&pool(&[ok, ok, ok]), &["b"]), None, "nothing takes its place");
-        for other in [DiskState::Rebuilding, DiskState::Failed, DiskState::Missing] {
-            assert_eq!(found(&pool(&[ok, ok, other, spare]), &["b"]), None);
-        }
+        assert_eq!(found(&pool(&[ok, ok, DiskState::Rebuilding, spare]), &["b"]), None);
     }
 }

@@ -291,3 +291,15 @@ fn a_quota_or_an_access_entry_that_takes_something_away_is_predicted() {
     let read_only = Command::AllowReading { volume: volume.clone(), initiator: initiator.parse().unwrap() };
     assert_eq!(effects(read_only), [Effect::HostPath]);
 }
+
+#[test]
+fn a_disk_is_retired_only_from_a_whole_pool_that_can_do_without_it() {
+    let with = |change: fn(&mut PoolFacts)| {
+        let mut facts = pair();
+        change(facts.pool_mut(&node("a")).unwrap());
+        facts.may_retire(&node("a"), "a0")
+    };
+    assert!(with(|_| ()));
+    assert!(!with(|pool| (pool.parity[0], pool.disks[1].is_whole) = (2, false)));
+    assert!(!with(|pool| pool.disks[0].is_needed = true));
+}

@@ -67,6 +67,10 @@ impl ManagementService {
             seconds => Duration::from_secs(seconds),
         };
         self.control.members.may_be_joined(&name).map_err(status)?;
+        if gemel_rpc::intent::is_dry_run() && self.control.core.peer(&name).is_none() {
+            let cause = JoinServiceError::NoSuchSeat { own: self.control.core.node().clone(), name };
+            return Err(error::status(Code::NotFound, cause.to_message()));
+        }
         gemel_rpc::intent::before_change().await;
         let token = join_service.issue(&name, validity).map_err(|cause| {
             let category = match &cause {

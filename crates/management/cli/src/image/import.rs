@@ -28,6 +28,7 @@ use crate::error::{CliError, connection_error};
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
 use gemel_rpc::images::{CLEARS_LATER, FAILOVER_WAIT, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE};
+use gemel_rpc::intent;
 use gemel_rpc::management::{
     CreateVolumeRequest, DeleteVolumeRequest, GetClusterRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
 };
@@ -304,8 +305,8 @@ async fn send(
     let base = (source.is_increment && !arguments.no_base_check).then(|| source.base_digest());
     let mut base = base.transpose().map_err(local("read the backing file of", file))?;
     // An earlier release rolls back even an import that has written nothing, so the check must come first.
-    if let Some(base) = base.take_if(|_| !attempts.is_upgraded) {
-        base::check(client, (volume, source.size_bytes().unwrap_or(0)), (file, base)).await?;
+    if let Some(base) = base.take_if(|_| !attempts.is_upgraded || intent::is_dry_run()) {
+        intent::aside(base::check(client, (volume, source.size_bytes().unwrap_or(0)), (file, base))).await?;
     }
     let (compares, may_retry) = (first.zeros == CLEARS_LATER, first.offset != 0 && arguments.is_rereadable());
     let overwrites = first.clear && !first.is_new_volume && !attempts.has_created_volume;
@@ -318,8 +319,8 @@ async fn send(
     let complete_bytes = source.partitions_end.unwrap_or(size_bytes).min(size_bytes);
     let keep_below =
         if precaution.as_ref().is_some_and(|own| own.keeps_previous) { complete_bytes } else { 0 };
-    if gemel_rpc::intent::is_dry_run() {
-        return gemel_rpc::intent::end_with(crate::impact::of_import(file, volume)).await;
+    if intent::is_dry_run() {
+        return intent::end_with(crate::impact::of_import(client, file, volume).await?).await;
     }
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let requests = tokio_stream::once(first).chain(ReceiverStream::new(receiver));

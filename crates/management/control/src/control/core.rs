@@ -81,7 +81,7 @@ impl Core {
         self.state().nodes().all(|(node, _)| self.is_reachable(node))
     }
 
-    pub(super) fn peer(&self, name: &NodeName) -> Option<PeerStatus> {
+    pub fn peer(&self, name: &NodeName) -> Option<PeerStatus> {
         let status = self.quorum()?.status();
         status.peers.iter().find(|peer| peer.name == *name).cloned()
     }

@@ -12,6 +12,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 
+use self::consequence::Case;
 pub use self::consequence::{Consequence, Effect};
 use crate::facts::Facts;
 use crate::failure::Failure;
@@ -81,6 +82,16 @@ impl Facts {
             }
         }
         Ok(comparison::compare(self, &after, change))
+    }
+
+    /// Whether a node may by itself give up one of its disks for a spare: its pool has all its parity, and nothing is lost.
+    #[must_use]
+    pub fn may_retire(&self, node: &NodeName, disk: &str) -> bool {
+        let is_whole = self
+            .pool(node)
+            .is_some_and(|pool| !pool.is_offline && pool.disks.iter().all(|disk| disk.is_whole));
+        let impact = self.impact(&Change::Fail(vec![Failure::Disk(node.clone(), disk.to_owned())]));
+        is_whole && impact.is_ok_and(|all| all.iter().all(|own| matches!(own.case, Case::LessParity(..))))
     }
 }
 

@@ -172,7 +172,10 @@ impl Walk {
         let disks = self.disks(name, "capacity").len();
         self.hand_over(name)?;
         let local = self.view.volumes.values().filter(|volume| volume.is_only_on(name));
-        self.causes.lost.extend(local.map(|volume| volume.wwid().to_owned()));
+        let local = Vec::from_iter(local.map(|volume| volume.wwid().to_owned()));
+        // A node with the only copy of a volume is not removed.
+        let is_removed_first = is_removed_first && local.is_empty();
+        self.causes.lost.extend(local);
         self.causes.misconfigured.remove(name);
         let gemel = self.site.gemel_at(self.gateway);
         if is_removed_first {
