@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use gemel_base::buffer::AlignedBuf;
+use gemel_disk::Operation;
+
 use super::disks::{Array, ArrayError};
 use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::superblock::{PoolRecord, RebuildRecord, Uuid};
@@ -115,6 +118,19 @@ impl Array {
         if let Some(on) = self.replacement().unproven.borrow_mut().get_mut(segment.index()) {
             *on = on.difference(slots);
         }
+    }
+
+    /// What a member that is being rebuilt has in these rows. An error does not count against it, because they will be written.
+    pub async fn read_unproven(
+        &self,
+        slot: Slot,
+        segment: SegmentIndex,
+        row: u32,
+        length: usize,
+    ) -> Option<AlignedBuf> {
+        let disk = self.membership().disk(slot).filter(|_| self.lacks(slot, segment))?;
+        let reading = disk.read(self.offset(segment, row), self.buffers().get(length));
+        self.membership().watched(slot, Operation::Read, reading).await?.ok()
     }
 
     /// Writes part of a segment's column to a disk that is being rebuilt. Returns whether that disk is still in use.

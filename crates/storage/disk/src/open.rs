@@ -235,7 +235,12 @@ fn open_file(path: &Path, kind: Kind, timeout: Duration) -> Result<(File, bool),
     match while_busy(libc::EBUSY, timeout, || open(libc::O_DIRECT | claim)) {
         Ok(file) => Ok((file, true)),
         Err(error) => match error.raw_os_error() {
-            Some(libc::EINVAL) if kind == Kind::File => Ok((open(0).map_err(system("opening"))?, false)),
+            Some(libc::EINVAL) if kind == Kind::File => {
+                let file = open(0).map_err(system("opening"))?;
+                // After a failed flush, the page cache may have data that the file lacks.
+                _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+                Ok((file, false))
+            }
             Some(libc::EBUSY) => Err(OpenRefusal::Claimed),
             _ => Err(system("opening")(error)),
         },

@@ -244,7 +244,29 @@ impl<'a> CheckpointReader<'a> {
         if self.number >= self.reference.batches {
             return Ok(None);
         }
-        let (array, identity) = (self.array, self.reference.identity);
+        let start = self.clone();
+        let mut read = self.read_segment(self.array).await;
+        let place = start.next.filter(|place| place.is_within(&start.array.geometry()));
+        for fallback in place.into_iter().flat_map(|place| start.array.fallbacks(place.segment)) {
+            let mut other = start.clone();
+            // A lost header only ends the segment early.
+            if (read.is_err() || self.number < self.reference.batches)
+                && let Ok(more) = other.read_segment(&fallback).await
+                && other.number > self.number
+            {
+                (*self, read) = (other, Ok(more));
+            }
+        }
+        let (segment, blocks) = read?;
+        used.push(segment);
+        Ok(Some(blocks))
+    }
+
+    async fn read_segment(
+        &mut self,
+        array: &Array,
+    ) -> Result<((SegmentUse, MemberSet), Vec<Bytes>), LoadError> {
+        let identity = self.reference.identity;
         let place =
             self.next.take().filter(|place| place.is_within(&array.geometry())).ok_or(self.damaged())?;
         let image = SegmentImage::read(array, place.segment).await.map_err(|_| LoadError::Offline)?;
@@ -253,7 +275,7 @@ impl<'a> CheckpointReader<'a> {
         };
         let (batches, mut blocks) = (image.batches(&memberships(array, place.segment), accept), Vec::new());
         // The segment table in the checkpoint predates the checkpoint's own segments.
-        used.push((place, batches.first().map_or(array.slots(Tier::Capacity), |header| header.members)));
+        let members = batches.first().map_or(array.slots(Tier::Capacity), |header| header.members);
         for header in batches {
             if header.number != self.number || self.number == self.reference.batches {
                 break;
@@ -265,6 +287,6 @@ impl<'a> CheckpointReader<'a> {
             );
             (self.number, self.next) = (self.number + 1, header.heads[0].next);
         }
-        Ok(Some(blocks))
+        Ok(((place, members), blocks))
     }
 }

@@ -112,12 +112,12 @@ impl<'a> Walk<'a> {
                 let behind = self.positions.len() - 1;
                 self.positions[behind] = *boundary;
             }
-            let Some(Found { header, checksum, .. }) = self.next_header(segments).await? else {
-                if self.should_reread().await? {
-                    continue;
-                }
-                break;
+            let found = match self.next_header(self.array, segments).await? {
+                None if self.should_reread().await? => continue,
+                None => self.next_header_in_fallbacks(segments).await?,
+                found => found,
             };
+            let Some(Found { header, checksum, .. }) = found else { break };
             self.rereads = 0;
             self.proven = self.proven.max(header.acknowledged_through);
             // The first batch of a segment is a full stripe, and later ones may be narrow.
@@ -150,14 +150,17 @@ impl<'a> Walk<'a> {
 
     /// The header of the next batch in the chain. It is in a head's shared row, at its first free row, or at the start of a head's next
     /// segment.
-    async fn next_header(&mut self, segments: &SegmentTable) -> Result<Option<Found>, RecoveryError> {
+    async fn next_header(
+        &mut self,
+        array: &Array,
+        segments: &SegmentTable,
+    ) -> Result<Option<Found>, RecoveryError> {
         let position = self.position();
         let candidates = position.heads.iter().flat_map(|head| {
             let current = head.current.map(|segment_use| (segment_use, head.free_row(), head.taken()));
             [current, head.next.map(|segment_use| (segment_use, 0, 0))]
         });
         for (segment_use, row, taken) in candidates.flatten() {
-            let array = self.array;
             let image = image_of(array, &mut self.images, segment_use.segment.0).await?;
             let accept = |header: &BatchHeader| {
                 header.kind == BatchKind::Log
@@ -180,6 +183,28 @@ impl<'a> Walk<'a> {
                     self.damaged.push(self.headers.len());
                 }
                 self.forget_images(&position);
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The same from the disks that have left. The chain proves that their header is current.
+    async fn next_header_in_fallbacks(
+        &mut self,
+        segments: &SegmentTable,
+    ) -> Result<Option<Found>, RecoveryError> {
+        let named = self.position().heads.into_iter().flat_map(|head| [head.current, head.next]).flatten();
+        let by_tier =
+            BTreeMap::from_iter(named.map(|own| (self.array.tier_of(own.segment) as u8, own.segment)));
+        for fallback in
+            Vec::from_iter(by_tier.into_values().flat_map(|segment| self.array.fallbacks(segment)))
+        {
+            let of_members = std::mem::take(&mut self.images);
+            let found = self.next_header(&fallback, segments).await;
+            self.images = of_members;
+            if let Ok(Some(found)) = found {
+                self.damaged.push(self.headers.len());
                 return Ok(Some(found));
             }
         }
@@ -293,7 +318,21 @@ impl<'a> Walk<'a> {
     /// Rewrites the missing or corrupt parts of a batch if all its blocks can be verified or reconstructed, and returns
     /// whether they can. Returns `None` if they cannot, but a disk that is present had a read error.
     async fn repair_batch(&mut self, index: usize) -> Result<Option<bool>, RecoveryError> {
-        let (array, header) = (self.array, &self.headers[index]);
+        let repaired = self.repair_batch_from(self.array, index).await?;
+        for fallback in self.array.fallbacks(self.headers[index].place.segment) {
+            if repaired != Some(true) && self.repair_batch_from(&fallback, index).await? == Some(true) {
+                return Ok(Some(true));
+            }
+        }
+        Ok(repaired)
+    }
+
+    async fn repair_batch_from(
+        &mut self,
+        array: &Array,
+        index: usize,
+    ) -> Result<Option<bool>, RecoveryError> {
+        let header = &self.headers[index];
         let (segment, first_row, height) = (header.place.segment, header.first_row, header.height);
         let read = async |slot| {
             (slot, array.read_rows(segment, slot, first_row, height).await.ok().map(AlignedBuf::freeze))
@@ -320,7 +359,8 @@ impl<'a> Walk<'a> {
         self.records.extend(records.map(|((_, place), block)| (place, Bytes::copy_from_slice(block))));
         for (slot, found) in &raw {
             let expected = expected_column(header, *slot, &columns);
-            if found.as_ref() != Some(&expected) && !mutant::is(Mutant::TailNotRepaired) {
+            let may_differ = found.as_ref() != Some(&expected) || array.is_fallback_for(*slot, segment);
+            if may_differ && !mutant::is(Mutant::TailNotRepaired) {
                 array.repair_rows(segment, *slot, first_row, expected).await;
             } else {
                 array.repair_successor(Location::of_row(segment, *slot, first_row), expected).await;

@@ -109,8 +109,9 @@ fn a_disk_that_was_failed_by_mistake_gives_its_data_back() {
 
 #[test]
 fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mistake() {
-    for in_slot in [None, Some(OLD.index()), Some(NEW)] {
-        let (mut rig, store) = filled(8);
+    let returned = (8..12).map(|seed| (seed, Some(OLD.index())));
+    for (seed, in_slot) in returned.chain([(8, None), (8, Some(NEW))]) {
+        let (mut rig, store) = filled(seed);
         rig.block_on(store.renew_checkpoint()).unwrap();
         store.set_rebuild_priority(RebuildPriority::Low);
         rig.block_on(store.array().remove_disk(OLD, "failed by mistake")).unwrap();
@@ -118,8 +119,7 @@ fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mi
         in_slot.into_iter().for_each(|disk| rig.join(&store, OLD.0, &rig.media[disk]));
         rig.wait(Duration::from_millis(20));
         assert!(!store.array().is_whole());
-        // A power failure could also tear the rows that the rebuild is rewriting. No disk would have them then.
-        rig.media.iter().for_each(|medium| medium.crash_keeping(1_000_000));
+        rig.media[OLD.index()].crash_keeping(0);
         rig.cut_power();
         assert!(rig.open_without(&[2]).is_err());
         let (world, events) = (rig.world.borrow().clone(), gemel_base::event::discard());
@@ -133,6 +133,21 @@ fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mi
         assert!(store.array().status().iter().all(|status| status.read_errors == 0));
         store.array().former_disks().iter().for_each(|(_, path)| store.array().let_go_of(path));
         check(&rig, &store, 0);
+    }
+}
+
+#[test]
+fn recovery_reads_the_checkpoint_and_the_log_from_a_disk_that_was_failed_by_mistake() {
+    for damaged in [0, 2, 3] {
+        let (mut rig, store) = filled(9);
+        rig.keeps_former_disks = true;
+        rig.block_on(store.renew_checkpoint()).unwrap();
+        (0..8).for_each(|part| rig.write(&store, part * 5, 5, 2));
+        // The power fails before the checkpoint that follows the loss of a disk.
+        rig.block_on(store.array().fail(OLD, "failed by mistake")).unwrap();
+        rig.cut_power();
+        rig.media[damaged].rot(gemel_array::Geometry::RESERVED_BYTES..DISK_BYTES);
+        check(&rig, &rig.open(), 40);
     }
 }
 
