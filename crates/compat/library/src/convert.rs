@@ -56,10 +56,15 @@ macro_rules! counterparts {
         $crate::convert::counterparts!(@$kind $Released => $Product, $members);
         $crate::convert::counterparts!(@$kind $Product => $Released, $members);
     };
-    (@struct $From:ty => $To:ty, { $($field:ident),* $(,)? }) => {
+    // The product's has further fields.
+    (struct $Released:ty = $Product:ty, $members:tt, ..) => {
+        $crate::convert::counterparts!(@struct $Released => $Product, $members, Default::default());
+        $crate::convert::counterparts!(@struct $Product => $Released, $members);
+    };
+    (@struct $From:ty => $To:ty, { $($field:ident),* $(,)? } $(, $rest:expr)?) => {
         $crate::convert::adapt!(|value: $From| -> $To {
             type To = $To;
-            To { $($field: $crate::convert::convert(value.$field)),* }
+            To { $($field: $crate::convert::convert(value.$field),)* $(..$rest)? }
         });
     };
     (@enum $From:ty => $To:ty, { $($Variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?),* $(,)? }) => {

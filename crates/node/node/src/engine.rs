@@ -567,6 +567,10 @@ pub struct DiskReport {
     pub errors: [u64; 3],
     /// Number of reads, writes and flushes since startup, and their total duration.
     pub operations: (u64, Duration),
+    /// The share of reads in these.
+    pub reads: (u64, Duration),
+    /// Whether a shrink is emptying it.
+    pub is_leaving: bool,
     /// The disk's slot. `None` for a spare.
     pub slot: Option<u8>,
     /// Progress of its rebuild, if one is running.

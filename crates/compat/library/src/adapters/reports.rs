@@ -119,7 +119,7 @@ pub struct DiskReport {
 counterparts!(struct DiskReport = gemel_node::engine::DiskReport, {
     id, path, state, size_bytes, is_encrypted, reason, errors, operations, slot, rebuild, silence,
     is_fast,
-});
+}, ..);
 
 #[must_use]
 pub fn page(report: &EngineReport, status: &Status) -> String {

@@ -21,6 +21,12 @@ pub struct DiskBehaviour {
 struct Record {
     /// Samples of the cumulative error count over the last day.
     errors: VecDeque<(Instant, u64)>,
+    /// Of all operations, and of reads alone: a disk's cache keeps its writes quick while its reads need retries.
+    latencies: [Latency; 2],
+}
+
+#[derive(Default)]
+struct Latency {
     /// Operation count and total time at the last poll.
     operations: (u64, Duration),
     /// Consecutive polls in which the disk was much slower than the others (`slow`), or was not (`well`).
@@ -35,7 +41,7 @@ impl DiskBehaviour {
     pub fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, Message> {
         let members: Vec<&DiskReport> = disks.iter().filter(|disk| disk.state == DiskState::Ok).collect();
         self.disks.retain(|id, _| members.iter().any(|disk| disk.id == *id));
-        let lately: Vec<Option<Duration>> = members
+        let lately: Vec<[Option<Duration>; 2]> = members
             .iter()
             .map(|disk| self.disks.entry(disk.id.clone()).or_default().note(now, disk))
             .collect();
@@ -43,10 +49,12 @@ impl DiskBehaviour {
         for (index, disk) in members.iter().enumerate() {
             let is_comparable = |other: usize| other != index && members[other].is_fast == disk.is_fast;
             let others = lately.iter().enumerate().filter(|(other, _)| is_comparable(*other));
-            let others = median(others.filter_map(|(_, time)| *time).collect());
             let Some(record) = self.disks.get_mut(&disk.id) else { continue };
-            if let (Some(own), Some(others)) = (lately[index], others) {
-                record.compare(own, others);
+            for (kind, latency) in record.latencies.iter_mut().enumerate() {
+                let others = median(others.clone().filter_map(|(_, times)| times[kind]).collect());
+                if let (Some(own), Some(others)) = (lately[index][kind], others) {
+                    latency.compare(own, others);
+                }
             }
             if let Some(reason) = record.failure_reason() {
                 blamed.insert(disk.path.clone(), reason);
@@ -57,13 +65,13 @@ impl DiskBehaviour {
 
     /// Whether a disk is flagged as slow.
     pub fn is_slow(&self, disk: &DiskReport) -> bool {
-        self.disks.get(&disk.id).is_some_and(|record| record.slowness.is_some())
+        self.disks.get(&disk.id).is_some_and(|record| record.slowness().is_some())
     }
 }
 
 impl Record {
-    /// Records one poll. Returns the mean time per operation since the previous poll, if there were enough operations.
-    fn note(&mut self, now: Instant, disk: &DiskReport) -> Option<Duration> {
+    /// Records one poll. Returns the mean of each latency.
+    fn note(&mut self, now: Instant, disk: &DiskReport) -> [Option<Duration>; 2] {
         let errors = disk.errors[0];
         if self.errors.back().is_some_and(|(_, before)| *before > errors) {
             self.errors.clear(); // the counter was reset
@@ -77,8 +85,31 @@ impl Record {
             self.errors.pop_back();
         }
         self.errors.push_back((now, errors));
-        let (count, busy) = disk.operations;
-        let (count_before, busy_before) = std::mem::replace(&mut self.operations, disk.operations);
+        [self.latencies[0].note(disk.operations), self.latencies[1].note(disk.reads)]
+    }
+
+    fn slowness(&self) -> Option<(Duration, Duration)> {
+        self.latencies.iter().find_map(|latency| latency.slowness)
+    }
+
+    fn failure_reason(&self) -> Option<Message> {
+        let errors = match (self.errors.front(), self.errors.back()) {
+            (Some((_, first)), Some((_, last))) => last - first,
+            _ => 0,
+        };
+        if errors >= MANY_ERRORS {
+            return Some(message!("disk-health-many-errors", count = errors));
+        }
+        let (own, others) = self.slowness()?;
+        let (own, others) = (own.as_secs_f64() * 1e3, others.as_secs_f64() * 1e3);
+        Some(message!("disk-health-slow", own = format!("{own:.0}"), others = format!("{others:.1}")))
+    }
+}
+
+impl Latency {
+    /// Returns the mean time per operation since the previous poll, if there were enough operations.
+    fn note(&mut self, (count, busy): (u64, Duration)) -> Option<Duration> {
+        let (count_before, busy_before) = std::mem::replace(&mut self.operations, (count, busy));
         let count = u32::try_from(count.checked_sub(count_before)?).ok()?;
         let busy = busy.checked_sub(busy_before)?;
         (count >= MIN_OPERATIONS).then(|| busy / count)
@@ -96,19 +127,6 @@ impl Record {
                 self.slowness = None;
             }
         }
-    }
-
-    fn failure_reason(&self) -> Option<Message> {
-        let errors = match (self.errors.front(), self.errors.back()) {
-            (Some((_, first)), Some((_, last))) => last - first,
-            _ => 0,
-        };
-        if errors >= MANY_ERRORS {
-            return Some(message!("disk-health-many-errors", count = errors));
-        }
-        let (own, others) = self.slowness?;
-        let (own, others) = (own.as_secs_f64() * 1e3, others.as_secs_f64() * 1e3);
-        Some(message!("disk-health-slow", own = format!("{own:.0}"), others = format!("{others:.1}")))
     }
 }
 
@@ -191,6 +209,18 @@ mod tests {
             assert_eq!(pool.poll(100, well), [blamed]);
         }
         assert!(pool.poll(100, well).is_empty());
+    }
+
+    #[test]
+    fn quick_writes_do_not_hide_slow_reads() {
+        let mut pool = Pool::new();
+        for _ in 0..POLLS_TO_FLAG {
+            for (disk, millis) in pool.disks.iter_mut().zip([5, 250, 5]) {
+                disk.reads = (disk.reads.0 + 30, disk.reads.1 + Duration::from_millis(30 * millis));
+            }
+            pool.poll(1000, [1, 8, 1]);
+        }
+        assert!(pool.conduct.is_slow(&pool.disks[1]) && !pool.conduct.is_slow(&pool.disks[0]));
     }
 
     #[test]

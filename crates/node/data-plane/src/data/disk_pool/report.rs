@@ -137,6 +137,8 @@ impl DiskPool {
             // A disk is failed on its first write error.
             errors: [status.read_errors, 0, status.repairs],
             operations: status.operations,
+            reads: self.store.array().reads_of(status.slot),
+            is_leaving: self.store.array().leaving().contains(status.slot),
             silence: stalled.iter().find(|(slot, _)| *slot == status.slot).map(|(_, silence)| *silence),
             rebuild: progress.map(|progress| RebuildReport {
                 total_bytes: progress.segments.0 * segment_bytes,
