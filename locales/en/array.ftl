@@ -76,6 +76,7 @@ array-replacement-failed = the replacement of disk { $slot } ({ $old }) has stop
 array-disk-rejoined = disk { $path } is back in slot { $slot } of the pool. The writes that it missed are being rebuilt
 array-spare-used = spare disk { $path } replaced disk { $slot }, which is out of service. If it was the only spare, add another one
 array-spare-unusable = spare disk { $path } cannot replace disk { $slot }: { $error }. Replace the disk
+array-spare-unreadable = spare disk { $path } cannot be read
 
 ## Expansion
 

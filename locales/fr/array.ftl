@@ -76,6 +76,7 @@ array-replacement-failed = le remplacement du disque { $slot } ({ $old }) s’es
 array-disk-rejoined = le disque { $path } est de retour à l’emplacement { $slot } du pool. Les écritures qu’il a manquées sont en cours de reconstruction
 array-spare-used = le disque de secours { $path } a remplacé le disque { $slot }, qui est hors service. Si c’était le seul disque de secours, en ajouter un autre
 array-spare-unusable = le disque de secours { $path } ne peut pas remplacer le disque { $slot } : { $error }. Remplacer le disque
+array-spare-unreadable = le disque de secours { $path } est illisible
 
 ## Agrandissement
 

@@ -403,8 +403,9 @@ fn ten_thousand_rotten_blocks_are_found_and_repaired_under_load() {
     load.wait_for_more();
     let again = site.scrub();
     assert_eq!((&again["found"], &again["unrecoverable"]), (&Value::from(0), &Value::from(0)), "{again}");
-    // No damage is left: another disk's data can be reconstructed from this one.
-    site.node.administer(&["disk", "fail", "0"]);
+    // No damage is left: another disk's data can be reconstructed from this one. It still counts as failing,
+    // so the command asks for confirmation.
+    site.node.administer(&["disk", "fail", "0", "--confirm", "0"]);
     filled.check_all();
     let mut hosts = load.finish();
     site.node.kill();

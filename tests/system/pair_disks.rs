@@ -131,6 +131,8 @@ impl Site {
         for disk in lost {
             let path = self.cluster.disk_path(node, *disk).display().to_string();
             self.cluster.administer(node, &["disk", "fail", &path, "--node", node]);
+            // A disk that has only been failed would still be read.
+            self.rot(node, *disk);
         }
         rotten.iter().map(|disk| self.rot(node, *disk)).sum()
     }

@@ -512,6 +512,8 @@ pub async fn read_superblock(
             Err(SuperblockError::Foreign) if disk.properties().is_encrypted => {
                 problem = SuperblockError::Damaged;
             }
+            // One power failure may have torn both copies.
+            Err(SuperblockError::Foreign) if problem == SuperblockError::Damaged => {}
             Err(error) => problem = error,
         }
     }

@@ -84,11 +84,14 @@ impl Array {
     #[inline]
     pub(super) fn fallback_disk(&self, slot: Slot, segment: SegmentIndex) -> Option<Rc<dyn Disk>> {
         let index = self.fallback()?;
-        let Some(single) = index.checked_sub(FIRST_SINGLE) else {
-            return self.other_disks(slot, segment).into_iter().nth(index.into());
+        let disk = match index.checked_sub(FIRST_SINGLE) {
+            None => self.other_disks(slot, segment).into_iter().nth(index.into())?,
+            Some(single) => {
+                self.former_of_whole_slots().into_iter().nth(single.into()).filter(|(own, _)| *own == slot)?.1
+            }
         };
-        let (own, disk) = self.former_of_whole_slots().into_iter().nth(single.into())?;
-        (own == slot).then_some(disk)
+        // The pool may have grown since the disk has left.
+        (self.offset(segment, self.geometry().rows - 1) < disk.properties().size_bytes).then_some(disk)
     }
 
     /// The former disks of slots whose members should have all data, newest first. They may be long outdated, and would then spoil

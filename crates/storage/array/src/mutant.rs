@@ -214,11 +214,14 @@ pub mod own {
             TailNotCopiedToSuccessor,
             /// What parity cannot give is lost, although a disk that has left still has it.
             FormerDiskNotRead,
+            /// A rebuild rewrites the rows that a returned disk already has.
+            ReturnedDiskRewritten,
         }
     }
 
     /// Those that the scenarios of the store's simulator find, instead of its unit tests.
-    pub const FOUND_BY_SCENARIOS: [Mutant; 4] = [
+    pub const FOUND_BY_SCENARIOS: [Mutant; 5] = [
+        Mutant::ReturnedDiskRewritten,
         Mutant::SuccessorFailureNotRecorded,
         Mutant::SuccessorNotFlushed,
         Mutant::TailNotCopiedToSuccessor,

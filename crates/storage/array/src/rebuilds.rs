@@ -7,11 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use gemel_base::buffer::AlignedBuf;
+use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::Operation;
 
 use super::disks::{Array, ArrayError};
 use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::superblock::{PoolRecord, RebuildRecord, Uuid};
+use crate::mutant::own::{self, Mutant};
 
 /// The progress of a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,8 +122,37 @@ impl Array {
         }
     }
 
+    /// Writes the rows of a column that a disk lacks. One that has returned to its slot keeps the others untouched: a power failure
+    /// can destroy a row that is being rewritten, and another disk may not survive that failure.
+    pub async fn write_rebuilt_column(&self, (slot, disk): (Slot, Uuid), segment: SegmentIndex, data: Bytes) {
+        let may_have_rows =
+            self.may_have(slot, segment, &data).await && !own::is(Mutant::ReturnedDiskRewritten);
+        for (first, part) in (0..).step_by(CHUNK_ROWS).zip(data.chunks(CHUNK_ROWS * BLOCK_SIZE)) {
+            let stored =
+                if may_have_rows { self.read_unproven(slot, segment, first, part.len()).await } else { None };
+            let is_there = |row: &usize| {
+                let bytes = row * BLOCK_SIZE..(row + 1) * BLOCK_SIZE;
+                stored.as_ref().is_some_and(|stored| stored[bytes.clone()] == part[bytes])
+            };
+            let lacking = Vec::from_iter((0..part.len() / BLOCK_SIZE).filter(|row| !is_there(row)));
+            for run in lacking.chunk_by(|row, next| row + 1 == *next) {
+                let rows = data.slice_ref(&part[run[0] * BLOCK_SIZE..][..run.len() * BLOCK_SIZE]);
+                if !self.write_rebuilt((slot, disk), segment, first + run[0] as u32, rows).await {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Compares one row, so that a new disk is not read in full.
+    async fn may_have(&self, slot: Slot, segment: SegmentIndex, column: &[u8]) -> bool {
+        let has_data = |(_, block): &(u32, &[u8])| block.iter().any(|byte| *byte != 0);
+        let Some((row, block)) = (0..).zip(column.chunks(BLOCK_SIZE)).find(has_data) else { return false };
+        self.read_unproven(slot, segment, row, BLOCK_SIZE).await.is_none_or(|stored| stored[..] == *block)
+    }
+
     /// What a member that is being rebuilt has in these rows. An error does not count against it, because they will be written.
-    pub async fn read_unproven(
+    async fn read_unproven(
         &self,
         slot: Slot,
         segment: SegmentIndex,
@@ -187,3 +218,6 @@ impl Array {
         self.unproven_on(segment).contains(slot) && self.rebuilding().contains(slot)
     }
 }
+
+/// Rows written at a time: 1 MiB.
+const CHUNK_ROWS: usize = 256;

@@ -11,10 +11,14 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::{Either, select};
 
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::event::{Event, Severity};
+use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
@@ -263,6 +267,23 @@ impl Array {
         tried
     }
 
+    /// Reads the last block of each spare, and removes those that fail or hang.
+    pub async fn check_spares(&self) {
+        let spares = self.replacement().spares.borrow().clone();
+        for Spare { disk, .. } in spares {
+            let DiskProperties { path, size_bytes, .. } = disk.properties();
+            let reading = disk.read(size_bytes - BLOCK_SIZE as u64, AlignedBuf::zeroed(BLOCK_SIZE));
+            let read = select(reading, self.runtime().sleep(SPARE_TIMEOUT)).await;
+            if !matches!(read, Either::Left((Ok(_), _))) && self.remove_spare(path) {
+                self.membership().emit(
+                    Severity::Warning,
+                    "spare-unusable",
+                    message!("array-spare-unreadable", path),
+                );
+            }
+        }
+    }
+
     /// Removes a spare. Returns whether there was one at `path`.
     pub fn remove_spare(&self, path: &str) -> bool {
         let mut spares = self.replacement().spares.borrow_mut();
@@ -335,8 +356,19 @@ pub(super) async fn write_first_superblock(
     slot: Slot,
     record: PoolRecord,
 ) -> Result<(), DiskError> {
-    let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
-    disk.write(copy_offset(1), vec![blank]).await?;
-    disk.write(copy_offset(0), vec![Superblock { slot, record }.encode().freeze()]).await?;
+    let superblock = Superblock { slot, record }.encode().freeze();
+    if !matches!(read_superblock(disk).await, Ok(Ok(_))) {
+        // A superblock that is torn without its first sector looks like foreign data, which keeps the pool from opening.
+        let mut start = AlignedBuf::zeroed(SUPERBLOCK_BYTES);
+        start[..SECTOR_BYTES].copy_from_slice(&superblock[..SECTOR_BYTES]);
+        disk.write(copy_offset(0), vec![start.freeze()]).await?;
+        disk.flush().await?;
+    }
+    disk.write(copy_offset(1), vec![AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze()]).await?;
+    disk.write(copy_offset(0), vec![superblock]).await?;
     disk.flush().await
 }
+
+const SECTOR_BYTES: usize = 512;
+/// An idle hard disk may have to spin up.
+const SPARE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -14,6 +14,7 @@ pub mod mutant;
 pub mod narrow;
 pub mod pack;
 pub mod pages;
+pub mod repair;
 pub mod root;
 pub mod runs;
 pub mod shape;

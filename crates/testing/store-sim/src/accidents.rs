@@ -103,7 +103,7 @@ impl PoolUnderTest {
         store: &Store,
         victim: Slot,
     ) -> Result<(), String> {
-        // Recovery reads the checkpoint and the log after it only from members.
+        // The damage must not hit segments that change after the disk has left.
         let mut older = store.segments();
         older
             .retain(|(_, segment)| segment.state == SegmentState::Sealed && segment.members.contains(victim));

@@ -100,6 +100,10 @@ impl PoolUnderTest {
             }
             _ => {
                 check_redundancy(store)?;
+                // Only a pool that has grown has disks to spare, and few are without a fault later.
+                if self.plan.shrinks && self.plan.theme == super::Theme::Healing && random.coin() {
+                    return self.shrink(random, world, store).await;
+                }
                 self.second_accident(random, world, store, accidents::EXPANSION).await
             }
         }

@@ -148,6 +148,7 @@ impl Scrubber {
     async fn finish(&self, started_unix_ms: Option<u64>) -> Result<(), Message> {
         // A restart must not depend on unreadable data, and the scrub does not see all the data that a restart reads.
         self.store.renew_checkpoint().await.map_err(|error| error.to_message())?;
+        self.store.array().check_spares().await;
         let mut has_ended = false;
         let end = |pages: &mut RegistryContents| {
             let scrub = &mut pages.scrub;

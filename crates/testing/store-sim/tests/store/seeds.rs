@@ -42,7 +42,8 @@ fn counts(report: &Report, features: &[&str]) -> Vec<(&'static str, u64)> {
 fn pools_that_change_their_disks_survive_a_second_accident() {
     use gemel_test_support::mutant_search::{first, seeds};
     let run = |seed| {
-        let features = [Feature::of(seed), vec![Feature::Retirement]].concat();
+        let features =
+            [Feature::of(seed), vec![Feature::Retirement, Feature::Growth, Feature::Shrinking]].concat();
         run_features(seed, Theme::Healing, &features).err()
     };
     let failures = Vec::from_iter((first()..first() + seeds().unwrap_or(4)).filter_map(run));

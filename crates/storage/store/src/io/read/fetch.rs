@@ -14,8 +14,9 @@ use gemel_format::runs::{Run, Source};
 use gemel_store_api::StoreError;
 
 use super::plan::{Part, RunData};
-use super::{BlockReader, degraded, read_verified};
+use super::{BlockReader, degraded};
 use crate::base::statistics::add;
+use gemel_format::repair::read_verified;
 
 impl BlockReader {
     /// Gives each missing part its data or its error. Runs that need whole rows come first and together, so that each row

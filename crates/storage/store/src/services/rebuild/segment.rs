@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::Uuid;
-use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot};
+use gemel_array::{Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::event::Severity;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
@@ -141,7 +141,7 @@ impl Rebuilder {
         self.report_damage(index, report.unrecoverable);
         let write = async |mut column: Column| {
             column.reconstruct_the_rest(&image, index, &info);
-            column.write(array, index).await;
+            array.write_rebuilt_column((column.slot, column.disk), index, column.data.freeze()).await;
         };
         // Another disk may have taken a slot in the meantime, and must not get this late write.
         let is_current = |column: &Column| array.rebuilds().any(|(_, disk)| disk == column.disk);
@@ -173,36 +173,6 @@ impl Column {
         self.data[row as usize * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(block);
     }
 
-    /// Writes the rows that the disk lacks. One that has returned to its slot keeps the others untouched: a power failure can destroy
-    /// a row that is being rewritten, and another disk may not survive that failure.
-    async fn write(self, array: &Array, index: SegmentIndex) {
-        let (may_have_rows, data) = (self.may_be_on_disk(array, index).await, self.data.freeze());
-        for (first, part) in (0..).step_by(CHUNK_ROWS).zip(data.chunks(CHUNK_ROWS * BLOCK_SIZE)) {
-            let stored = match may_have_rows {
-                true => array.read_unproven(self.slot, index, first, part.len()).await,
-                false => None,
-            };
-            let is_there = |row: &usize| {
-                let bytes = row * BLOCK_SIZE..(row + 1) * BLOCK_SIZE;
-                stored.as_ref().is_some_and(|stored| stored[bytes.clone()] == part[bytes])
-            };
-            let lacking = Vec::from_iter((0..part.len() / BLOCK_SIZE).filter(|row| !is_there(row)));
-            for run in lacking.chunk_by(|row, next| row + 1 == *next) {
-                let rows = data.slice_ref(&part[run[0] * BLOCK_SIZE..][..run.len() * BLOCK_SIZE]);
-                if !array.write_rebuilt((self.slot, self.disk), index, first + run[0] as u32, rows).await {
-                    return;
-                }
-            }
-        }
-    }
-
-    /// Compares one row, so that a new disk is not read in full.
-    async fn may_be_on_disk(&self, array: &Array, index: SegmentIndex) -> bool {
-        let has_data = |(_, block): &(u32, &[u8])| block.iter().any(|byte| *byte != 0);
-        let Some((row, block)) = (0..).zip(self.data.chunks(BLOCK_SIZE)).find(has_data) else { return false };
-        array.read_unproven(self.slot, index, row, BLOCK_SIZE).await.is_none_or(|stored| stored[..] == *block)
-    }
-
     /// Fills the rows that could not be verified: from the disk that is being replaced, or else from parity. The others stay zeros.
     fn reconstruct_the_rest(&mut self, image: &SegmentImage, index: SegmentIndex, info: &Segment) {
         if !self.is_verified.contains(&false) {
@@ -219,6 +189,3 @@ impl Column {
         }
     }
 }
-
-/// Rows written at a time: 1 MiB.
-const CHUNK_ROWS: usize = 256;

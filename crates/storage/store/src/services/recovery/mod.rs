@@ -27,6 +27,7 @@ use gemel_base::runtime::Runtime;
 use gemel_format::batch::{BatchHeader, Content, Entry, is_directory};
 use gemel_format::mac::KeyRecord;
 use gemel_format::pack;
+use gemel_format::repair::read_verified;
 use gemel_format::root::{CheckpointReference, LogPosition, PackedRow, Root};
 use gemel_map::lsm::TreeOptions;
 use gemel_message::{Message, ToMessage, message};
@@ -259,11 +260,11 @@ async fn apply(
             };
             payload = match records.get(&place) {
                 Some(record) => Some(record.clone()),
-                None => crate::io::read::read_verified(array, members, place, checksum).await,
+                None => read_verified(array, members, place, checksum).await,
             };
             if payload.is_none() {
                 check_disks_readable(array).await?;
-                payload = crate::io::read::read_verified(array, members, place, checksum).await;
+                payload = read_verified(array, members, place, checksum).await;
             }
             if is_directory(entry) && !array.is_offline() {
                 // Without it, the blocks stay where they were moved from. Only a later checkpoint would have freed that.

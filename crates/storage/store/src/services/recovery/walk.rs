@@ -9,7 +9,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot, parity};
+use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
@@ -17,6 +17,7 @@ use gemel_format::batch::{BatchHeader, BatchKind, SegmentUse};
 use gemel_format::headers::{Found, memberships, unverified_first_headers};
 use gemel_format::mac::Authenticator;
 use gemel_format::narrow;
+use gemel_format::repair::expected_column;
 use gemel_format::root::{HeadPosition, LogPosition, PackedRow};
 use gemel_format::stripe::StoredStripe;
 
@@ -433,21 +434,6 @@ fn advance(position: &LogPosition, header: &BatchHeader, checksum: Crc32) -> Log
         head.next = record.next;
     }
     LogPosition { last_number: header.number, last_checksum: checksum, heads, ..*position }
-}
-
-/// The expected contents of the column in `slot`, for a batch with these data columns.
-fn expected_column(header: &BatchHeader, slot: Slot, columns: &[Vec<Bytes>]) -> Bytes {
-    let layout = header.layout();
-    let mut buffer = AlignedBuf::zeroed(header.height as usize * BLOCK_SIZE);
-    match (0..columns.len()).find(|column| layout.data_slot(*column) == slot) {
-        Some(column) => {
-            for (target, block) in buffer.chunks_mut(BLOCK_SIZE).zip(&columns[column]) {
-                target.copy_from_slice(block);
-            }
-        }
-        None => parity::for_slot(layout, slot, &mut buffer, columns),
-    }
-    buffer.freeze()
 }
 
 /// The number of segments whose first headers are read concurrently.

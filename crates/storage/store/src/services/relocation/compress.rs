@@ -11,7 +11,7 @@ use gemel_map::lsm::Effort;
 use gemel_store_api::StoreError;
 
 use super::{LookupTime, Relocator};
-use crate::io::read::read_verified;
+use gemel_format::repair::read_verified;
 
 impl Relocator {
     /// Completes the moves of `blocks`. One that has moved since the lookup, or is on a failed disk, is read as for a host.

@@ -27,7 +27,7 @@ use crate::base::part;
 use crate::base::statistics::add;
 use crate::io::image::SegmentImage;
 use crate::io::log::Log;
-use crate::io::read::{BlockReader, read_verified};
+use crate::io::read::BlockReader;
 use crate::services::checkpoint::Checkpoints;
 use crate::services::map_repair::MapRepair;
 use crate::services::relocation::{LookupTime, Relocator};
@@ -35,6 +35,7 @@ use crate::services::sharing::Sharing;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
 use crate::state::segments::{Segment, Segments};
+use gemel_format::repair::read_verified;
 
 pub(crate) use rows::Verified;
 pub(crate) use scope::{Scope, Scrubbed};

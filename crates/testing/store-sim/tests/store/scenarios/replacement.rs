@@ -26,6 +26,25 @@ fn any_disk_may_die_while_another_is_replaced() {
 }
 
 #[test]
+fn any_disk_may_die_while_another_leaves() {
+    for (victim, restarts) in (0..4).flat_map(|victim| [(victim, false), (victim, true)]) {
+        let (rig, mut store) = filled(victim as u64);
+        store.set_rebuild_priority(RebuildPriority::Low);
+        rig.block_on(store.shrink(gemel_array::MemberSet::EMPTY.with(OLD))).unwrap();
+        if restarts {
+            store = rig.restart(store);
+        }
+        assert!(store.array().leaving().contains(OLD));
+        rig.media[victim].disappear(false);
+        rig.write(&store, 0, 40, 2);
+        rig.wait(Duration::from_secs(30));
+        check(&rig, &store, 40);
+        rig.cut_power();
+        check(&rig, &rig.open_without(&[victim]).unwrap(), 40);
+    }
+}
+
+#[test]
 fn a_cancelled_replacement_leaves_the_old_disk_complete() {
     let (rig, store) = replacing(1);
     rig.write(&store, 0, 40, 2);
@@ -66,6 +85,36 @@ fn the_new_disk_lacks_nothing_after_power_failures_and_write_errors() {
         rig.block_on(store.array().remove_disk(Slot(0), "failed by the test")).unwrap();
         check(&rig, &store, 40);
     }
+}
+
+#[test]
+fn a_power_failure_during_the_first_write_to_a_new_disk_leaves_a_pool_that_opens() {
+    for seed in 0..40 {
+        // The superblock of so many disks has several sectors.
+        let mut rig = Rig::new(seed, 16);
+        let array = rig.open().array().clone();
+        rig.media.push(SimulatedMedium::new("new", DISK_BYTES, seed));
+        let (new, written) = (rig.disks(&[]).remove(16), rig.media[16].watch(0..512));
+        rig.world
+            .borrow()
+            .spawn(Box::pin(async move { drop(array.begin_replacement(OLD, new, NEW_ID, false).await) }));
+        rig.block_on(written.wait());
+        rig.cut_power();
+        assert!(rig.open().array().is_whole());
+    }
+}
+
+#[test]
+fn a_new_disk_that_has_missed_a_write_is_not_used_after_a_restart() {
+    let (rig, store) = replacing(1);
+    rig.wait(Duration::from_millis(20));
+    assert!(store.array().is_replacing());
+    rig.media[NEW].inject(Fault::always(Operation::Write, EIO));
+    rig.write(&store, 0, 40, 2);
+    rig.media[NEW].clear_faults();
+    let store = rig.restart(store);
+    assert!(!store.array().is_replacing());
+    check(&rig, &store, 40);
 }
 
 #[test]
@@ -152,6 +201,15 @@ fn recovery_reads_the_checkpoint_and_the_log_from_a_disk_that_was_failed_by_mist
 }
 
 #[test]
+fn a_former_disk_is_not_read_beyond_its_end() {
+    let (rig, store) = filled(2);
+    let (array, small) = (store.array(), SimulatedMedium::new("small", DISK_BYTES / 2, 1));
+    array.add_former_disk(OLD, SimulatedDisk::open(&small, rig.world.borrow().clone()));
+    let is_read = |index| array.fallbacks(index).any(|own| own.is_fallback_for(OLD, index));
+    assert_eq!([0, array.geometry().segment_count - 1].map(SegmentIndex).map(is_read), [true, false]);
+}
+
+#[test]
 fn a_lost_block_is_one_error_until_it_is_rewritten() {
     let (rig, store) = filled(3);
     let (lost, (disk, at)) = only_copy(&rig);
@@ -217,7 +275,15 @@ fn writes_count_as_stalled_while_the_disks_have_no_space() {
 fn every_mutant_is_found() {
     search::all_are_found("array (replacement)", &FOUND_BY_SCENARIOS, |mutant| {
         let scenario: fn() = match mutant {
-            Mutant::FormerDiskNotRead => a_disk_that_was_failed_by_mistake_gives_its_data_back,
+            Mutant::SuccessorFailureNotRecorded => {
+                a_new_disk_that_has_missed_a_write_is_not_used_after_a_restart
+            }
+            Mutant::FormerDiskNotRead => {
+                recovery_reads_the_checkpoint_and_the_log_from_a_disk_that_was_failed_by_mistake
+            }
+            Mutant::ReturnedDiskRewritten => {
+                an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mistake
+            }
             _ => the_new_disk_lacks_nothing_after_power_failures_and_write_errors,
         };
         with(mutant, || Found::by_test(scenario))
