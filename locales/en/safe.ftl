@@ -81,6 +81,7 @@ safe-no-recipient = all data.
 safe-pool-single-parity = all data. The pool survives the failure of one disk.
 safe-scrub-overdue = all data that can be read. Every read is still verified.
 safe-window-interrupted = the volumes and their snapshots.
+safe-window-shortened = the volumes, their snapshots and their newer recovery points.
 safe-policies-conflict = all data. The volumes are replicated to the remote of the other policy.
 safe-policy-overridden = all data at this site. The remote has older data than the policy wants, or none.
 safe-machine-split = all data. Each replica is consistent by itself.

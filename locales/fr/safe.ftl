@@ -81,6 +81,7 @@ safe-no-recipient = toutes les données.
 safe-pool-single-parity = toutes les données. Le pool survit à la panne d’un disque.
 safe-scrub-overdue = toutes les données lisibles. Chaque lecture reste vérifiée.
 safe-window-interrupted = les volumes et leurs instantanés.
+safe-window-shortened = les volumes, leurs instantanés et leurs points de reprise plus récents.
 safe-policies-conflict = toutes les données. Les volumes sont répliqués vers le site distant de l’autre politique.
 safe-policy-overridden = toutes les données de ce site. Le site distant a des données plus anciennes que ne le demande la politique, ou aucune.
 safe-machine-split = toutes les données. Chaque réplique est cohérente en elle-même.

@@ -178,14 +178,14 @@ fn a_lost_disk_its_resolution_and_a_summary_are_mailed() {
     assert!(datagram.contains(&format!(" sequence=\"{}\"", event["sequence"])), "{datagram}");
     assert!(datagram.ends_with(event["message"].as_str().unwrap()), "{datagram}");
     // The daily summary also mentions the disk, and may arrive first.
-    wait_for("the loss is mailed", || mail.mails().contains("Subject: [gemel test] WARNING: disk "));
+    wait_for("the loss is mailed", || mail.mails().contains("Subject: [gemel test] ERROR: disk "));
     node.succeed(&["disk", "add", &new.display().to_string()]);
     node.succeed(&["snapshot", "create", "data@one"]);
     wait_for("the resolution is mailed", || mail.mails().contains("\nRESOLVED after "));
     let summary = ["[gemel test] daily summary: ", "\nPool of node a: "];
     wait_for("the daily summary is mailed", || summary.iter().all(|part| mail.mails().contains(part)));
     let mails = mail.mails();
-    let loss = mails.split("Subject: [gemel test] ").find(|mail| mail.starts_with("WARNING: disk ")).unwrap();
+    let loss = mails.split("Subject: [gemel test] ").find(|mail| mail.starts_with("ERROR: disk ")).unwrap();
     let is_reason = |line: &str| {
         line.starts_with("  Cause: ") && line.ends_with(" was taken out of service by an administrator.")
     };

@@ -580,7 +580,7 @@ fn pages_are_complete_in_both_languages_and_load_nothing_external() {
     let disks = web.get("/disks").body;
     assert_eq!(["/act/fail_disk", "/act/replace_disk"].map(|form| disks.matches(form).count()), [3, 4]);
     for page in &PAGES[1..] {
-        assert!(web.get(page).body.contains("class=\"strip warning\""), "{page} does not show the alert");
+        assert!(web.get(page).body.contains("class=\"strip error\""), "{page} does not show the alert");
     }
     let body = web.get("/").body;
     assert!(body.contains("Yes, but a pool has lost a disk.") && body.contains("Yes: see below."), "{body}");

@@ -32,7 +32,10 @@ fn no_dry_run_changes_anything() {
         "volume delete old",
         "snapshot create data@one",
         "snapshot create other@one",
+        "volume clone other@one child",
         "policy add gold --window 1h",
+        "policy add hourly --window 1h",
+        "policy attach hourly child",
         "host add kvm iqn.2026-01.org:kvm",
         "access allow other host:kvm",
         "alert add webhook --name hook --url http://127.0.0.1:1/",
@@ -61,6 +64,7 @@ fn no_dry_run_changes_anything() {
         ("volume set data other --iops 500", ""),
         ("volume verify data", ""),
         ("volume delete data", "data"),
+        ("volume delete other --deferred --force", "data"),
         ("volume undelete old", ""),
         ("volume purge old", "deleted-volume"),
         ("volume import IMAGE data --confirm data", "data"),
@@ -106,6 +110,9 @@ fn no_dry_run_changes_anything() {
         rest("PATCH", "volumes/data", json!({ "iops": 500, "dry_run": true })).1["verdict"],
         "goes-ahead"
     );
+    let mut policy = rest("GET", "policies/hourly", Value::Null).1;
+    policy["volumes"] = json!([]);
+    assert_eq!(effects(&rest("PUT", "policies/hourly?dry_run=true", policy).1), ["protection"]);
     assert_eq!(rest("DELETE", "volumes/data?dry_run=maybe", Value::Null).0, 400);
     assert_eq!(rest("POST", "pool/expand?dry_run", json!({ "paths": [spare] })).0, 200);
     assert_eq!(effects(&service.json(&words("volume set data --quota 1M --dry-run"))[0]), ["space"]);
@@ -169,6 +176,24 @@ fn a_prediction_comes_true_and_an_unasked_loss_stops_a_call_on_either_node() {
 }
 
 #[test]
+fn two_nodes_do_not_promise_the_same_space() {
+    let cluster = Cluster::start(ClusterSettings::on_plain_files());
+    for node in ["a", "b"] {
+        cluster.create_volume(node, "16G", &["--primary", node]);
+    }
+    let pool: Value =
+        serde_json::from_slice(&cluster.gemel("a", &words("pool show --node a")).stdout).unwrap();
+    let size = format!("{}M", (pool["capacity_bytes"].as_u64().unwrap() / 5 * 3) >> 20);
+    let reserve = |node| cluster.start_gemel(node, &["volume", "set", node, "--reserve", &size]);
+    for _ in 0..5 {
+        let granted = ["a", "b"].map(reserve).map(|mut call| call.wait().unwrap().success());
+        assert_ne!(granted, [true, true]);
+        cluster.administer("a", &words("volume set a b --reserve 0"));
+    }
+    assert!(reserve("b").wait().unwrap().success());
+}
+
+#[test]
 fn a_dry_run_with_a_token_checks_its_quota() {
     let pair = Pair::start();
     let created = pair
@@ -221,6 +246,10 @@ fn a_healthy_node_has_only_notices_and_a_closed_window_is_an_alert() {
         host.fill();
         is_closed()
     });
-    service.succeed(&words("snapshot window data off"));
+    service.succeed(&words("volume set data --quota 64M"));
     wait_until("the alert has ended", || !is_closed());
+    let is_short = || kinds(&service.status(), "notices").contains(&json!("window-shortened"));
+    assert!(is_short());
+    service.succeed(&words("snapshot window data off"));
+    assert!(!is_short());
 }

@@ -17,6 +17,7 @@ mod clones;
 mod cluster_pairing;
 mod cluster_setup;
 mod compression;
+mod conditions;
 mod conformance;
 mod conformance_pair;
 mod console;

@@ -335,7 +335,7 @@ fn an_incoming_copy_gives_way_before_the_deleted_volumes_of_the_source() {
     });
     let has_copy = || source.succeed(&["volume", "list"]).contains("db-incoming-");
     assert!(has_copy());
-    source.succeed(&["cluster", "set", "--space-warning", "5", "--space-error", "10"]);
+    source.succeed(&["cluster", "set", "--space-warning", "5", "--space-error", "10", "--accept-loss"]);
     wait_until("the copy is deleted", || !has_copy());
     source.succeed(&["volume", "undelete", "old"]);
 }
@@ -354,4 +354,42 @@ fn replication_waits_for_a_migration_and_says_so() {
     std::fs::remove_file(old).unwrap();
     run(&source);
     assert!(third.contents("db") == expected);
+}
+
+#[test]
+fn the_strictest_wish_sets_the_interval_and_the_group() {
+    let (source, _third) = paired(&[]);
+    for line in [
+        "volume create own --size 4M --label site=x",
+        "volume create data --size 4M --label site=x --label app=epr",
+        "volume create log --size 4M --label site=x --label app=epr",
+        "replication add own --to dr --every 10m",
+        "policy add all --replicate-to dr --replicate-every 1day",
+        "policy add epr --replicate-to dr --replicate-every 1h --consistent on",
+        "policy attach all --label site=x",
+        "policy attach epr --label app=epr",
+    ] {
+        source.succeed(&Vec::from_iter(line.split(' ')));
+    }
+    let schedule = |volume: &str| {
+        let own = source.json(&["replication", "list"]).into_iter().find(|own| own["volume"] == volume)?;
+        Some((own["every_seconds"].as_u64()?, own["group"].as_array()?.len()))
+    };
+    wait_until("the group is formed", || schedule("log") == Some((3600, 2)));
+    assert_eq!(schedule("own"), Some((600, 1)));
+}
+
+#[test]
+fn a_divergence_outlasts_the_link_and_a_restart() {
+    let (mut source, mut third) = paired(&[]);
+    start(&source);
+    third.succeed(&["replication", "promote", "db", "--confirm", "db"]);
+    source.refuse(&["replication", "run", "db", "--wait"]);
+    assert!(alerts(&source).contains("replication-diverged"));
+    third.end("-TERM");
+    source.end("-TERM");
+    source.start();
+    assert!(alerts(&source).contains("replication-diverged"));
+    source.succeed(&["replication", "accept", "db", "--from", "dr", "--confirm", "db"]);
+    assert!(!alerts(&source).contains("replication-diverged"));
 }

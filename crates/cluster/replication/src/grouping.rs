@@ -272,7 +272,9 @@ pub(super) fn automatic_number(random: u64) -> u64 {
     (AUTOMATIC << RANDOM_BITS) | (random >> (64 - RANDOM_BITS))
 }
 
-pub(super) fn is_automatic(group: u64) -> bool {
+/// Whether a policy has formed the group with this number.
+#[must_use]
+pub fn is_automatic(group: u64) -> bool {
     group >> RANDOM_BITS == AUTOMATIC
 }
 

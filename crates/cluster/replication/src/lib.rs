@@ -52,7 +52,7 @@ use futures::channel::oneshot;
 
 pub use self::activity::{Activities, Activity, Transfer};
 pub use self::failure::{Failure, FailureKind};
-pub use self::grouping::PolicyGroup;
+pub use self::grouping::{PolicyGroup, is_automatic};
 pub use self::incoming::{is_taking_copy, unused_copies};
 pub use self::link::Link;
 pub use self::points::{age_ms, is_cut_name, is_recovery_point};

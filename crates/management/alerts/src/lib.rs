@@ -3,7 +3,6 @@
 //! `model` has their kinds. `control` collects the active alerts, and knows the recipients.
 
 pub mod deliver;
-pub mod escalation;
 pub mod message;
 pub mod watch;
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gemel_model::attention::safe;
+use gemel_model::conditions::escalation::may_escalate;
 use gemel_node::event_log::{Event, Severity as EventSeverity};
 use gemel_rpc::management::{Attention, Severity};
 
@@ -69,7 +70,7 @@ fn identity(alert: &Attention) -> Identity {
 
 impl AlertTracker {
     /// Whether the recipient has been notified of an alert, and not yet of its resolution.
-    pub fn has_sent(&self, alert: &Attention) -> bool {
+    fn has_sent(&self, alert: &Attention) -> bool {
         self.active.get(&identity(alert)).is_some_and(|active| active.notified.is_some())
     }
 
@@ -83,7 +84,10 @@ impl AlertTracker {
         repeat: Option<Duration>,
         is_mine: impl Fn(&Attention) -> bool,
     ) -> Vec<Notice> {
-        for item in seen.iter().filter(|item| item.severity >= i32::from(least)) {
+        // Declaring maintenance does not resolve a loss of redundancy that was sent.
+        let is_wanted =
+            |item: &&Attention| item.severity() >= least || may_escalate(item) && self.has_sent(item);
+        for item in Vec::from_iter(seen.iter().filter(is_wanted)) {
             let alert = self.active.entry(identity(item)).or_insert_with(|| ActiveAlert {
                 latest: item.clone(),
                 began: now,
@@ -110,8 +114,10 @@ impl AlertTracker {
                 }
                 return !is_over;
             }
-            let must_last =
-                if alert.latest.severity() == Severity::Error { ERROR_DELAY } else { WARNING_DELAY };
+            // A restart takes redundancy away for some seconds.
+            let is_urgent = alert.latest.severity() == Severity::Error
+                && (least == Severity::Error || !may_escalate(&alert.latest));
+            let must_last = if is_urgent { ERROR_DELAY } else { WARNING_DELAY };
             let news = match alert.notified {
                 None if now.saturating_sub(alert.began) >= must_last => Some(Transition::Begun),
                 Some(notified) if repeat.is_some_and(|repeat| now.saturating_sub(notified) >= repeat) => {
@@ -273,7 +279,7 @@ mod tests {
 
     fn alert(severity: Severity, message: &str) -> Attention {
         let severity = severity.into();
-        let (kind, message) = ("not-redundant".to_owned(), message.to_owned());
+        let (kind, message) = ("not-served".to_owned(), message.to_owned());
         Attention { severity, kind, message, ..Attention::default() }
     }
 
@@ -322,6 +328,23 @@ mod tests {
         assert_eq!(notified.at(111, &[]), []);
         assert_eq!(notified.at(139, &error), []);
         assert_eq!(notified.at(140, &error), []);
+    }
+
+    #[test]
+    fn a_recipient_of_warnings_is_not_told_of_a_quick_restart() {
+        let mut notified = Recipient::new(None);
+        let seen = [Attention { kind: "not-redundant".into(), ..alert(Severity::Error, "alone") }];
+        assert_eq!([0, 29, 30].map(|time| notified.at(time, &seen).len()), [0, 0, 1]);
+    }
+
+    #[test]
+    fn maintenance_does_not_resolve_a_loss_of_redundancy() {
+        let mut pager = AlertTracker::default();
+        let mut at = |time, severity| {
+            let seen = [Attention { kind: "not-redundant".into(), ..alert(severity, "alone") }];
+            pager.look(seconds(time), &seen, Severity::Error, None, |_| true).len()
+        };
+        assert_eq!([at(0, Severity::Error), at(10, Severity::Error), at(100, Severity::Warning)], [0, 1, 0]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `--dry-run` and `--accept-loss` for every command, and `gemel status --if`.
 
 use std::fmt::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::args::{Noun, VolumeVerb};
@@ -9,7 +10,7 @@ use super::cluster::args::ClusterVerb;
 use super::commands::Output;
 use super::error::CliError;
 use gemel_model::impact::{Effect, Verdict};
-use gemel_rpc::intent::{DryRun, Intent};
+use gemel_rpc::intent::{self, DryRun, Intent};
 use gemel_rpc::management::{Consequence, GetImpactRequest, GetVolumeRequest, Impact};
 use gemel_service::terminal;
 
@@ -55,7 +56,8 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
         true => vec![text.clone()],
         false => text.split(',').map(str::to_owned).collect(),
     };
-    let request = GetImpactRequest { failures: failures.iter().flat_map(parts).collect() };
+    let request =
+        GetImpactRequest { failures: failures.iter().flat_map(parts).collect(), ..Default::default() };
     let impact = client.get_impact(request).await?.into_inner();
     output.one(&impact, |impact| match body(impact) {
         body if impact.consequences.is_empty() => {
@@ -64,6 +66,29 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
         body => format!("If {} failed:\n{body}", impact.act),
     })?;
     Ok(impact.consequences.iter().map(|own| 1 + u8::from(own.loss)).max().unwrap_or(0))
+}
+
+/// Warns of what gives way to an image's data, on `node` or else on both. It only warns, because zeros take no space.
+pub async fn warn_of_import(client: &mut Client, file: &Path, node: Option<String>) {
+    let written_bytes = file.metadata().map_or(0, |file| file.blocks() * 512);
+    let request =
+        GetImpactRequest { failures: Vec::new(), written_bytes, written_node: node.unwrap_or_default() };
+    // An older release has no model.
+    let impact = client.get_impact(request).await.map(tonic::Response::into_inner).unwrap_or_default();
+    let act = format!("storing {} of {}", gemel_rpc::size::show(written_bytes), file.display());
+    if !intent::is_dry_run() {
+        impact
+            .consequences
+            .iter()
+            .for_each(|own| terminal::notice(&format!("warning: after {act}: {}", own.message)));
+    } else if !impact.consequences.is_empty() {
+        intent::step(intent::end_with::<()>(Impact {
+            act,
+            verdict: Verdict::Warns.name().to_owned(),
+            ..impact
+        }))
+        .await;
+    }
 }
 
 /// The plan of an import into an existing volume. The node plans no streams.

@@ -131,7 +131,10 @@ impl Submission {
 
     async fn run_one(&self, call: &Call) -> Result<Response, Refusal> {
         let request = self.request(call).await?;
-        let accepts_loss = super::plan_page::accepts_loss(self, call, &request).await?;
+        let Some(accepts_loss) = super::plan_page::accepts_loss(self, call, &request).await else {
+            // The browser sends the form there again.
+            return Ok(Redirect::temporary(&super::plan_page::path(call.name, "")).into_response());
+        };
         if let Some(name) = confirmation::missing(
             &self.console,
             (call.name, accepts_loss),

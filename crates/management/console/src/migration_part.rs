@@ -46,7 +46,7 @@ fn source_fields(source: &str) -> [Field; 5] {
         Field::text("source", "console-migration-source").value(source),
         Field::text("chap_user", "console-source-user").optional(),
         Field::secret("chap_secret", "console-source-secret", "off").optional(),
-        Field::text("limit_bytes_per_second", "console-migration-limit").optional(),
+        Field::text("limit_bytes_per_second", "console-migration-limit-field").optional(),
         Field::check("force", "console-migrate-force"),
     ]
 }

@@ -20,7 +20,6 @@ use super::visitor::SignedInUser;
 use super::widgets::card;
 use gemel_api::calls::{Calls, plan_of};
 use gemel_message::message;
-use gemel_model::impact::Verdict;
 use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{GetImpactRequest, Impact};
@@ -55,7 +54,10 @@ pub async fn leave(_: SignedInUser) -> Redirect {
 
 /// `GET /if?part=PART`
 pub async fn failure(page: Page) -> Result<Response, Unavailable> {
-    let request = GetImpactRequest { failures: page.query.all("part").map(str::to_owned).collect() };
+    let request = GetImpactRequest {
+        failures: page.query.all("part").map(str::to_owned).collect(),
+        ..Default::default()
+    };
     let impact = page.require(page.service().get_impact(Request::new(request)).await)?;
     let title = page.language.translate(&message!("console-if-failed", parts = impact.act));
     let actions = html! { a.button href="/" { (page.label("console-status")) } };
@@ -63,17 +65,25 @@ pub async fn failure(page: Page) -> Result<Response, Unavailable> {
     Ok(page.respond(Content { title: &title, actions, main, ..Content::default() }))
 }
 
-/// Whether a form has accepted the losses that its call would have now. They may have grown since its plan.
-pub async fn accepts_loss(
-    form: &Submission,
-    call: &Call,
-    request: &Map<String, Value>,
-) -> Result<bool, Refusal> {
+/// Whether a form has accepted the losses that its call would have now, which may have grown since its plan. `None` if the user
+/// has to see that plan first.
+pub async fn accepts_loss(form: &Submission, call: &Call, request: &Map<String, Value>) -> Option<bool> {
     let accepted = form.fields.get(ACCEPT_LOSS);
-    if accepted.is_empty() {
-        return Ok(false);
+    // A dry run would use up an attempt at a password or a code.
+    if accepted.is_empty() && form.fields.request().any(|(name, _)| actions::is_secret(name)) {
+        return Some(false);
     }
-    Ok(losses(&plan(form, call, request).await?).split_whitespace().all(|loss| accepted.contains(loss)))
+    // The call itself reports a refusal.
+    let plan = plan(form, call, request).await.unwrap_or_default();
+    match has_side_effects(&plan) {
+        true => losses(&plan).split_whitespace().all(|loss| accepted.contains(loss)).then_some(true),
+        false => Some(false),
+    }
+}
+
+/// Whether a call would lose something that is not its purpose.
+fn has_side_effects(plan: &Impact) -> bool {
+    plan.consequences.iter().any(|own| own.loss && !own.intended)
 }
 
 async fn plan(form: &Submission, call: &Call, request: &Map<String, Value>) -> Result<Impact, Refusal> {
@@ -106,7 +116,7 @@ async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, R
             _ => start.hidden(name, value),
         };
     }
-    let stops = plan.verdict == Verdict::Stops.name();
+    let stops = has_side_effects(&plan);
     if stops {
         start = start.hidden(ACCEPT_LOSS, losses(&plan));
     }

@@ -193,7 +193,7 @@ fn limits(remote: Option<&Remote>) -> [Field; 2] {
         .unwrap_or_default();
     [
         Field::text("quota_bytes", "console-remote-quota").optional().value(quota),
-        Field::text("keep_seconds", "console-keep-points").optional().value(keep),
+        Field::text("keep_seconds", "console-keep-points-field").optional().value(keep),
     ]
 }
 

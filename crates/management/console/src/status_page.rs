@@ -12,6 +12,7 @@ use super::picture;
 use super::widgets::{badge, capacity, card, meter, tabs};
 use super::words::Words;
 use gemel_control::history::{Activity, Sample};
+use gemel_model::attention::Kind;
 use gemel_rpc::management::{Attention, NodeState, PoolState, Severity, Status, VolumeState};
 use gemel_rpc::size::show as size;
 
@@ -109,11 +110,21 @@ pub fn safe(status: &Status, words: &Words) -> Answer {
     let is_pair = status.nodes.len() > 1;
     let is_on_one = states.any(|state| state != VolumeState::InSync)
         || (is_pair && status.volumes.iter().any(|volume| volume.mirrored == Some(false)));
+    let label = |id| words.language.label(id).to_owned();
     let has_all_disks = status.pools.iter().all(|pool| pool.state() == PoolState::Ok);
     match (is_unseen, is_on_one, has_all_disks) {
+        _ if has_alert(status, &[Kind::DataUnrecoverable, Kind::CopiesDiffer]) => {
+            (Grade::Bad, label("console-answer-damaged"))
+        }
         (true, ..) => (Grade::Bad, words.safe_unseen.to_owned()),
+        _ if has_alert(status, &[Kind::Migrating, Kind::MigrationStopped]) => {
+            (Grade::Warn, label("console-answer-migrating"))
+        }
         (_, true, _) => (Grade::Warn, words.safe_on_one.to_owned()),
         (_, _, false) => (Grade::Warn, words.safe_disks.to_owned()),
+        _ if has_alert(status, &[Kind::DataServiceSilent, Kind::DiskFailing]) => {
+            (Grade::Warn, label("console-answer-doubtful"))
+        }
         _ => (Grade::Good, words.safe.to_owned()),
     }
 }
@@ -125,6 +136,9 @@ pub fn served(status: &Status, words: &Words) -> Answer {
         status.volumes.iter().filter(is_offline).map(|volume| volume.name.as_str()).collect();
     match (status.volumes.is_empty(), not.as_slice()) {
         (true, _) => (Grade::Good, words.served_none.to_owned()),
+        (_, []) if has_alert(status, &HOLDING_UP_HOSTS) => {
+            (Grade::Warn, words.language.label("console-answer-doubtful").to_owned())
+        }
         (_, []) => (Grade::Good, words.served.to_owned()),
         _ => {
             let more =
@@ -147,6 +161,20 @@ pub fn must_act(status: &Status, words: &Words) -> Answer {
     let answer = if active_alerts().next().is_some() { words.heals } else { words.nothing };
     (Grade::Good, answer.to_owned())
 }
+
+fn has_alert(status: &Status, kinds: &[Kind]) -> bool {
+    status.attention.iter().any(|alert| kinds.iter().any(|kind| kind.name() == alert.kind))
+}
+
+/// The alerts with which hosts may wait or get errors, although their volumes are online.
+const HOLDING_UP_HOSTS: [Kind; 6] = [
+    Kind::NotServed,
+    Kind::MigrationStopped,
+    Kind::DiskNoSpace,
+    Kind::PoolStuck,
+    Kind::DataServiceSilent,
+    Kind::HostsMayHoldStill,
+];
 
 /// Whether an alert clears by itself. Release 0.1.0 sends no identifier, and starts such an action with "nothing".
 fn needs_no_action(alert: &Attention) -> bool {
@@ -285,6 +313,13 @@ mod tests {
         assert_eq!(grades(&local), [Good, Good, Good], "there is one node only");
         local.nodes.push(Default::default());
         assert_eq!(safe(&local, words), (Warn, words.safe_on_one.to_owned()));
+        for (kind, expected) in
+            [(Kind::DataUnrecoverable, [Grade::Bad, Grade::Good]), (Kind::MigrationStopped, [Warn; 2])]
+        {
+            let attention = vec![kind.item(Severity::Error, "", Default::default(), Default::default())];
+            let status = Status { attention, ..local.clone() };
+            assert_eq!([safe(&status, words).0, served(&status, words).0], expected);
+        }
         local.volumes[0].mirrored = Some(true);
         assert_eq!(grades(&local), [Good, Good, Good]);
     }

@@ -4,10 +4,10 @@
 //! Each node polls its own status every few seconds, and reports problems with its own pool. Cluster-wide problems are
 //! reported by the first reachable node in name order, so they are reported once, even if a node is down. If the nodes
 //! cannot reach each other, both report. Recipients are part of the control state. What they have been sent is kept
-//! only in memory, so a restarted node reports active alerts again.
+//! only in memory, so a restarted node reports active alerts again. It sends a summary to a recipient that has missed messages.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use tokio::time::Instant;
 
 use super::control::attention::Kind;
 use super::control::{Control, Refusal, now_ms};
+use gemel_alerts::deliver;
 use gemel_alerts::message::{Message, Sender};
 use gemel_alerts::watch::{AlertTracker, RecentEvents};
-use gemel_alerts::{deliver, escalation};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
@@ -26,6 +26,7 @@ use gemel_message::{ToMessage, message};
 use gemel_node::event_log::ReportFaults;
 use gemel_node::event_log::{Event, EventLog, EventReporter};
 use gemel_node::faults::FaultKind;
+use gemel_node::remembered::Remembered;
 use gemel_rpc::management::{AlertTest, Severity, Status};
 
 /// Status polling interval.
@@ -48,6 +49,8 @@ pub struct Alerts {
     console: Option<String>,
     // A lock because management calls may move between threads. Held only to copy values.
     deliveries: Mutex<BTreeMap<AlertName, Delivery>>,
+    /// The recipients whose last delivery has failed.
+    failing: Remembered<BTreeSet<AlertName>>,
 }
 
 /// The delivery status of a recipient.
@@ -81,7 +84,8 @@ impl Alerts {
         events: EventReporter,
         console: Option<String>,
     ) -> Arc<Self> {
-        Arc::new(Self { control, log, events, console, deliveries: Mutex::default() })
+        let failing = control.core.remembered("undelivered.json");
+        Arc::new(Self { control, log, events, console, deliveries: Mutex::default(), failing })
     }
 
     /// Polls the status and sends alerts, forever.
@@ -176,13 +180,12 @@ impl Alerts {
         let is_mine = |item: &gemel_rpc::management::Attention| {
             item.node == own || (item.node.is_empty() && speaks_for_all)
         };
-        for recipient in recipients.borrow_mut().values_mut() {
+        for (name, recipient) in recipients.borrow_mut().iter_mut() {
             let target = &recipient.target;
             let repeat = Some(target.repeat_hours).filter(|hours| *hours > 0);
             let repeat = repeat.map(|hours| Duration::from_secs(3600 * u64::from(hours)));
             let least = severity(target.least);
-            let active = escalation::alerts_for(least, status, |alert| recipient.watch.has_sent(alert));
-            let mut notices = recipient.watch.look(now, &active, least, repeat, is_mine);
+            let mut notices = recipient.watch.look(now, &status.attention, least, repeat, is_mine);
             notices.extend(recipient.recent_events.look(now, events, least, repeat, own, |event| {
                 Kind::is_any_led_to_by(event)
                     || Kind::named(event).is_some_and(|kind| kind != Kind::SnapshotFailed)
@@ -191,7 +194,8 @@ impl Alerts {
             if !notices.is_empty() {
                 messages.push(self.sender().news(&notices, status, &self.log.after(0, EVENTS)));
             }
-            if target.summary_minute.is_some_and(|minute| has_come(minute, between)) {
+            let has_missed = recipient.waiting.is_empty() && self.failing.lock().contains(name);
+            if has_missed || target.summary_minute.is_some_and(|minute| has_come(minute, between)) {
                 messages.push(self.sender().summary(status, &self.log.after(0, EVENTS)));
             }
             for message in messages {
@@ -270,6 +274,9 @@ impl Alerts {
     }
 
     fn set_fault(&self, name: &AlertName, reason: Option<gemel_message::Message>) {
+        self.failing.update(|failing| {
+            if reason.is_some() { failing.insert(name.clone()) } else { failing.remove(name) }
+        });
         self.events.faults().set(FaultKind::Unavailable, &format!("alert {name}"), reason);
     }
 

@@ -1,22 +1,18 @@
 //! Keeps the disks' error counts in the state directory, so that a restart does not make a failing disk look healthy.
-//!
-//! A lost or damaged file is started again.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use gemel_base::sync::Mutex;
 use gemel_node::engine::DiskReport;
-use gemel_peer::authority::write_secret;
+use gemel_node::remembered::Remembered;
 
 /// The errors of the pool's disks.
 pub(crate) struct DiskErrors {
-    path: PathBuf,
     /// As of the start of this process.
     earlier: Histories,
-    saved: Mutex<Histories>,
+    saved: Remembered<Histories>,
 }
 
 /// By disk ID.
@@ -33,10 +29,9 @@ struct History {
 
 impl DiskErrors {
     pub(crate) fn load(state_dir: &Path) -> Self {
-        let path = state_dir.join("disk-errors.json");
-        let read = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let earlier: Histories = read.unwrap_or_default();
-        Self { path, saved: Mutex::new(earlier.clone()), earlier }
+        let saved = Remembered::<Histories>::load(state_dir, "disk-errors.json");
+        let earlier = saved.lock().clone();
+        Self { earlier, saved }
     }
 
     /// Adds the errors from before this process.
@@ -70,15 +65,9 @@ impl DiskErrors {
             }
             (disk.id.clone(), History { errors: disk.errors, ..history })
         };
-        let next: Histories = disks.iter().filter(|disk| disk.errors != [0; 3]).map(next).collect();
-        if next == saved || disks.is_empty() {
-            return;
-        }
-        let (path, text) =
-            (self.path.clone(), serde_json::to_string(&next).expect("plain values always encode"));
-        // A state directory that cannot be written has an alert of its own.
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || write_secret(&path, &text)).await {
-            *self.saved.lock() = next;
+        if !disks.is_empty() {
+            *self.saved.lock() = disks.iter().filter(|disk| disk.errors != [0; 3]).map(next).collect();
+            self.saved.save().await;
         }
     }
 }

@@ -62,6 +62,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
                 && control
                     .monitor
                     .facts(control.monitor.own_facts().await, None)
+                    .await
                     .may_retire(control.core.node(), &disk.id)
                 && !control.disks.retire_disk(disk, reason, !conduct.is_slow(disk)).await
             {

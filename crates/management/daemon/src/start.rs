@@ -296,6 +296,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let features = crate::features::watch(arguments.config.clone(), config.clone(), events.faults().clone());
     let tasks = [
         gemel_threads::spawn_local(features),
+        spawn_on(&control.snapshots, async |own| own.resume_hosts().await),
         gemel_threads::spawn_local(control.clone().follow(OwnPortals::new(&config))),
         spawn_on(&control.retention, async |own| own.keep_schedules().await),
         spawn_on(&control.retention, async |own| own.keep_windows().await),

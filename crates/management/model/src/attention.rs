@@ -149,6 +149,10 @@ kinds! {
     ScrubOverdue = ("scrub-overdue", "scrub", None),
     /// A retention window takes no recovery points.
     WindowInterrupted = ("window-interrupted", "snapshots", None),
+    /// A retention window has lost its older recovery points for lack of space.
+    WindowShortened = ("window-shortened", "snapshots", None),
+    /// A spare is missing, or cannot be used.
+    SpareUnusable = ("spare-unusable", "redundancy", None),
     /// Policies want a volume at different remotes.
     PoliciesConflict = ("policies-conflict", "replication", None),
     /// A replication that was set up or paused by hand does less than a policy wants.

@@ -50,12 +50,10 @@ impl Kind {
         "replication-snapshots-released",
         "sign-in-refused",
         "snapshot-set-aside",
-        "spare-unusable",
         "spare-used",
         "volume-renamed",
         "volume-rolled-back",
         "volumes-recovered",
-        "window-shortened",
     ];
 
     /// Whether events of kind `event` can cause an alert of this kind.

@@ -12,6 +12,7 @@ use gemel_node::engine::{DiskState, EngineReport};
 use gemel_node::internal_requests::PoolOutlook;
 
 use crate::conditions::replaced_by;
+use crate::impact::Change;
 
 /// The facts at one time.
 #[derive(Clone)]
@@ -43,6 +44,10 @@ pub struct NodeFacts {
     pub pool: Option<PoolFacts>,
     /// The volumes that are being migrated from a source which this node cannot read.
     pub without_source: BTreeSet<VolumeId>,
+    /// The changes with which its running calls are about to take space.
+    pub claims: Vec<Change>,
+    /// How far it has applied the control state.
+    pub applied_index: u64,
 }
 
 /// A pool.
@@ -57,6 +62,8 @@ pub struct PoolFacts {
     pub stored_bytes: BTreeMap<VolumeId, u64>,
     /// What counts towards each volume's quota: its data with its snapshots, before compression.
     pub counted_bytes: BTreeMap<VolumeId, u64>,
+    /// What is about to be written.
+    pub incoming_bytes: u64,
     /// The volumes that have recovery points.
     pub with_points: BTreeSet<VolumeId>,
     /// The parity disks of the capacity tier and of the fast tier.
@@ -164,6 +171,7 @@ impl PoolFacts {
                 .filter(|volume| volume.moments > 0)
                 .map(|volume| volume.id)
                 .collect(),
+            incoming_bytes: 0,
             parity: outlook.parity,
             disks: disks.collect(),
         }

@@ -5,9 +5,9 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::PolicyReplication;
 use gemel_cluster::state::replication::Replication;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_replication::Settings;
+use gemel_replication::{Settings, is_automatic};
 
-/// The policies that want a volume replicated. The first chooses the remote and the group.
+/// The policies that want a volume replicated. The first chooses the remote.
 pub fn replication_wishes<'a>(
     state: &'a ControlState,
     record: &'a VolumeRecord,
@@ -15,15 +15,23 @@ pub fn replication_wishes<'a>(
     state.policies_of(record).filter_map(|(name, policy)| Some((name, policy.rules.replication.as_ref()?)))
 }
 
-/// The schedule of a group that is replicated as `chosen` says: the shortest interval and objective that any policy wants for any
-/// of its volumes at that remote.
+/// The schedule of a group that is replicated as `chosen` says: the shortest interval and objective that a policy or an administrator
+/// wants for any of its volumes at that remote.
 #[must_use]
 pub fn strictest(state: &ControlState, chosen: &PolicyReplication, group: &[&VolumeRecord]) -> Settings {
     let wishes = group.iter().flat_map(|record| replication_wishes(state, record)).map(|(_, wish)| wish);
-    wishes.filter(|wish| wish.remote == chosen.remote && *wish != chosen).fold(
+    let of_policies = wishes
+        .filter(|wish| wish.remote == chosen.remote && *wish != chosen)
+        .map(|wish| settings(wish).usable_schedule(None));
+    let is_by_hand = |own: &&Replication| {
+        own.remote == chosen.remote && own.source().is_some() && !is_automatic(own.group)
+    };
+    let by_hand = group.iter().filter_map(|record| state.replication(record.id)).filter(is_by_hand);
+    let stricter = by_hand.filter(|own| Some(own.every_seconds) < chosen.every_seconds);
+    of_policies.chain(stricter.map(|own| (own.every_seconds, own.objective_seconds))).fold(
         settings(chosen),
-        |so_far, wish| {
-            let (known, wanted) = (so_far.usable_schedule(None), settings(wish).usable_schedule(None));
+        |so_far, wanted| {
+            let known = so_far.usable_schedule(None);
             Settings {
                 every_seconds: Some(known.0.min(wanted.0)),
                 objective_seconds: Some(known.1.min(wanted.1)),
@@ -31,6 +39,13 @@ pub fn strictest(state: &ControlState, chosen: &PolicyReplication, group: &[&Vol
             }
         },
     )
+}
+
+/// The greatest age that a volume's last recovery point may have. A policy's wish also counts where it cannot be carried out.
+pub(crate) fn objective(state: &ControlState, record: &VolumeRecord, own: &Replication) -> u64 {
+    let wishes = replication_wishes(state, record)
+        .filter(|(_, wish)| own.source().is_some() && wish.remote == own.remote);
+    wishes.map(|(_, wish)| settings(wish).usable_schedule(Some(own)).1).fold(own.objective_seconds, u64::min)
 }
 
 /// The volumes that have one value of a label, on one platform.

@@ -36,19 +36,30 @@ impl Facts {
         };
         let in_use = Vec::from_iter(self.state.volumes_in_use().filter(is_here));
         let deleted = Vec::from_iter(self.state.disposable_volumes().filter(is_here));
-        let used_bytes: u64 = in_use.iter().map(|record| bytes(record)).sum();
-        let promised_bytes =
-            in_use.iter().map(|own| bytes(own).max(own.limits.reserved_bytes)).fold(0, u64::saturating_add);
-        let taken_bytes = used_bytes.saturating_add(deleted.iter().map(|record| bytes(record)).sum());
+        let used_bytes =
+            in_use.iter().map(|record| bytes(record)).fold(pool.incoming_bytes, u64::saturating_add);
+        let promised_bytes = in_use
+            .iter()
+            .map(|own| bytes(own).max(own.limits.reserved_bytes))
+            .fold(pool.incoming_bytes, u64::saturating_add);
+        let deleted_bytes: u64 = deleted.iter().map(|record| bytes(record)).sum();
+        let excess = |bytes: u64, limit: u64| bytes.saturating_add(deleted_bytes).saturating_sub(limit);
         let limit_bytes =
             pool.capacity_bytes.saturating_sub(shedding_floor(&self.state, pool.capacity_bytes));
-        let is_short = matches!(
-            passed_threshold(&self.state, used_bytes, pool.capacity_bytes),
-            Some((_, Severity::Error))
-        );
+        // Reservations do not count towards the threshold, but other volumes' writes need what they leave.
+        let full_bytes = pool.capacity_bytes.saturating_sub(nearly_full_bytes(Headroom {
+            capacity_bytes: pool.capacity_bytes,
+            free_bytes: 0,
+        }));
+        let is_short = promised_bytes > full_bytes
+            || matches!(
+                passed_threshold(&self.state, used_bytes, pool.capacity_bytes),
+                Some((_, Severity::Error))
+            );
         let has_points =
             |record: &&&VolumeRecord| is_short && record.primary == *node && self.has_points(record);
-        let purged = to_purge(deleted, bytes, taken_bytes.saturating_sub(limit_bytes));
+        let purged =
+            to_purge(deleted, bytes, excess(used_bytes, limit_bytes).max(excess(promised_bytes, full_bytes)));
         Forecast {
             lacking_bytes: promised_bytes.saturating_sub(pool.capacity_bytes),
             purged: purged.iter().map(|record| record.id).collect(),
@@ -101,7 +112,7 @@ pub fn shedding_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
 /// The free space at which background copies wait, so that they cost no one a deleted volume or a recovery point.
 #[must_use]
 pub fn copying_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
-    shedding_floor(state, capacity_bytes) + capacity_bytes / 100
+    shedding_floor(state, capacity_bytes) + (capacity_bytes / 100).max(MIN_COPYING_MARGIN_BYTES)
 }
 
 /// The deleted volumes to purge for `needed_bytes`. `kept` is in the order of the volumes' IDs. The oldest go first, and none that
@@ -148,6 +159,8 @@ fn choose(sizes: &[u64], needed_bytes: u64) -> Option<Vec<usize>> {
     Some(chosen)
 }
 
+/// More than one step of a detach takes.
+const MIN_COPYING_MARGIN_BYTES: u64 = 5 << 20;
 /// The quota usage at which a volume starts to drop recovery points.
 pub const SHEDDING_QUOTA_PERCENT: u64 = 95;
 

@@ -171,6 +171,11 @@ fn a_smaller_pool_first_purges_and_then_sheds() {
     assert_eq!(shrunk(95), []);
     assert_eq!(shrunk(70), [Effect::DeletedVolume]);
     assert_eq!(shrunk(51), [Effect::DeletedVolume, Effect::RecoveryPoints]);
+    assert_eq!(effects(&facts, Change::Write(Some(node("a")), 20 * GIB)), [Effect::DeletedVolume]);
+    let mut limits = facts.state.volumes().next().unwrap().limits;
+    limits.reserved_bytes = 50 * GIB;
+    let reserve = Command::SetVolumeLimits { volume: "data".parse().unwrap(), limits };
+    assert_eq!(effects(&facts, Change::Commands(vec![reserve])), [Effect::DeletedVolume; 2], "on each node");
 }
 
 #[test]
@@ -194,7 +199,7 @@ fn every_way_to_a_node_without_the_source_loses_service() {
 #[test]
 fn only_a_loss_that_was_not_asked_for_stops_a_call() {
     let verdicts = |purpose: Purpose| {
-        [Effect::HostPath, Effect::DeletedVolume, Effect::Mirror].map(|own| purpose.verdict(own))
+        [Effect::HostPath, Effect::DeletedVolume, Effect::Mirror].map(|own| purpose.verdict_on(own))
     };
     assert_eq!(verdicts(Purpose::HARMLESS), [Verdict::Stops, Verdict::Stops, Verdict::Warns]);
     assert_eq!(verdicts(Purpose::ASSIGNS), [Verdict::Stops, Verdict::Warns, Verdict::Warns]);
@@ -302,4 +307,21 @@ fn a_disk_is_retired_only_from_a_whole_pool_that_can_do_without_it() {
     assert!(with(|_| ()));
     assert!(!with(|pool| (pool.parity[0], pool.disks[1].is_whole) = (2, false)));
     assert!(!with(|pool| pool.disks[0].is_needed = true));
+}
+
+#[test]
+fn space_that_the_other_node_has_claimed_is_taken() {
+    let mut facts = pair();
+    create(&mut facts, "other", Redundancy::Mirrored, 0);
+    let reserve = |name: &str| {
+        let mut limits = facts.state.volumes().next().unwrap().limits;
+        limits.reserved_bytes = 60 * GIB;
+        Change::Commands(vec![Command::SetVolumeLimits { volume: name.parse().unwrap(), limits }])
+    };
+    let (ours, theirs) = (reserve("data"), reserve("other"));
+    assert_eq!(effects(&facts, ours.clone()), []);
+    facts.nodes.get_mut(&node("b")).unwrap().claims.extend(theirs.claim());
+    facts.grant_claims_except(&node("a"));
+    let overfull = facts.impact(&ours).unwrap().remove(0);
+    assert_eq!((overfull.effect(), Purpose::ASSIGNS.verdict(&overfull)), (Effect::Space, Verdict::Stops));
 }

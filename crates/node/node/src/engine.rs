@@ -569,8 +569,6 @@ pub struct DiskReport {
     pub operations: (u64, Duration),
     /// The share of reads in these.
     pub reads: (u64, Duration),
-    /// Whether a shrink is emptying it.
-    pub is_leaving: bool,
     /// The disk's slot. `None` for a spare.
     pub slot: Option<u8>,
     /// Progress of its rebuild, if one is running.

@@ -77,6 +77,8 @@ pub struct PoolOutlook {
     pub next_failure: Message,
     /// The IDs of the disks that a spare could replace.
     pub disks_with_spare: BTreeSet<String>,
+    /// The paths that were added as spares, and are neither ready nor in a slot.
+    pub lost_spares: Vec<String>,
     /// What compression has achieved.
     pub compression: CompressionUsage,
     /// Whether either node is compressing data to free space.

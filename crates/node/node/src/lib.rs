@@ -22,6 +22,7 @@ pub mod parity;
 pub mod peer_clients;
 pub mod peer_events;
 pub mod pool_recreation;
+pub mod remembered;
 pub mod sessions;
 pub mod snapshot_commands;
 pub mod state_directory;

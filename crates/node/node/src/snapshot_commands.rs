@@ -3,7 +3,7 @@
 //!
 //! Guarantees:
 //! - Once the pre-snapshot command has started, the post-snapshot command always runs, whatever the outcome and even if
-//!   the caller has disconnected. Only the exit of the process prevents it.
+//!   the caller has disconnected. If the process exits first, the next one runs it.
 //! - The commands of two snapshots never overlap.
 //! - No command exceeds its timeout.
 //! - Commands that hang delay another scheduled snapshot only for a limited time. It is then taken without its commands.
@@ -14,11 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
 use self::queue::{Permit, Queue, Ticket};
 use crate::config::snapshots::SnapshotsConfig;
 use crate::event_log::EventReporter;
+use crate::remembered::Remembered;
 use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
 
@@ -45,8 +47,17 @@ struct CommandRunner {
     config: SnapshotsConfig,
     node: String,
     events: EventReporter,
-    /// The error of the last post-snapshot command. A lock because status queries are tasks that move between threads.
-    trouble: Mutex<Option<Message>>,
+    quiesced: Remembered<Quiesced>,
+}
+
+/// The hosts that may be quiesced.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Quiesced {
+    /// The [`SnapshotContext`] whose post-snapshot command is still to run.
+    pending: Option<(String, String, bool)>,
+    /// The volumes for which it has failed last time: when, in milliseconds since 1970, and why.
+    failed: BTreeMap<String, (u64, Message)>,
 }
 
 /// Guard that runs the post-snapshot command, even if the snapshot request is cancelled.
@@ -62,17 +73,50 @@ impl SnapshotCommands {
     /// The commands in `config`. Failures are reported to `events`.
     #[must_use]
     pub fn new(config: SnapshotsConfig, node: String, events: EventReporter) -> Self {
+        Self::remembering(config, node, events, Remembered::default())
+    }
+
+    /// The same with what an earlier process has left.
+    #[must_use]
+    pub fn remembering(
+        config: SnapshotsConfig,
+        node: String,
+        events: EventReporter,
+        quiesced: Remembered<Quiesced>,
+    ) -> Self {
         Self {
-            site: Arc::new(CommandRunner { config, node, events, trouble: Mutex::default() }),
+            site: Arc::new(CommandRunner { config, node, events, quiesced }),
             queue: Arc::default(),
             unquiesced: Mutex::default(),
         }
     }
 
-    /// The error of the last post-snapshot command, if it failed.
+    /// Runs the post-snapshot command that an earlier process did not get to.
+    pub async fn resume_hosts(&self) {
+        let Some((volumes, snapshot, is_scheduled)) = self.site.quiesced.lock().pending.clone() else {
+            return;
+        };
+        let ticket = Ticket { is_scheduled: false, volumes: volumes.clone(), class: String::new() };
+        let (permit, context) = (
+            self.queue.enter(ticket, Duration::MAX).await,
+            SnapshotContext { volumes, snapshot, is_scheduled },
+        );
+        PostCommandGuard { site: self.site.clone(), context, is_taken: false, permit }.finish().await;
+    }
+
+    /// Forgets the failed post-snapshot commands that are not `is_relevant`, by their volume and their time.
+    pub fn forget_failures(&self, is_relevant: impl Fn(&str, u64) -> bool) {
+        self.site
+            .quiesced
+            .lock()
+            .failed
+            .retain(|volume, (unix_ms, _)| self.are_configured() && is_relevant(volume, *unix_ms));
+    }
+
+    /// The error of a post-snapshot command that has not succeeded for its volume since.
     #[must_use]
     pub fn trouble(&self) -> Option<Message> {
-        self.site.trouble.lock().clone()
+        self.site.quiesced.lock().failed.values().next().map(|(_, error)| error.clone())
     }
 
     /// Whether there are any commands.
@@ -119,6 +163,9 @@ impl SnapshotCommands {
         let mut guard = PostCommandGuard { site: self.site.clone(), context, is_taken: false, permit };
         let before = match &mut guard.permit {
             Some(permit) => {
+                let SnapshotContext { volumes, snapshot, is_scheduled } = guard.context.clone();
+                self.site.quiesced.lock().pending = Some((volumes, snapshot, is_scheduled));
+                self.site.quiesced.save().await;
                 let before = self.site.run(&self.site.config.before, &guard.context, None).await;
                 permit.has_failed = before.is_err();
                 before
@@ -166,7 +213,15 @@ impl PostCommandGuard {
                 Err(why) => Some(site.report_post_failure(&context, &why)),
             };
             permit.has_failed |= trouble.is_some();
-            *site.trouble.lock() = trouble;
+            site.quiesced.update(|quiesced| {
+                quiesced.pending = None;
+                for volume in context.volumes.split(' ') {
+                    quiesced.failed.remove(volume);
+                    quiesced.failed.extend(
+                        trouble.clone().map(|error| (volume.to_owned(), (gemel_service::now_ms(), error))),
+                    );
+                }
+            });
             drop(permit);
         }))
     }

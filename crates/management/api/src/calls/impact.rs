@@ -87,13 +87,18 @@ fn as_plan<T: Any>(answer: &mut Response<T>) -> Option<&mut Plan> {
     (answer.get_mut() as &mut dyn Any).downcast_mut()
 }
 
-/// The plan of a dry run. One that has ended before its call began takes nothing away.
+/// The plan of a dry run, with all its steps. One that has ended before its call began takes nothing away.
 ///
 /// # Errors
 /// Those of the call.
-pub fn plan_of<T, E>(DryRun { mut plans, result }: DryRun<Result<T, E>>) -> Result<Impact, E> {
+pub fn plan_of<T, E>(DryRun { plans, result }: DryRun<Result<T, E>>) -> Result<Impact, E> {
     result.transpose()?;
-    Ok(plans
-        .pop()
-        .unwrap_or_else(|| Impact { verdict: Verdict::GoesAhead.name().to_owned(), ..Impact::default() }))
+    let is_any = |verdict: &Verdict| plans.iter().any(|own| own.verdict == verdict.name());
+    let verdict = [Verdict::Stops, Verdict::Warns].into_iter().find(is_any).unwrap_or(Verdict::GoesAhead);
+    Ok(Impact {
+        act: Vec::from_iter(plans.iter().map(|own| own.act.as_str())).join("; "),
+        lines: plans.iter().flat_map(|own| own.lines.clone()).collect(),
+        consequences: plans.iter().flat_map(|own| own.consequences.clone()).collect(),
+        verdict: verdict.name().to_owned(),
+    })
 }

@@ -1,6 +1,8 @@
 //! The calls for the cluster and its members: status, settings, maintenance, shutdown and identities.
 
 use super::*;
+use gemel_model::conditions::escalation::escalate;
+use gemel_model::conditions::nodes::{note_differences, note_silence};
 
 impl Call for messages::GetStatusRequest {
     const ROUTES: &[Route] =
@@ -31,11 +33,13 @@ impl Call for messages::GetStatusRequest {
         for node in
             service.other_nodes(&request).into_iter().filter(|node| service.control.core.is_reachable(node))
         {
-            if let Some(theirs) = service.ask(&node, messages::GetStatusRequest {}).await {
-                merge(&mut status, theirs.into_inner(), node.as_str());
+            match service.ask(&node, messages::GetStatusRequest {}).await {
+                Some(theirs) => merge(&mut status, theirs.into_inner(), node.as_str()),
+                None => note_silence(&mut status, &node),
             }
         }
-        gemel_model::conditions::nodes::note_differences(&mut status);
+        note_differences(&mut status);
+        escalate(&mut status);
         status.limiting_node = status.limiting_pool().map(|pool| pool.node.clone()).unwrap_or_default();
         Ok(Response::new(status))
     }
@@ -89,7 +93,7 @@ impl Call for messages::GetClusterRequest {
 impl Call for messages::ChangeSettingsRequest {
     const ROUTES: &[Route] = &[patch("/cluster"), put("/cluster").named("put_cluster")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
     fn audit(&self) -> Option<String> {
         let limit =

@@ -335,15 +335,18 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
         status.attention.retain(|item| !is_of_resync_here(item));
         status.attention.extend(theirs.attention.iter().filter(|item| is_of_resync_here(item)).cloned());
     }
+    // Only that node knows what keeps it from taking over.
+    let has_own_error =
+        theirs.attention.iter().any(|item| item.node == node && item.severity() == messages::Severity::Error);
     if [NextLoss::StopsNothing.name(), NextLoss::NodeStopsHosts(Vec::new()).name()]
         .contains(&status.next_loss.as_str())
-        && theirs.next_loss == NextLoss::NodeStopsService.name()
+        && (theirs.next_loss == NextLoss::NodeStopsService.name()
+            || has_own_error && theirs.next_loss != NextLoss::StopsNothing.name())
     {
         status.next_loss = theirs.next_loss;
         (status.summary, status.summary_text) = (theirs.summary, theirs.summary_text);
     }
     status.attention.extend(theirs.attention.into_iter().filter(|item| item.node == node));
-    status.attention.sort_by_key(|item| std::cmp::Reverse(item.severity));
     let pools = theirs.pools.into_iter().filter(|pool| pool.node == node);
     status.pools.extend(pools);
     let is_reduced = status.pools.iter().any(|pool| pool.state() != messages::PoolState::Ok)

@@ -9,7 +9,7 @@ use gemel_control::control::groups::names::planned_clones;
 impl Call for messages::RollBackGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/rollback")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Data]));
+    const PURPOSE: Option<Purpose> = Some(Purpose::RESTORES);
 
     fn audit(&self) -> Option<String> {
         let flags =

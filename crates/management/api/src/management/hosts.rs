@@ -49,7 +49,7 @@ impl Call for messages::ChangeHostRequest {
         patch("/named-hosts/{name}").shaped(Shape::Preset("existing")).named("set_host"),
     ];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_ACCESS);
 
     fn audit(&self) -> Option<String> {
         let verb = if self.create { "add" } else { "set" };
@@ -213,7 +213,7 @@ impl Call for messages::ClearReservationsRequest {
 impl Call for messages::AllowAccessRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/access/{initiator}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose { accepts: &[Effect::HostPath], ..Purpose::HARMLESS });
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_ACCESS);
 
     fn audit(&self) -> Option<String> {
         let options = [flag(self.read_only, "read-only"), option("lun", &self.lun), forced(self.force)];
@@ -354,7 +354,7 @@ impl Call for messages::ChangeHostGroupRequest {
         put("/host-groups/{name}").shaped(Shape::Preset("replace")).named("put_host_group"),
     ];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_ACCESS);
 
     fn audit(&self) -> Option<String> {
         let parts = [

@@ -15,8 +15,11 @@ impl Call for messages::ListNoticesRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let mut notices = service.control.monitor.notices();
         if !is_forwarded(&request) {
-            let theirs = service.ask_other(Self {}).await.unwrap_or_default().notices;
-            notices.extend(theirs.into_iter().filter(|notice| !notice.node.is_empty()));
+            let (theirs, pool) = tokio::join!(service.ask_other(Self {}), service.other_pool());
+            notices.extend(
+                theirs.unwrap_or_default().notices.into_iter().filter(|notice| !notice.node.is_empty()),
+            );
+            notices.extend(pool.and_then(|pool| service.control.monitor.parity_notice(&pool)));
         }
         answer(Ok(messages::ListNoticesResponse { notices }))
     }
@@ -27,11 +30,15 @@ impl Call for messages::GetImpactRequest {
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let (facts, named) = (service.facts().await, request.into_inner().failures);
+        let (facts, Self { failures: named, written_bytes, written_node }) =
+            (service.facts().await, request.into_inner());
         let failures = named.iter().map(|text| facts.failures(text)).collect::<Result<Vec<_>, _>>();
         let failures = failures.map_err(|reason| error::status(Code::InvalidArgument, reason))?.concat();
-        let consequences =
-            facts.impact(&Change::Fail(failures)).map_err(|rejection| status(rejection.into()))?;
+        let change = match failures.is_empty() {
+            true => Change::Write(service.known(&written_node)?, written_bytes),
+            false => Change::Fail(failures),
+        };
+        let consequences = facts.impact(&change).map_err(|rejection| status(rejection.into()))?;
         answer(Ok(messages::Impact {
             act: named.join(", "),
             lines: gemel_rpc::text::plan(silent_nodes(&facts), false).lines,
@@ -77,7 +84,7 @@ impl ManagementService {
             self.ask_other(messages::GetFactsRequest {}),
             self.refresh_hosts()
         );
-        monitor.facts(own, theirs.and_then(|theirs| serde_json::from_slice(&theirs.facts).ok()))
+        monitor.facts(own, theirs.and_then(|theirs| serde_json::from_slice(&theirs.facts).ok())).await
     }
 
     /// The notices of both nodes.

@@ -98,7 +98,7 @@ impl Call for messages::ListRemotesRequest {
 impl Call for messages::SetRemoteRequest {
     const ROUTES: &[Route] = &[patch("/remotes/{name}"), put("/remotes/{name}").named("put_remote")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
 
     fn audit(&self) -> Option<String> {
         let others = option("bandwidth", self.bandwidth()) + &option("address", &self.addresses.join(","));

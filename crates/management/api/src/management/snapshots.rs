@@ -165,7 +165,7 @@ impl Call for messages::DeleteSnapshotRequest {
 impl Call for messages::RollBackSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots/{name}/rollback")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Data]));
+    const PURPOSE: Option<Purpose> = Some(Purpose::RESTORES);
 
     fn audit(&self) -> Option<String> {
         audited(format!(

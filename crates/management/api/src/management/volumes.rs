@@ -379,7 +379,7 @@ impl Call for messages::ForcePrimaryRequest {
 impl Call for messages::AdoptVolumesRequest {
     const ROUTES: &[Route] = &[post("/pool/adopt-volumes")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
+    const PURPOSE: Option<Purpose> = Some(Purpose::PROMOTES);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume adopt {}", self.name))

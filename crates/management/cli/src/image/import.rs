@@ -173,6 +173,13 @@ async fn attempt(
     if resumes && source.is_increment {
         return Err(CliError::usage("the import of an incremental image cannot be resumed"));
     }
+    if !resumes && !arguments.in_place {
+        let only = match &existing {
+            Some(known) => Some(known.primary.clone()).filter(|_| known.mirrored == Some(false)),
+            None => arguments.primary.clone().filter(|_| arguments.local),
+        };
+        crate::impact::warn_of_import(client, &arguments.file, only).await;
+    }
     let (format, is_new_volume) = (source.format.name(), existing.is_none());
     let Volume { size_bytes, sector_bytes, .. } = match existing {
         Some(known) => check_fit(arguments, &source, &known).map(|()| known)?,

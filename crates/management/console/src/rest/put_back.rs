@@ -11,6 +11,7 @@ use crate::Console;
 use gemel_api::calls::routes::{ROUTES, Route};
 use gemel_control::actor::Actor;
 use gemel_message::Message;
+use gemel_rpc::intent;
 
 /// A `PUT` or `PATCH` whose body is such an object.
 pub struct PutBack {
@@ -55,7 +56,14 @@ impl PutBack {
             console.calls.call(actor.clone(), "get_volume", json!({ "name": volume })).await?;
         }
         let request = self.request(&wanted, &current).map_err(invalid)?;
-        let mut answer = call(console, actor, self.put, fields.clone(), request).await?.unwrap_or_default();
+        let Some(answer) = intent::step(call(console, actor, self.put, fields.clone(), request)).await else {
+            // A dry run. Attaching takes nothing away, and may need the policy that the first step creates.
+            for request in attachments.into_iter().filter(|request| request["detach"] == true) {
+                intent::step(console.calls.call(actor.clone(), "attach_policy", request)).await;
+            }
+            return Ok(Value::Null);
+        };
+        let mut answer = answer?.unwrap_or_default();
         // The object shows the longest window, which may have been that of a policy that the volume has just left.
         if self.put.call == "set_volume" && answer[WINDOW].as_u64() < wanted[WINDOW].as_u64() {
             let own = Map::from_iter([(WINDOW.to_owned(), wanted[WINDOW].clone())]);

@@ -2,8 +2,10 @@
 //!
 //! Guarantees: a command is durable when `apply` returns; a refused command changes nothing.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::Refusal;
@@ -16,8 +18,10 @@ use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection, VolumeKind};
 use gemel_message::{Message, message};
+use gemel_model::impact::Change;
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, VolumeSpec};
 use gemel_node::event_log::EventReporter;
+use gemel_node::remembered::Remembered;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
@@ -32,6 +36,8 @@ pub struct Core {
     machine: Opaque<Machine>,
     // Several calls issue commands concurrently, and each must be applied and take effect as a unit.
     changing: Mutex<()>,
+    /// The space that running calls are about to take. Their gates own these.
+    pub(super) claims: gemel_base::sync::Mutex<Vec<Weak<Change>>>,
 }
 
 impl Core {
@@ -47,7 +53,16 @@ impl Core {
             records: records.into(),
             machine: machine.into(),
             changing: Mutex::default(),
+            claims: Default::default(),
         }
+    }
+
+    /// Loads a fact from the state directory.
+    pub(crate) fn remembered<T: Default + Serialize + DeserializeOwned + Send + 'static>(
+        &self,
+        name: &str,
+    ) -> Remembered<T> {
+        Remembered::load(self.records.path(), name)
     }
 
     pub(super) fn record_of(&self, name: &VolumeName) -> Result<VolumeRecord, Rejection> {

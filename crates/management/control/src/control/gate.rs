@@ -2,6 +2,9 @@
 //!
 //! A call runs inside its [`Gate`]. Just before its first change, the model predicts the consequences from the facts of that
 //! moment. A change of the control state asks by itself; any other calls [`Core::approve`].
+//!
+//! A call publishes its claim to space before it collects the facts, and the facts include the other node's claims. Of two calls on
+//! two nodes, at least one therefore sees the other. On one node, the change lock orders them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +41,7 @@ pub struct Gate {
     has_asked: AtomicBool,
     consequences: Mutex<Vec<Consequence>>,
     notes: Mutex<Vec<Message>>,
+    claims: Mutex<Vec<Arc<Change>>>,
 }
 
 tokio::task_local! {
@@ -53,8 +57,18 @@ impl Gate {
         is_own_dry_run: bool,
         source: FactSource,
     ) -> Arc<Self> {
-        let (facts, has_asked, consequences, notes) = Default::default();
-        Arc::new(Self { purpose, scope, is_own_dry_run, source, facts, has_asked, consequences, notes })
+        let (facts, has_asked, consequences, notes, claims) = Default::default();
+        Arc::new(Self {
+            purpose,
+            scope,
+            is_own_dry_run,
+            source,
+            facts,
+            has_asked,
+            consequences,
+            notes,
+            claims,
+        })
     }
 
     /// Runs the call.
@@ -76,7 +90,7 @@ impl Gate {
     /// The plan of a dry run.
     pub fn impact(&self) -> Impact {
         let consequences = self.consequences.lock();
-        let verdict = |own: &Consequence| self.purpose.verdict(own.effect());
+        let verdict = |own: &Consequence| self.purpose.verdict(own);
         let encode = |own: &Consequence| own.encode(self.scope.as_ref(), verdict(own) == Verdict::GoesAhead);
         let worst = consequences.iter().map(verdict).max().unwrap_or(Verdict::GoesAhead);
         Impact {
@@ -92,7 +106,7 @@ impl Gate {
     }
 
     fn messages(&self, consequences: &[Consequence], least: Verdict) -> Vec<Message> {
-        let chosen = consequences.iter().filter(|own| self.purpose.verdict(own.effect()) >= least);
+        let chosen = consequences.iter().filter(|own| self.purpose.verdict(own) >= least);
         chosen.map(|own| own.message(self.scope.as_ref())).collect()
     }
 }
@@ -118,7 +132,6 @@ impl Core {
     pub(crate) async fn approve(&self, change: Change) -> Result<(), Refusal> {
         let gate = CURRENT.try_with(Clone::clone).ok().flatten();
         if let Some(gate) = &gate {
-            gate.has_asked.store(true, Ordering::Relaxed);
             Box::pin(self.judge(gate, &change)).await?;
         }
         if !gate.is_some_and(|gate| gate.is_own_dry_run) {
@@ -152,27 +165,38 @@ impl Core {
             gate.as_ref().is_some_and(|own| !own.has_asked.load(Ordering::Relaxed))
         };
         if CURRENT.try_with(is_first).unwrap_or(false) {
-            if intent::is_dry_run()
-                && self.quorum().is_some_and(|quorum| !quorum.status().view.has_majority())
-            {
-                return Err(ProposalError::NotProposed.into());
-            }
             self.approve(Change::Commands(commands.to_vec())).await?;
         }
         intent::before_change().await;
         Ok(())
     }
 
+    /// The space that this node's running calls are about to take.
+    pub(super) fn claims(&self) -> Vec<Change> {
+        let mut claims = self.claims.lock();
+        claims.retain(|claim| claim.strong_count() > 0);
+        claims.iter().filter_map(|claim| Some(Change::clone(&*claim.upgrade()?))).collect()
+    }
+
     async fn judge(&self, gate: &Gate, change: &Change) -> Result<(), Refusal> {
         let is_dry_run = gate.is_own_dry_run || intent::is_dry_run();
+        let lacks_quorum = || self.quorum().is_some_and(|quorum| !quorum.status().view.has_majority());
+        if is_dry_run && matches!(change, Change::Commands(_) | Change::Move(..)) && lacks_quorum() {
+            return Err(ProposalError::NotProposed.into());
+        }
         if gate.purpose.intends_all() && !is_dry_run {
             return Ok(());
+        }
+        if let Some(claim) = change.claim().filter(|_| !is_dry_run).map(Arc::new) {
+            self.claims.lock().push(Arc::downgrade(&claim));
+            gate.claims.lock().push(claim);
         }
         let mut facts = match change.needs_reports(&self.state()) {
             true => gate.facts.get_or_init(|| aside((gate.source)())).await.clone(),
             false => Facts::new(self.state(), now_ms()),
         };
         facts.state = self.state();
+        facts.grant_claims_except(&self.node);
         let consequences = match facts.impact(change) {
             // This node's copy of the state may be behind. The quorum decides.
             Err(_) if !is_dry_run => return Ok(()),
@@ -184,13 +208,15 @@ impl Core {
             return Err(Refusal::Impossible(message!("change-would-lose", losses)));
         }
         gate.consequences.lock().extend(consequences);
+        // Only now: a call may try something else after a refusal.
+        gate.has_asked.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
 
-/// Adds a line to the plan of a dry run, unless it is empty.
+/// Adds a line to the plan of a dry run.
 pub(crate) fn note(line: Message) {
-    if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten().filter(|_| !line.is_empty()) {
+    if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten() {
         gate.notes.lock().push(line);
     }
 }

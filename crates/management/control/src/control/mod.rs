@@ -87,6 +87,7 @@ pub use gemel_model::attention;
 use gemel_node::config::Config;
 use gemel_node::engine::EngineHandle;
 use gemel_node::event_log::{EventLog, EventReporter};
+use gemel_node::remembered::Remembered;
 use gemel_node::snapshot_commands::SnapshotCommands;
 use gemel_node::state_directory::StateDirectory;
 use gemel_peer::quorum::QuorumHandle;
@@ -138,8 +139,13 @@ impl Control {
                 Machine::Local(Box::new(local))
             }
         };
-        let commands =
-            SnapshotCommands::new(config.snapshots.clone(), config.node.to_string(), events.clone());
+        let quiesced = Remembered::load(records.path(), "quiesced.json");
+        let commands = SnapshotCommands::remembering(
+            config.snapshots.clone(),
+            config.node.to_string(),
+            events.clone(),
+            quiesced,
+        );
         let activities = Activities::default();
 
         let core = Arc::new(Core::new(config.node.clone(), machine, records, events));
@@ -199,7 +205,7 @@ impl Control {
             wants_double_parity: config.pool.has_double_parity(),
             log: log.into(),
             started: Instant::now(),
-            observed: Default::default(),
+            observed: monitor::Observed::load(&core),
         });
         let operation = Arc::new(Operation::new(&core, &data_plane, &members, &hosts, &monitor));
         Ok(Self {

@@ -44,7 +44,9 @@ impl NodeView<'_> {
             .iter()
             .find(|spare| has_spare && (spare.state, spare.is_fast) == (DiskState::Spare, disk.is_fast));
         let action = match (disk.state, spare) {
-            (DiskState::Spare, _) => message!("action-replace-failing-spare", path = disk.path),
+            (DiskState::Spare, _) => {
+                message!("action-replace-failing-spare", path = disk.path, node = self.node)
+            }
             _ if is_being_replaced => message!("no-action-replacement"),
             (_, Some(spare)) => message!("action-replace-disk-with-spare", disk = id, spare = spare.path),
             _ if self.outlook.needed_disks.contains(&disk.id) => message!("action-keep-needed-disk"),

@@ -16,13 +16,13 @@ impl NodeView<'_> {
         let own = self.node.as_str();
         let mut items = Vec::new();
         if let Some(reason) = &view.failure {
-            let message = message!("status-no-vote", reason);
+            let message = message!("status-no-vote", node = own, reason);
             let log = self.state_dir.join(gemel_peer::quorum::NODE_DIRECTORY);
             let action = match reason.contains("lacks entries") {
                 true => message!("action-replace-stale-log", directory = log.display(), node = own),
                 false => message!("action-repair-log"),
             };
-            items.push(Kind::NoVote.item(Severity::Error, own, message, action));
+            items.push(self.own(Kind::NoVote.item(Severity::Error, own, message, action)));
         } else if !view.has_majority() {
             let (message, action) = (message!("status-no-quorum"), message!("action-restore-quorum"));
             items.push(Kind::NoMajority.item(Severity::Error, own, message, action));

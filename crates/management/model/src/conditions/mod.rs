@@ -5,6 +5,7 @@
 
 pub mod damage;
 mod disks;
+pub mod escalation;
 pub mod faults;
 pub mod members;
 pub mod next_loss;
@@ -32,13 +33,13 @@ use gemel_node::engine::EngineReport;
 use gemel_node::faults::FaultsBySubject;
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_peer::quorum::QuorumStatus;
-use gemel_replication::Activities;
+use gemel_replication::{Activities, Failure};
 use gemel_rpc::management::{Attention, Event, Health, PoolState, Severity, VolumeState};
 
 pub use self::disks::replaced_by;
 pub use self::site::{notices_of_site, of_site};
 use self::troubles::Trouble;
-pub use self::upkeep::{ScrubAge, WindowFault};
+pub use self::upkeep::{ScrubAge, WindowFault, shortened_windows};
 use crate::attention::Kind;
 
 /// What one node knows.
@@ -80,6 +81,8 @@ pub struct Observations {
     pub windows: BTreeMap<VolumeId, WindowFault>,
     /// The initiators whose CHAP secrets it cannot decrypt, each with the reason.
     pub unreadable_chap: BTreeMap<String, Message>,
+    /// Whether it needs a migration's source that it cannot read.
+    pub lacks_source: bool,
     /// The local volumes that it has failed to open.
     pub unopened: BTreeSet<VolumeId>,
     /// What would stop with each node.
@@ -88,6 +91,8 @@ pub struct Observations {
     pub faults: FaultsBySubject,
     /// What the replicator is doing.
     pub replication: Activities,
+    /// The sources whose replicas were writable when the remote last answered.
+    pub divergences: BTreeMap<VolumeId, Failure>,
     /// Where the copies of volumes differ.
     pub differences: Vec<(VolumeId, AffectedData)>,
     /// The recoveries that make no progress.
@@ -97,7 +102,7 @@ pub struct Observations {
 }
 
 impl NodeView<'_> {
-    /// The alerts that the node knows of, the worst first.
+    /// The alerts that the node knows of.
     #[must_use]
     pub fn alerts(&self) -> Vec<Attention> {
         let own = |alerts: Vec<Attention>| Vec::from_iter(alerts.into_iter().map(|alert| self.own(alert)));
@@ -116,9 +121,16 @@ impl NodeView<'_> {
             own(self.damage_alerts()),
             self.observed.troubles.iter().filter_map(|trouble| self.alert_of(trouble)).collect(),
         ];
-        let mut alerts = Vec::from_iter(all.into_iter().flatten());
-        alerts.sort_by_key(|alert| std::cmp::Reverse(alert.severity));
-        alerts
+        all.into_iter().flatten().filter(|alert| !is_notice(alert)).collect()
+    }
+
+    /// Those that are only worth knowing. They need no report of the data plane.
+    #[must_use]
+    pub fn notices(&self) -> Vec<Attention> {
+        let own = self.orphan_alerts().into_iter().chain(self.fault_alerts()).map(|notice| self.own(notice));
+        own.chain(self.observed.troubles.iter().filter_map(|trouble| self.alert_of(trouble)))
+            .filter(is_notice)
+            .collect()
     }
 
     /// The health that goes with these alerts. In a pair, the other node serves while this pool is offline.
@@ -158,6 +170,18 @@ impl NodeView<'_> {
     fn is_told_of_other_node(&self) -> bool {
         self.quorum.is_some_and(|quorum| quorum.view.is_told_of_other_node)
     }
+}
+
+/// Whether a condition may last on a healthy cluster. Others of severity info are about to end, or to become warnings.
+#[must_use]
+pub fn is_notice(condition: &Attention) -> bool {
+    condition.severity() == Severity::Info
+        && match Kind::named(&condition.kind) {
+            Some(Kind::NodesDiffer) => {
+                nodes::severity(&condition.about, Duration::MAX) == Some(Severity::Info)
+            }
+            kind => matches!(kind, Some(Kind::ReplicasOrphaned | Kind::StartBlocked)),
+        }
 }
 
 /// The most alerts of one kind about hosts.

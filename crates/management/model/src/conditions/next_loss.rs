@@ -43,11 +43,12 @@ impl NodeView<'_> {
         if mirrored().any(|record| self.volume_state(record) == VolumeState::Offline) {
             return Some(NextLoss::LostInPart);
         }
-        let hosts = Vec::from_iter(self.observed.troubles.iter().filter_map(|trouble| match trouble {
+        let mut hosts = Vec::from_iter(self.observed.troubles.iter().filter_map(|trouble| match trouble {
             Trouble::SinglePath { host, .. } => Some(host.clone()),
             _ => None,
         }));
-        let is_on_both = mirrored().all(|record| record.in_sync.len() == 2);
+        hosts.extend(self.observed.unreadable_chap.keys().cloned());
+        let is_on_both = !self.observed.lacks_source && mirrored().all(|record| record.in_sync.len() == 2);
         Some(match (self.is_reachable(other), is_on_both, witness.is_reachable) {
             (false, ..) if self.is_told_of_other_node() => NextLoss::NodesApart,
             (true, true, true) if !self.do_all_vote() => NextLoss::VoteMissing,

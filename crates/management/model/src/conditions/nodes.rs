@@ -8,7 +8,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_message::{Message, message};
 use gemel_node::config::shared;
-use gemel_rpc::management::{Attention, Severity, Status};
+use gemel_rpc::management::{Attention, Health, Severity, Status};
 use gemel_rpc::time::show_duration;
 
 use super::NodeView;
@@ -62,21 +62,29 @@ pub fn not_responding(node: &NodeName) -> Message {
     message!("data-service-not-responding", node)
 }
 
-/// Adds the alerts that need the status of both nodes.
-pub fn note_differences(status: &mut Status) {
-    let mut note = |subject, message, action| {
-        status.attention.push(Kind::NodesDiffer.item(Severity::Info, subject, message, action))
-    };
-    let with = |is_double: bool| {
-        status.pools.iter().find(|pool| pool.parity.is_some_and(|parity| (parity == 2) == is_double))
-    };
-    if let Some((double, single)) = with(true).zip(with(false)) {
-        note(
-            "parity",
-            message!("status-parity-differs", node = single.node, other = double.node),
-            message!("action-add-parity"),
-        );
+/// Adds the alert that a node is up, but has not sent its part of the status. What is unknown is not ok.
+pub fn note_silence(status: &mut Status, node: &NodeName) {
+    let (message, action) = (message!("status-node-silent", node), message!("action-ask-silent-node", node));
+    let alert = Kind::DataServiceSilent.item(Severity::Warning, "", message, action);
+    status.attention.push(Attention { node: node.to_string(), ..alert });
+    if status.health() == Health::Ok {
+        status.set_health(Health::Degraded);
     }
+}
+
+/// The notice that only the pool of `other` has double parity.
+#[must_use]
+pub fn less_parity(node: &str, other: &str) -> Attention {
+    Kind::NodesDiffer.item(
+        Severity::Info,
+        "parity",
+        message!("status-parity-differs", node, other),
+        message!("action-add-parity"),
+    )
+}
+
+/// Adds the alert that the nodes run different versions.
+pub fn note_differences(status: &mut Status) {
     if let [one, other] = &status.nodes[..]
         && one.version != other.version
         && !one.version.is_empty()
@@ -89,7 +97,12 @@ pub fn note_differences(status: &mut Status) {
             other = other.name,
             theirs = other.version
         );
-        note("version", message, message!("action-finish-upgrade"));
+        status.attention.push(Kind::NodesDiffer.item(
+            Severity::Info,
+            "version",
+            message,
+            message!("action-finish-upgrade"),
+        ));
     }
 }
 
@@ -138,7 +151,7 @@ pub(super) fn remote_alert([remote, with, without]: [&str; 3], lasted: Duration)
 }
 
 /// `None` for a setting that only tunes a node.
-fn severity(key: &str, lasted: Duration) -> Option<Severity> {
+pub(super) fn severity(key: &str, lasted: Duration) -> Option<Severity> {
     match key {
         // One node without it defeats the protection now, not only after a failover.
         KEY_FILE | "iscsi.require_chap" => Some(Severity::Warning),

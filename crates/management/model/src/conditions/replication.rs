@@ -18,6 +18,7 @@ use gemel_rpc::time::{show_duration, show_seconds};
 
 use super::NodeView;
 use crate::attention::Kind;
+use crate::protection::objective;
 
 impl NodeView<'_> {
     pub(super) fn replication_alerts(&self) -> Vec<Attention> {
@@ -29,9 +30,10 @@ impl NodeView<'_> {
         let Self { state, now_ms, .. } = *self;
         let mut affected: BTreeMap<(Kind, &RemoteName), Vec<_>> = BTreeMap::new();
         for (record, own) in state.replications().filter(|(record, _)| record.primary == *self.node) {
-            let activity = self.observed.replication.of(record.id);
-            if let Some(kind) =
-                alert_kind(own, &activity, now_ms).filter(|_| !has_outlived_source(state, own))
+            let mut activity = self.observed.replication.of(record.id);
+            activity.problem = self.observed.divergences.get(&record.id).cloned().or(activity.problem);
+            if let Some(kind) = alert_kind(own, objective(state, record, own), &activity, now_ms)
+                .filter(|_| !has_outlived_source(state, own))
             {
                 affected.entry((kind, &own.remote)).or_default().push((record, own, activity));
             }
@@ -39,7 +41,7 @@ impl NodeView<'_> {
         let alerts = affected.into_iter().map(|((kind, remote), mut volumes)| {
             volumes.sort_by_key(|(_, own, _)| last_point_ms(own));
             let (record, own, activity) = &volumes[0];
-            let (severity, message, action) = describe(kind, record, own, activity, now_ms);
+            let (severity, message, action) = describe(kind, state, record, own, activity, now_ms);
             let is_idle = kind == Kind::ReplicationBehind && activity.transfer.is_none();
             let action = advice_if_replaced(state, record).filter(|_| is_idle).unwrap_or(action);
             let message = match volumes.len() - 1 {
@@ -52,7 +54,7 @@ impl NodeView<'_> {
     }
 
     /// One alert for each remote that has orphans, from the primary of the oldest. Platforms delete a few disks every day.
-    fn orphan_alerts(&self) -> Vec<Attention> {
+    pub(super) fn orphan_alerts(&self) -> Vec<Attention> {
         let Self { state, now_ms, .. } = *self;
         // Other orphans fall behind their objective.
         let silent = state.replications().filter(|(_, own)| has_outlived_source(state, own));
@@ -124,7 +126,7 @@ pub fn replication_message(
             ReplicationRole::Promoted => "promoted",
         }
         .to_owned(),
-        state: match alert_kind(own, &activity, now_ms) {
+        state: match alert_kind(own, objective(state, record, own), &activity, now_ms) {
             _ if has_outlived_source(state, own) => "stopped",
             Some(Kind::ReplicationDiverged) => "diverged",
             _ if !is_paused && waits_for_migration(state, record).is_some() => "waiting",
@@ -163,13 +165,13 @@ fn has_outlived_source(state: &ControlState, own: &Replication) -> bool {
         && state.catalog_entry(own).is_some_and(|entry| entry.is_automatic && entry.is_deleted())
 }
 
-fn alert_kind(own: &Replication, activity: &Activity, now_ms: u64) -> Option<Kind> {
+fn alert_kind(own: &Replication, objective_seconds: u64, activity: &Activity, now_ms: u64) -> Option<Kind> {
     let is_paused = own.source().is_some_and(|source| source.is_paused && !source.is_requested);
     // The first copy may take days, and has no objective while it makes progress.
     let is_first_copy = last_point_ms(own).is_none() && activity.transfer.is_some();
     let age = age_seconds(last_point_ms(own).unwrap_or(own.since_unix_ms), now_ms);
     let is_behind =
-        age.is_none_or(|age| age > own.objective_seconds) || is_paused && last_point_ms(own).is_none();
+        age.is_none_or(|age| age > objective_seconds) || is_paused && last_point_ms(own).is_none();
     match activity.problem.as_ref().map(|problem| problem.kind) {
         Some(FailureKind::Diverged) => Some(Kind::ReplicationDiverged),
         Some(kind) if !kind.is_transient() && !is_paused => Some(Kind::ReplicationFailed),
@@ -181,6 +183,7 @@ fn alert_kind(own: &Replication, activity: &Activity, now_ms: u64) -> Option<Kin
 
 fn describe(
     kind: Kind,
+    state: &ControlState,
     record: &VolumeRecord,
     own: &Replication,
     activity: &Activity,
@@ -198,6 +201,9 @@ fn describe(
         (None, Some(transfer)) => {
             message!("replication-reason-slow", percent = transfer_message(transfer).percent)
         }
+        (None, None) if objective(state, record, own) < own.objective_seconds => {
+            message!("replication-reason-overridden", volume)
+        }
         (None, None) => message!("replication-reason-none"),
     };
     match kind {
@@ -212,7 +218,7 @@ fn describe(
             message!("action-fix-replication"),
         ),
         _ => {
-            let objective = show_duration(own.objective_seconds);
+            let objective = show_duration(objective(state, record, own));
             let message =
                 match last_point_ms(own).map(|unix_ms| age_seconds(unix_ms, now_ms).map(show_duration)) {
                     Some(None) => message!("status-replication-age-unknown", volume, remote, reason),
@@ -290,8 +296,9 @@ mod tests {
         };
         let waiting = |since_ms| record(since_ms, ReplicationRole::Replica(ReplicaState::default()));
         for own in [&source as &dyn Fn(u64) -> Replication, &replica, &waiting] {
-            let kinds = [NOW_MS - 3 * HOUR_MS, NOW_MS - HOUR_MS, NOW_MS + HOUR_MS]
-                .map(|unix_ms| alert_kind(&own(unix_ms), &Activity::default(), NOW_MS));
+            let kinds = [NOW_MS - 3 * HOUR_MS, NOW_MS - HOUR_MS, NOW_MS + HOUR_MS].map(|unix_ms| {
+                alert_kind(&own(unix_ms), own(unix_ms).objective_seconds, &Activity::default(), NOW_MS)
+            });
             assert_eq!(kinds, [Some(Kind::ReplicationBehind), None, Some(Kind::ReplicationBehind)]);
         }
     }
@@ -302,6 +309,7 @@ mod tests {
         let kinds = [false, true].map(|is_overdue| {
             alert_kind(
                 &source(NOW_MS),
+                source(NOW_MS).objective_seconds,
                 &Activity { problem: problem.clone(), is_overdue, ..Activity::default() },
                 NOW_MS,
             )

@@ -25,6 +25,8 @@ pub enum Trouble {
     VolumesFound { names: Vec<String>, replacing: Vec<String> },
     /// The disk with this ID is failing.
     DiskFailing(String, Message),
+    /// The spare at this path is missing, or cannot be used.
+    SpareLost(String),
     /// Long work makes no progress.
     WorkStalled { work: Work, lasted: Duration, cause: Message },
     /// Hosts wait for the rollback of a group, which is known by its `first` volume.
@@ -86,6 +88,10 @@ impl NodeView<'_> {
                 own(Kind::VolumesFound, Warning, "", &volumes_found(node, names), action)
             }
             Trouble::DiskFailing(id, detail) => Some(self.own(self.failing_disk(id, detail)?)),
+            Trouble::SpareLost(path) => {
+                let action = message!("action-replace-failing-spare", path, node);
+                own(Kind::SpareUnusable, Warning, path, &message!("status-spare-lost", path, node), action)
+            }
             Trouble::WorkStalled { work, lasted, cause } => {
                 let ((about, work, action), duration) =
                     (work.describe(node), show_duration(lasted.as_secs()));
@@ -104,12 +110,7 @@ impl NodeView<'_> {
             }
             Trouble::ImportNotUndone(volume, reason) => {
                 let message = message!("status-import-undo-failed", volume, reason);
-                Some(Kind::NotServed.item(
-                    Error,
-                    volume.as_str(),
-                    message,
-                    message!("action-unblock-import-undo"),
-                ))
+                own(Kind::NotServed, Error, volume.as_str(), &message, message!("action-unblock-import-undo"))
             }
             Trouble::ImportUnfinished(volume, message) => Some(Kind::NotServed.item(
                 Error,

@@ -6,6 +6,7 @@ use gemel_message::{Message, message};
 use gemel_node::disks::ScrubProgress;
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{Attention, Severity};
+use gemel_rpc::time::show_seconds;
 
 use super::{MAX_HOST_ALERTS, NodeView};
 use crate::attention::Kind;
@@ -90,6 +91,19 @@ impl NodeView<'_> {
         };
         groups.into_iter().map(alert).collect()
     }
+}
+
+/// The notice that these windows begin later than they should, each at the given time. `node` has shortened them for lack of space.
+#[must_use]
+pub fn shortened_windows(node: &str, windows: &[(String, u64)]) -> Option<Attention> {
+    let since = show_seconds(windows.iter().map(|(_, since_ms)| *since_ms).max()?);
+    let volumes = list(&Vec::from_iter(windows.iter().map(|(name, _)| name.clone())));
+    let (message, action) =
+        (message!("status-window-shortened", volumes, since), message!("action-make-room-for-points"));
+    Some(Attention {
+        node: node.to_owned(),
+        ..Kind::WindowShortened.item(Severity::Info, "", message, action)
+    })
 }
 
 fn describe_window(fault: &WindowFault, names: &[String]) -> (Message, Message) {

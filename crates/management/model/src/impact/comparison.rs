@@ -72,7 +72,10 @@ impl Comparison<'_> {
             self.add(Case::FurthestCopy(node.clone()), [old.id]);
         }
         let ([was_shedding, was_full], [is_shedding, is_full]) = (before.at_quota(old), after.at_quota(new));
+        let kept = before.replica_keeps(old.id).zip(after.replica_keeps(old.id));
         let cases = [
+            (!before.state.is_replica(old.id) && after.state.is_replica(old.id), Case::Replaced),
+            (kept.is_some_and(|(before, after)| after < before), Case::ReplicaPointsExpire),
             (new.size_bytes < old.size_bytes, Case::Truncated),
             (has_shorter_past && before.has_points(old), Case::PointsExpire),
             (is_shedding && !was_shedding, Case::PointsOverQuota),
@@ -147,6 +150,12 @@ impl Facts {
         let is_lost =
             self.state.replication(record.id).is_some_and(|own| self.lost_remotes.contains(&own.remote));
         Level::of(&self.state, record, !is_lost)
+    }
+
+    /// For how many seconds a replica keeps its recovery points.
+    fn replica_keeps(&self, volume: VolumeId) -> Option<u64> {
+        let own = self.state.replication(volume).filter(|own| own.replica().is_some())?;
+        Some(self.state.remote(&own.remote).ok()?.policy.keep_seconds)
     }
 
     /// The time of the newest recovery point that a volume's remote has.

@@ -100,6 +100,7 @@ pub(super) enum Case {
     Purged,
     PurgedForSpace(NodeName),
     PointsExpire,
+    ReplicaPointsExpire,
     FewerSnapshots,
     PointsShed(NodeName),
     PointsOverQuota,
@@ -120,6 +121,7 @@ pub(super) enum Case {
     NoSchedule,
     NoReplication,
     RarerReplication,
+    Replaced,
     /// With the remote.
     RemoteLacks(String),
     NoRemoteCopy,
@@ -140,18 +142,22 @@ impl Consequence {
                 Effect::Data
             }
             Case::Purged | Case::PurgedForSpace(_) => Effect::DeletedVolume,
-            Case::PointsExpire | Case::FewerSnapshots | Case::PointsShed(_) | Case::PointsOverQuota => {
-                Effect::RecoveryPoints
-            }
+            Case::PointsExpire
+            | Case::ReplicaPointsExpire
+            | Case::FewerSnapshots
+            | Case::PointsShed(_)
+            | Case::PointsOverQuota => Effect::RecoveryPoints,
             Case::Offline | Case::WithoutSource(_) => Effect::Service,
             Case::HostCut(_) | Case::HostReadOnly(_) => Effect::HostPath,
             Case::Overfull(..) | Case::OverQuota => Effect::Space,
             Case::OneCopy => Effect::Mirror,
             Case::PoolOffline(_) | Case::LessParity(..) => Effect::Parity,
             Case::NoFailover => Effect::Failover,
-            Case::ShorterWindow | Case::NoSchedule | Case::NoReplication | Case::RarerReplication => {
-                Effect::Protection
-            }
+            Case::ShorterWindow
+            | Case::NoSchedule
+            | Case::NoReplication
+            | Case::RarerReplication
+            | Case::Replaced => Effect::Protection,
             Case::RemoteLacks(_) | Case::NoRemoteCopy => Effect::ThirdSite,
         }
     }
@@ -170,6 +176,8 @@ impl Consequence {
             Case::Deleted => message!("impact-deleted", volumes),
             Case::Truncated => message!("impact-truncated", volumes),
             Case::FurthestCopy(node) => message!("impact-furthest-copy", volumes, node),
+            Case::Replaced => message!("impact-replaced", volumes),
+            Case::ReplicaPointsExpire => message!("impact-replica-points-expire", volumes),
             Case::Purged => message!("impact-purged", volumes),
             Case::PurgedForSpace(node) => message!("impact-purged-for-space", volumes, node),
             Case::PointsExpire => message!("impact-points-expire", volumes),

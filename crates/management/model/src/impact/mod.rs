@@ -10,6 +10,8 @@ use std::sync::Arc;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::host::HostCommand;
+use gemel_cluster::state::redundancy::RedundancyCommand;
+use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 
 use self::consequence::Case;
@@ -18,26 +20,55 @@ use crate::facts::Facts;
 use crate::failure::Failure;
 
 /// What is about to happen.
-#[derive(Clone)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Change {
     /// These commands are applied to the control state.
     Commands(Vec<Command>),
     /// A volume moves to this node.
     Move(VolumeId, NodeName),
     /// These parts fail, or are switched off.
+    #[serde(skip)]
     Fail(Vec<Failure>),
     /// A node's pool shrinks to this capacity in bytes.
     Shrink(NodeName, u64),
+    /// This many bytes are written to the pool of this node, or else of each.
+    Write(Option<NodeName>, u64),
 }
 
 impl Change {
+    /// The part of it that takes space, if any. It has no secrets.
+    #[must_use]
+    pub fn claim(&self) -> Option<Self> {
+        match self {
+            Self::Commands(commands) => {
+                let mut all = Vec::from_iter(commands.iter().flat_map(|command| match command {
+                    Command::Batch(commands) => commands.as_slice(),
+                    command => std::slice::from_ref(command),
+                }));
+                all.iter().find(|command| takes_space(command))?;
+                all.retain(|command| takes_space(command) || matches!(command, Command::CreateVolume { .. }));
+                Some(Self::Commands(all.into_iter().cloned().collect()))
+            }
+            Self::Shrink(..) => Some(self.clone()),
+            Self::Write(..) | Self::Move(..) | Self::Fail(_) => None,
+        }
+    }
+
     /// Whether its consequences may depend on more than the control state. Asking both nodes would slow the commonest calls.
     #[must_use]
     pub fn needs_reports(&self, state: &ControlState) -> bool {
         match self {
             Self::Commands(commands) => commands.iter().any(|command| needs_reports(state, command)),
-            Self::Move(..) | Self::Fail(_) | Self::Shrink(..) => true,
+            Self::Move(..) | Self::Fail(_) | Self::Write(..) | Self::Shrink(..) => true,
         }
+    }
+}
+
+fn takes_space(command: &Command) -> bool {
+    match command {
+        Command::SetVolumeLimits { limits, .. } => limits.reserved_bytes > 0,
+        Command::Redundancy(RedundancyCommand::Set { redundancy, .. }) => *redundancy == Redundancy::Mirrored,
+        command => matches!(command, Command::UndeleteVolume { .. }),
     }
 }
 
@@ -67,6 +98,20 @@ impl Facts {
     /// # Errors
     /// If the control state rejects it.
     pub fn impact(&self, change: &Change) -> Result<Vec<Consequence>, Rejection> {
+        Ok(comparison::compare(self, &self.after(change)?, change))
+    }
+
+    /// Takes the claims of the other node as granted. One that is rejected has been applied already, or never will be.
+    pub fn grant_claims_except(&mut self, own: &NodeName) {
+        let others = self.nodes.iter().filter(|(node, _)| *node != own);
+        for claim in Vec::from_iter(others.flat_map(|(_, other)| other.claims.clone())) {
+            if let Ok(after) = self.after(&claim) {
+                *self = after;
+            }
+        }
+    }
+
+    fn after(&self, change: &Change) -> Result<Self, Rejection> {
         let mut after = self.clone();
         match change {
             Change::Commands(commands) => {
@@ -77,11 +122,18 @@ impl Facts {
             }
             Change::Move(volume, node) => after.moved = Some((*volume, node.clone())),
             Change::Fail(failures) => failures.iter().for_each(|failure| after.fail(failure)),
+            Change::Write(only, bytes) => {
+                let written =
+                    after.nodes.iter_mut().filter(|(node, _)| only.as_ref().is_none_or(|only| only == *node));
+                written
+                    .filter_map(|(_, own)| own.pool.as_mut())
+                    .for_each(|pool| pool.incoming_bytes = *bytes);
+            }
             Change::Shrink(node, bytes) => {
                 after.pool_mut(node).into_iter().for_each(|pool| pool.capacity_bytes = *bytes)
             }
         }
-        Ok(comparison::compare(self, &after, change))
+        Ok(after)
     }
 
     /// Whether a node may by itself give up one of its disks for a spare: its pool has all its parity, and nothing is lost.
@@ -122,12 +174,17 @@ impl Purpose {
     pub const REMOVES: Self = Self::to(&Effect::ALL);
     /// A call that sets how volumes are protected.
     pub const SETS_PROTECTION: Self = Self::to(&[Effect::RecoveryPoints, Effect::Protection]);
-    /// A call that assigns space or a name, for which deleted volumes and recovery points are documented to give way.
+    /// A call that assigns a name or a quota, to which a deleted volume of that name or the volume's own recovery points give way.
     pub const ASSIGNS: Self =
         Self { intends: &[], accepts: &[Effect::DeletedVolume, Effect::RecoveryPoints, Effect::Space] };
+    /// A call that changes who may access what. It names the hosts that lose a volume.
+    pub const SETS_ACCESS: Self = Self { intends: &[], accepts: &[Effect::HostPath] };
 
     /// A call that makes replicas the volumes in use. It withdraws a rehearsal's clones, and must work after any disaster.
     pub const PROMOTES: Self = Self { accepts: &Effect::ALL, ..Self::SETS_PROTECTION };
+
+    /// A call that returns volumes to an earlier state. The space that it takes is an estimate, which must not hold up a recovery.
+    pub const RESTORES: Self = Self { intends: &[Effect::Data], accepts: &Effect::ALL };
 
     /// A call that is meant to have these effects.
     #[must_use]
@@ -141,9 +198,18 @@ impl Purpose {
         self.intends == Effect::ALL
     }
 
-    /// The verdict on one effect.
+    /// The verdict on one consequence. What a full pool takes from other volumes is no call's purpose.
     #[must_use]
-    pub fn verdict(self, effect: Effect) -> Verdict {
+    pub fn verdict(self, consequence: &Consequence) -> Verdict {
+        let is_of_pool =
+            matches!(consequence.case, Case::PurgedForSpace(_) | Case::PointsShed(_) | Case::Overfull(..));
+        match is_of_pool && !self.intends_all() && self.accepts != Effect::ALL {
+            true => Verdict::Stops,
+            false => self.verdict_on(consequence.effect()),
+        }
+    }
+
+    pub(crate) fn verdict_on(self, effect: Effect) -> Verdict {
         match effect {
             _ if self.intends.contains(&effect) => Verdict::GoesAhead,
             _ if effect.is_loss() && !self.accepts.contains(&effect) => Verdict::Stops,

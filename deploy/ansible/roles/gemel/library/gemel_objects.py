@@ -86,11 +86,13 @@ class Api:
             self.module.warn(warning)
         return answer if code == 0 else {}
 
-    def plan(self, method: str, path: str, body: Fields | None = None) -> None:
+    def plan(self, method: str, path: str, body: Fields | None, *, is_first: bool) -> None:
         """Makes a dry run, and fails if the real request would lose what it was not asked to destroy."""
         try:
             impact = self.send(method, f"{path}?dry_run=true", body)
         except RefusedError as error:
+            if is_first:
+                raise
             # It may need an earlier change of this run, which check mode has not made.
             self.module.warn(f"not checked: {error}")
             return
@@ -114,6 +116,13 @@ class Run:
     def deleted(self) -> set[str]:
         """The names of the volumes that can still be restored."""
         return {volume["name"] for volume in self.api.gemel("volume", "list", "--deleted")}
+
+    def change(self, method: str, path: str, body: Fields | None = None) -> Fields:
+        """Makes a changing request, or only its dry run in check mode."""
+        if not self.is_dry:
+            return self.api.send(method, path, body)
+        self.api.plan(method, path, body, is_first=not self.after)
+        return {}
 
     def note(self, path: str, before: Any, after: Any) -> None:
         if before != after and path not in self.before:
@@ -146,8 +155,7 @@ class Run:
             self.api.gemel("volume", "undelete", name)
             current = self.api.send("GET", path)
         if not current:
-            if not self.is_dry:
-                current = self.create(collection, name, fields)
+            current = self.create(collection, name, fields)
             self.note(path, "absent", fields)
         if current:
             # The cluster moves volumes, so this counts only for a new one.
@@ -156,8 +164,8 @@ class Run:
     def create(self, collection: str, name: str, fields: Fields) -> Fields:
         if collection == "host-groups":
             members = fields.get("initiators", []) + [f"host:{host}" for host in fields.get("hosts", [])]
-            return self.api.send("PUT", f"{collection}/{quote(name, safe='')}", {"initiators": members})
-        return self.api.send(
+            return self.change("PUT", f"{collection}/{quote(name, safe='')}", {"initiators": members})
+        return self.change(
             "POST", collection, {**without(fields, "protocol", "volumes", "attached_labels"), "name": name}
         )
 
@@ -167,10 +175,7 @@ class Run:
             raise RefusedError(
                 f"{path} has {before['size_bytes']} bytes, and this role does not shrink volumes"
             )
-        if before != fields and self.is_dry:
-            self.api.plan("PUT", path, {**current, **fields})
-        elif before != fields:
-            self.api.send("PUT", path, {**current, **fields})
+        if before != fields and self.change("PUT", path, {**current, **fields}):
             # The declaration may only be another spelling of what there was.
             current = self.api.send("GET", path)
             fields = normalized({key: current.get(key) for key in fields})
@@ -199,18 +204,17 @@ class Run:
             before = {"read_only": entry["read_only"], "lun": lun if entry["shared_target"] else "none"}
         wanted = {"lun": "auto" if re.search("/(host|group):", path) else "none", **before, **fields}
         wanted["lun"] = str(wanted["lun"])
-        if before != wanted and not self.is_dry:
-            self.api.send("PUT", path, wanted)
+        if before != wanted:
+            self.change("PUT", path, wanted)
         self.note(path, before, wanted)
 
     def remove(self, path: str) -> None:
         current = self.api.send("GET", path)
         if current and not current.get("deleted_ms"):
-            change = self.api.plan if self.is_dry else self.api.send
             if path.startswith("policies/"):
-                change("PUT", path, {**current, "volumes": [], "attached_labels": []})
+                self.change("PUT", path, {**current, "volumes": [], "attached_labels": []})
             if not (self.is_dry and path.startswith("policies/")):
-                change("DELETE", path)
+                self.change("DELETE", path)
             self.note(path, "present", "absent")
 
 

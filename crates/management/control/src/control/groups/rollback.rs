@@ -58,6 +58,9 @@ impl Groups {
                     .announce_discard(record.id, message!("impact-contents-discarded", volume = record.name));
             }
         }
+        if !discard {
+            self.snapshots.announce_rewriting(&records).await?;
+        }
         self.core.change(begin).await?;
         self.changed.notify_one();
         self.wait_for_end(id).await?;

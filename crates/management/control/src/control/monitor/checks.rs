@@ -2,17 +2,14 @@
 //!
 //! Guarantee: every alert counts for exactly one check, so all checks are ok only if the status is.
 
-use gemel_alerts::escalation::alerts_for;
 use gemel_model::attention::Kind;
 use gemel_model::conditions::nodes::CLOCK;
 use gemel_rpc::management::{Attention, Check, Checks, Health, Measurement, Severity, Status};
 
-/// The checks of a status. Lost redundancy is critical, as it is for a recipient of errors. `silent` is a node that is up,
-/// but whose part of the status is missing.
+/// The checks of a status. `silent` is a node that is up, but whose part of the status is missing.
 #[must_use]
 pub fn grade(status: &Status, measurements: Vec<Measurement>, silent: Option<&str>) -> Checks {
-    let mut alerts = alerts_for(Severity::Error, status, |_| false);
-    alerts.sort_by_key(|alert| std::cmp::Reverse(alert.severity));
+    let alerts = &status.attention;
     let mut checks = NAMES.map(|name| Check { name: name.to_owned(), ..Check::default() });
     let mut report = |name: &str, state: u32, text: String| {
         if let Some(check) = checks.iter_mut().find(|check| check.name == name) {
@@ -20,7 +17,7 @@ pub fn grade(status: &Status, measurements: Vec<Measurement>, silent: Option<&st
             if state == 0 { check.notices.push(text) } else { check.problems.push(text) }
         }
     };
-    for alert in &alerts {
+    for alert in alerts {
         report(check_of(alert), state_of(alert), alert.message.clone());
     }
     let worst = alerts.iter().map(state_of).max().unwrap_or(0);

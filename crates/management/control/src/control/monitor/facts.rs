@@ -1,32 +1,40 @@
 //! Collects the facts of the model, and the notices.
 
-use std::time::Instant;
-
 use super::Monitor;
+use crate::control::data_plane::REPORT_TIMEOUT;
 use crate::control::now_ms;
 use crate::power::PowerAlert;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::Redundancy;
 use gemel_model::conditions::faults::notices_of_node;
+use gemel_model::conditions::nodes::less_parity;
 use gemel_model::conditions::troubles::Trouble;
-use gemel_model::conditions::{Observations, ScrubAge, notices_of_site};
+use gemel_model::conditions::{Observations, ScrubAge, notices_of_site, shortened_windows};
 use gemel_model::facts::{Facts, NodeFacts, PoolFacts};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::ReportFaults;
-use gemel_rpc::management::Attention;
+use gemel_rpc::management::{Attention, Pool};
 
 impl Monitor {
     /// What this node reports.
     pub async fn own_facts(&self) -> NodeFacts {
+        // In this order, a change that is being made shows in the claims or in what follows.
+        let (claims, applied_index) = (self.core.claims(), self.core.state().applied_index());
         let report = self.data_plane.current_report().await.ok();
         NodeFacts {
+            claims,
+            applied_index,
             pool: report.map(|report| PoolFacts::of(&report, &self.data_plane.outlook())),
             without_source: self.migrations.without_source(),
         }
     }
 
     /// The facts of the site, from both nodes' reports and the sessions that were last seen.
-    pub fn facts(&self, own: NodeFacts, other: Option<NodeFacts>) -> Facts {
+    pub async fn facts(&self, own: NodeFacts, other: Option<NodeFacts>) -> Facts {
+        if let Some((quorum, other)) = self.core.quorum().zip(other.as_ref()) {
+            quorum.state_becomes(REPORT_TIMEOUT, |state| state.applied_index() >= other.applied_index).await;
+        }
         let mut facts = Facts::new(self.core.state(), now_ms());
         facts.is_linked = self.core.are_all_reachable();
         facts.nodes.retain(|node, _| self.core.is_reachable(node) || self.core.witness_reaches_other_node());
@@ -57,12 +65,12 @@ impl Monitor {
         troubles.extend(self.retention.trouble());
         troubles.extend(self.snapshots.unquiesced_volumes(state));
         troubles.extend(self.hosts.troubles(state));
-        troubles.extend(self.observed.differences.lock().troubles(Instant::now()));
+        troubles.extend(self.observed.differences.lock().troubles(now_ms()));
         troubles.extend(self.observed.missing_links.lock().troubles());
         troubles.extend(power);
         troubles.extend(self.migrations.troubles(state));
         troubles.extend(self.disks.troubles(&report.pool));
-        troubles.extend(self.snapshots.quiesced_hosts());
+        troubles.extend(self.snapshots.quiesced_hosts(state));
         let nodes = state.nodes().map(|(node, _)| node).filter(|node| self.core.is_reachable(node));
         Observations {
             uptime: self.started.elapsed(),
@@ -70,10 +78,17 @@ impl Monitor {
             scrub: ScrubAge::of(&report.pool.scrub, self.scrub_interval_days, now_ms()),
             windows: self.retention.window_faults(),
             unreadable_chap: self.secrets.unreadable_chap(),
+            lacks_source: self
+                .migrations
+                .without_source()
+                .iter()
+                .filter_map(|id| state.volume_by_id(*id))
+                .any(|record| record.redundancy == Redundancy::Mirrored),
             unopened: self.volumes.unopened(state),
             stop_warnings: nodes.map(|node| (node.clone(), self.hosts.stop_warning(state, node))).collect(),
             faults: self.core.events.faults().all(),
             replication: self.remotes.replication_activities(),
+            divergences: self.divergences(state),
             differences: self.verifications.differences(),
             stalls,
             troubles,
@@ -84,6 +99,18 @@ impl Monitor {
     pub fn notices(&self) -> Vec<Attention> {
         let lacks_parity = self.wants_double_parity && self.data_plane.outlook().parity[0] == 1;
         let own = notices_of_node(&self.core.node, lacks_parity, &self.core.events.faults().all());
-        [notices_of_site(&self.core.state(), now_ms()), own].concat()
+        let windows =
+            Vec::from_iter(shortened_windows(self.core.node.as_str(), &self.retention.shortened_windows()));
+        let observed = self.with_view(&EngineReport::default(), |view| view.notices());
+        [notices_of_site(&self.core.state(), now_ms()), own, windows, observed].concat()
+    }
+
+    /// The notice that the other node's pool has another parity.
+    pub fn parity_notice(&self, other: &Pool) -> Option<Attention> {
+        match (self.data_plane.outlook().parity[0], other.parity?) {
+            (1, 2) => Some(less_parity(self.core.node.as_str(), &other.node)),
+            (2, 0 | 1) => Some(less_parity(&other.node, self.core.node.as_str())),
+            _ => None,
+        }
     }
 }

@@ -136,7 +136,7 @@ fn measured(check: &str, name: &str, about: &str, value: u64) -> Measurement {
 }
 
 fn age_seconds(unix_ms: u64) -> u64 {
-    now_ms().saturating_sub(unix_ms) / 1000
+    now_ms().abs_diff(unix_ms) / 1000
 }
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 
 pub(super) mod checks;
 mod differences;
+mod divergences;
 mod facts;
 mod long_work;
 mod measurements;
@@ -35,10 +36,12 @@ use crate::power::PowerReport;
 use gemel_base::sync::Mutex;
 use gemel_cluster::state::ControlState;
 use gemel_message::ToMessage;
+use gemel_model::conditions::escalation::escalate;
 use gemel_model::conditions::{NodeView, Observations};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventLog;
 use gemel_node::own_addresses;
+use gemel_node::remembered::Remembered;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{NodeState, WitnessState};
 use gemel_rpc::text::encode;
@@ -72,12 +75,23 @@ pub struct Monitor {
 /// What the monitor remembers between two looks.
 #[derive(Default)]
 pub(super) struct Observed {
-    differences: Mutex<differences::Differences>,
+    differences: Remembered<differences::Differences>,
+    divergences: Remembered<divergences::Divergences>,
     missing_links: Mutex<remote_links::MissingLinks>,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
     clock_offset: Mutex<Option<Duration>>,
     newest_snapshots: Mutex<measurements::NewestSnapshots>,
+}
+
+impl Observed {
+    pub(super) fn load(core: &Core) -> Self {
+        Self {
+            differences: core.remembered("differences.json"),
+            divergences: core.remembered("divergences.json"),
+            ..Self::default()
+        }
+    }
 }
 
 impl Monitor {
@@ -89,9 +103,14 @@ impl Monitor {
 
     /// Like [`Self::status`], from a report that the caller already has.
     pub fn status_by(&self, report: &EngineReport) -> messages::Status {
+        let mut status = self.with_view(report, |view| self.status_of(view));
+        escalate(&mut status);
+        status
+    }
+
+    fn with_view<T>(&self, report: &EngineReport, look: impl FnOnce(NodeView<'_>) -> T) -> T {
         let (state, quorum) = (&*self.core.state(), self.core.quorum().map(|quorum| quorum.status()));
-        let observed = self.observations(state, report);
-        let view = NodeView {
+        look(NodeView {
             state,
             node: &self.core.node,
             now_ms: now_ms(),
@@ -99,16 +118,20 @@ impl Monitor {
             outlook: &self.data_plane.outlook(),
             quorum: quorum.as_deref(),
             state_dir: self.core.records.path(),
-            observed: &observed,
+            observed: &self.observations(state, report),
             explain: &|kind, records, node| self.explain_volumes(kind, records, node),
-        };
+        })
+    }
+
+    fn status_of(&self, view: NodeView<'_>) -> messages::Status {
+        let NodeView { state, report, observed, .. } = view;
         let (mut items, next_loss) = (view.alerts(), view.next_loss());
         let (summary, summary_text) =
             encode(&next_loss.as_ref().map(NextLoss::to_message).unwrap_or_default());
         self.explain(&mut items, &report.pool);
         let mut nodes = self.members.other_nodes(state);
         nodes.push(self.node_message(state, report));
-        nodes.iter_mut().for_each(|node| self.add_stop_warning(state, &observed, node));
+        nodes.iter_mut().for_each(|node| self.add_stop_warning(state, observed, node));
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         messages::Status {
             health: view.health(pool_state(&report.pool), &items).into(),

@@ -29,6 +29,7 @@ pub(super) struct Findings {
     long_work: LongWork,
     /// Bytes rebuilt.
     rebuild: Unchanged<u64>,
+    lost_spares: Unchanged<Vec<String>>,
 }
 
 /// A value, and since when it has been the same.
@@ -55,6 +56,7 @@ impl Monitor {
         let (mut was_unwritable, mut logged_faults) = (false, Default::default());
         loop {
             self.log_faults(&mut logged_faults);
+            self.divergences(&self.core.state());
             let records = self.core.records.clone();
             let trouble = tokio::task::spawn_blocking(move || records.trouble()).await.unwrap_or_default();
             let is_writable = trouble.is_none();
@@ -106,6 +108,7 @@ impl Monitor {
         let advances = findings.resync_runs.observe(&resyncs);
         findings.resync.observe((!resyncs.is_empty()).then_some((resyncs.len(), advances)), now);
         findings.long_work.observe(work, now);
+        findings.lost_spares.observe(Some(self.data_plane.outlook().lost_spares.clone()), now);
         findings
             .rebuild
             .observe(rebuilding.map(|disk| disk.rebuild.map_or(0, |rebuild| rebuild.done_bytes)), now);
@@ -116,6 +119,12 @@ impl Monitor {
         let findings = self.observed.findings.lock();
         troubles.extend(findings.state_trouble.clone().map(Trouble::StateUnwritable));
         troubles.extend(findings.long_work.troubles(Instant::now()));
+        if findings.lost_spares.for_at_least(SPARE_GRACE).is_some() {
+            let (seen, now) =
+                (findings.lost_spares.0.iter().flat_map(|(paths, _)| paths), self.data_plane.outlook());
+            troubles
+                .extend(seen.filter(|path| now.lost_spares.contains(path)).cloned().map(Trouble::SpareLost));
+        }
         Stalls {
             is_mirror_down: findings.mirror_down.for_at_least(MIRROR_GRACE).is_some(),
             resync: findings.resync.for_at_least(STALL),
@@ -146,6 +155,8 @@ impl Monitor {
 }
 
 const PERIOD: Duration = Duration::from_secs(1);
+/// A spare is off the list while it is tested, and while it joins the pool.
+const SPARE_GRACE: Duration = Duration::from_secs(3);
 /// Longer than a node needs to start once its quorum links are up, unless it has a long log to replay.
 const MIRROR_GRACE: Duration = Duration::from_secs(10);
 

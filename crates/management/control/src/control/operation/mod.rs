@@ -103,7 +103,10 @@ impl Operation {
         };
         if request.on {
             self.check_dispensable(&node, |volumes| message!("maintenance-not-in-sync", node, volumes))?;
-            super::gate::note(self.hosts.stop_warning(&self.core.state(), &node));
+            let warning = self.hosts.stop_warning(&self.core.state(), &node);
+            if !warning.is_empty() {
+                super::gate::note(message!("maintenance-plan-if-stopped", node, warning));
+            }
         }
         let _change_lock = self.core.change_lock().await;
         let command = Command::SetMaintenance { node: node.clone(), is_on: request.on };

@@ -187,7 +187,10 @@ impl Policies {
         take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
     ) -> Result<bool, Refusal> {
         let (volume, size) = (&group.volumes[&id], group.volumes.len());
-        let has_snapshot = self.has_snapshot(turn, id, volume).await?;
+        let listed = self.snapshots.list(id, volume).await?;
+        let last =
+            listed.iter().map(|snapshot| &snapshot.record).rfind(|record| record.group == Some(turn.mark));
+        let has_snapshot = last.map(|last| turn.includes(last.taken_unix_ms));
         if has_snapshot != Some(true) || group.is_led_here && followed.has_grown(group) {
             let waited = followed.lacking_since.get_or_insert_with(Instant::now).elapsed();
             if size > 1 && group.is_led_here && together.is_none() {
@@ -204,10 +207,10 @@ impl Policies {
                 }
                 _ if size <= MAX_GROUP_VOLUMES && waited < self.group_wait(turn, group) => return Ok(false),
                 // It has joined after the group's snapshot, and the leader has restarted since or runs an older release.
-                None if has_snapshot.is_none() => self.take_alone(turn, id, volume, "-alone").await?,
+                None if has_snapshot.is_none() => self.take_alone(turn, id, volume, ALONE).await?,
                 failed => {
                     if has_snapshot != Some(true) {
-                        self.take_alone(turn, id, volume, "-alone").await?;
+                        self.take_alone(turn, id, volume, ALONE).await?;
                     }
                     let refusal = failed.iter().find_map(|own| own.as_ref().err());
                     let reason =
@@ -217,6 +220,9 @@ impl Policies {
             }
         } else if followed.lacking_since.is_some() || size > 1 && followed.done.is_some() {
             followed.failure = None;
+        } else if size > 1 && last.is_some_and(|last| last.name.ends_with(ALONE)) {
+            // It was taken before a restart or a move.
+            followed.failure = Some(message!("policy-group-taken-apart", volume));
         }
         followed.lacking_since = None;
         self.expire(turn, id, volume, &mut followed.past).await.map(|()| true)
@@ -229,22 +235,6 @@ impl Policies {
             true => MAX_DELAY.min(period / 4 * 3),
             false => GROUP_WAIT.min(period / 2),
         }
-    }
-
-    /// Whether the volume has the snapshot that is due; `None` if it has none at all.
-    /// The other node's clock may be a little ahead; a date far ahead came from
-    /// a wrong clock.
-    async fn has_snapshot(
-        &self,
-        turn: &Turn,
-        id: VolumeId,
-        volume: &VolumeName,
-    ) -> Result<Option<bool>, Refusal> {
-        let listed = self.snapshots.list(id, volume).await?;
-        let last = listed.iter().rfind(|snapshot| snapshot.record.group == Some(turn.mark));
-        let period = turn.due_ms.saturating_sub(CLOCK_SLACK_MS)
-            ..turn.next_ms.max(now_ms()).saturating_add(CLOCK_SLACK_MS);
-        Ok(last.map(|last| period.contains(&last.record.taken_unix_ms)))
     }
 
     async fn take_alone(
@@ -346,6 +336,14 @@ impl Group {
 }
 
 impl Turn {
+    /// Whether a snapshot of this time is the one that is due. The other node's clock may be a little ahead; a date far ahead came
+    /// from a wrong clock.
+    fn includes(&self, taken_ms: u64) -> bool {
+        (self.due_ms.saturating_sub(CLOCK_SLACK_MS)
+            ..self.next_ms.max(now_ms()).saturating_add(CLOCK_SLACK_MS))
+            .contains(&taken_ms)
+    }
+
     /// It includes the frequency, because several schedules may be due at once.
     fn name(&self) -> String {
         let shown = calendar::show(&self.schedule);
@@ -365,6 +363,8 @@ impl Turn {
     }
 }
 
+/// Ends the name of a snapshot that was taken without its group.
+const ALONE: &str = "-alone";
 /// The delay before a failed snapshot is retried.
 const RETRY: Duration = Duration::from_secs(5);
 /// How long a volume waits for its group.

@@ -10,7 +10,7 @@ use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::policy::{Policy, PolicyReplication};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
-use gemel_replication::Settings;
+use gemel_replication::{Settings, is_automatic};
 use gemel_rpc::management::{AddReplicationRequest, SetPolicyRequest, SetReplicationRequest};
 use gemel_rpc::time::show_duration;
 
@@ -65,8 +65,10 @@ pub fn added_replication(state: &ControlState, request: &AddReplicationRequest) 
             .into_iter()
             .find(|group| group.iter().any(|record| record.name.as_str() == volume))?;
         let is_split = group.iter().any(|record| !request.volumes.contains(&record.name.to_string()));
-        (is_split || differs(wanted, request.every_seconds, request.objective_seconds))
-            .then(|| message!("policy-resets-replication", policy, volume))
+        (is_split
+            || !is_stricter(wanted, request.every_seconds)
+                && differs(wanted, request.every_seconds, request.objective_seconds))
+        .then(|| message!("policy-resets-replication", policy, volume))
     };
     Vec::from_iter(request.volumes.iter().find_map(warning))
 }
@@ -76,8 +78,10 @@ pub fn changed_replication(state: &ControlState, request: &SetReplicationRequest
     let volume = &request.volume;
     let Some((policy, _, wanted)) = replicating(state, volume) else { return Vec::new() };
     let present = find(state, volume).and_then(|record| state.replication(record.id));
-    let is_reset = present.is_some_and(|own| own.remote == wanted.remote)
-        && differs(wanted, request.every_seconds, request.objective_seconds);
+    let is_reset = present.is_some_and(|own| {
+        own.remote == wanted.remote
+            && (is_automatic(own.group) || !is_stricter(wanted, request.every_seconds))
+    }) && differs(wanted, request.every_seconds, request.objective_seconds);
     let paused =
         (request.paused == Some(true)).then(|| message!("policy-replication-suspended", policy, volume));
     paused
@@ -169,6 +173,10 @@ fn unusable_schedule(known: Option<&Policy>, request: &SetPolicyRequest) -> Opti
             objective = show_duration(objective)
         )
     })
+}
+
+fn is_stricter(wanted: &PolicyReplication, every_seconds: Option<u64>) -> bool {
+    every_seconds.is_some() && every_seconds < wanted.every_seconds
 }
 
 fn differs(wanted: &PolicyReplication, every_seconds: Option<u64>, objective_seconds: Option<u64>) -> bool {

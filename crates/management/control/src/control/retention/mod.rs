@@ -13,7 +13,7 @@ pub(super) mod jobs;
 pub(super) mod schedules;
 mod window;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +37,7 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::WindowFault;
 use gemel_model::space::SHEDDING_QUOTA_PERCENT;
 use gemel_node::engine::{EngineReport, Request};
+use gemel_node::remembered::Remembered;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show_duration, show_seconds};
 use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds};
@@ -55,6 +56,8 @@ pub struct Retention {
     /// Why the last recovery point of a volume has failed.
     point_failures: Mutex<BTreeMap<VolumeId, Message>>,
     window_faults: Mutex<BTreeMap<VolumeId, WindowFault>>,
+    /// Where the windows begin that have lost recovery points for lack of space, in milliseconds since 1970.
+    shortened: Remembered<BTreeMap<VolumeId, u64>>,
 }
 
 /// A volume that this node serves, and its window.
@@ -89,6 +92,7 @@ impl Retention {
             schedule_failure: Mutex::default(),
             point_failures: Mutex::default(),
             window_faults: Mutex::default(),
+            shortened: core.remembered("shortened-windows.json"),
         }
     }
 
@@ -113,9 +117,15 @@ impl Retention {
     /// Maintains the retention windows of the volumes that this node serves, until the task is cancelled.
     pub async fn keep_windows(&self) {
         let mut all_progress: BTreeMap<VolumeId, Progress> = BTreeMap::new();
+        // Also those of the other node: a window that was seen and is gone has been turned off, and not lost.
+        let mut seen_windows = BTreeSet::new();
         for tick in 0u64.. {
             tokio::time::sleep(TICK).await;
             let all: Vec<VolumeWindow> = self.core.look(|state| {
+                let has_had_one = |record: &&VolumeRecord| {
+                    seen_windows.contains(&record.id) || state.window_in_effect(record).is_some()
+                };
+                seen_windows = state.live_volumes().filter(has_had_one).map(|record| record.id).collect();
                 state
                     .live_volumes()
                     .filter(|record| record.primary == self.core.node && !state.is_replica(record.id))
@@ -129,6 +139,10 @@ impl Retention {
             // wait.
             let turns = all.iter().filter(is_due).map(async |kept| {
                 let mut progress = all_progress.get(&kept.id).copied().unwrap_or_default();
+                if seen_windows.contains(&kept.id) {
+                    progress.finds_orphans(self.snapshots.clocks(), true, false);
+                }
+                progress.observe_quota(kept.quota_bytes);
                 self.keep_window(kept, &mut progress, report.as_deref()).await;
                 (kept.id, progress)
             });
@@ -147,16 +161,31 @@ impl Retention {
         self.window_faults.lock().clone()
     }
 
+    /// The volumes whose windows are still shorter than they should be, each with the window's start.
+    pub(super) fn shortened_windows(&self) -> Vec<(String, u64)> {
+        let (state, mut windows) = (self.core.state(), Vec::new());
+        self.shortened.lock().retain(|id, since_ms| {
+            let age_seconds = super::now_ms().abs_diff(*since_ms) / 1000;
+            let is_short = |record: &&VolumeRecord| {
+                !record.is_deleted()
+                    && state
+                        .window_in_effect(record)
+                        .is_some_and(|seconds| age_seconds < u64::from(seconds.get()))
+            };
+            let record = state.volume_by_id(*id).filter(is_short);
+            windows.extend(record.map(|record| (record.name.to_string(), *since_ms)));
+            record.is_some()
+        });
+        windows
+    }
+
     /// Does the work that is due for one window. Recovery points are thinned and expired only when there is a fresh
     /// `report`.
     async fn keep_window(&self, kept: &VolumeWindow, progress: &mut Progress, report: Option<&EngineReport>) {
         let clocks = self.snapshots.clocks();
         match kept.window_ms {
             0 => progress.ended(),
-            _ => {
-                progress.finds_orphans(clocks, true, false);
-                self.take_recovery_point(kept, progress, clocks).await
-            }
+            _ => self.take_recovery_point(kept, progress, clocks).await,
         }
         let Some(report) = report else { return };
         let resync = report.volume(kept.id).and_then(|volume| volume.part.as_ref()?.resync);
@@ -218,6 +247,7 @@ impl Retention {
             Ok(true) => {
                 if progress.ran_out_of_space(clocks) {
                     self.drop_recovery_points(kept, PruneRule::All).await;
+                    self.shortened.update(|all| all.insert(kept.id, clocks.unix_ms));
                     self.core.events.log_warning(
                         "window-closed",
                         message!("retention-window-closed", volume),
@@ -227,6 +257,7 @@ impl Retention {
             }
             Ok(false) => {
                 if is_due && progress.taken(clocks) {
+                    self.shortened.update(|all| all.insert(kept.id, clocks.unix_ms));
                     self.core.events.log_info(
                         "window-opened",
                         message!("retention-window-reopened", volume),
@@ -251,6 +282,7 @@ impl Retention {
         let points = self.data_plane.ask(|reply| Request::ListRecoveryPoints(kept.id, reply)).await.ok()?;
         let since_ms = newer_half_since(&points)?;
         self.drop_recovery_points(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
+        self.shortened.update(|all| all.insert(kept.id, since_ms));
         Some(since_ms)
     }
 

@@ -46,6 +46,8 @@ pub(super) struct Progress {
     /// When a lack of space was last seen, and how long space must then be available before a new window begins.
     lacking_ms: u64,
     pause_ms: u64,
+    /// The volume's quota at the last look.
+    quota_bytes: u64,
     /// Since when taking a recovery point has been failing, and whether that has been reported.
     failing_ms: Option<u64>,
     is_failure_reported: bool,
@@ -120,6 +122,14 @@ impl Progress {
         }
         self.lacking_ms = clocks.uptime_ms;
         is_new
+    }
+
+    /// Records the volume's quota. A closed window is tried again as soon as that is raised or removed.
+    pub fn observe_quota(&mut self, quota_bytes: u64) {
+        let before = std::mem::replace(&mut self.quota_bytes, quota_bytes);
+        if before > 0 && !(1..=before).contains(&quota_bytes) {
+            self.pause_ms = 0;
+        }
     }
 
     /// Records that the window is disabled. If it is enabled again, it begins at once.
@@ -261,6 +271,18 @@ mod tests {
         );
         assert!(!progress.ran_out_of_space(clocks(2 * PAUSE_MS, 0)), "the lack of space predates the window");
         assert!(progress.is_point_due(clocks(4 * PAUSE_MS, 0), 900));
+    }
+
+    #[test]
+    fn a_larger_quota_reopens_a_closed_window_at_once() {
+        for (quota_bytes, is_due) in [(5, false), (10, false), (20, true), (0, true)] {
+            let mut progress = Progress::default();
+            progress.observe_quota(10);
+            progress.taken(clocks(0, 0));
+            progress.ran_out_of_space(clocks(1000, 0));
+            progress.observe_quota(quota_bytes);
+            assert_eq!(progress.is_point_due(clocks(2000, 0), 900), is_due);
+        }
     }
 
     #[test]

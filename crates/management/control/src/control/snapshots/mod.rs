@@ -21,7 +21,9 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::format::SITE_FORMAT;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
+use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_node::importing;
 use gemel_node::snapshot_commands::SnapshotCommands;
@@ -40,7 +42,7 @@ pub struct Snapshots {
     /// Decides when protection expires.
     clock: Arc<SteadyClock>,
     snapshot_commands: Opaque<SnapshotCommands>,
-    unquiesced: Arc<quiescing::Unquiesced>,
+    unquiesced: gemel_node::remembered::Remembered<quiescing::Unquiesced>,
     cloning: Mutex<for_clones::Cloning>,
     /// Held for the whole exchange of messages in which a group snapshot is taken together with the other node.
     grouping: tokio::sync::Mutex<()>,
@@ -58,7 +60,7 @@ impl Snapshots {
             data_plane: data_plane.clone(),
             clock: Arc::new(clock),
             snapshot_commands: snapshot_commands.into(),
-            unquiesced: Arc::new(quiescing::Unquiesced::load(core.records.path())),
+            unquiesced: core.remembered("unquiesced.json"),
             cloning: Mutex::default(),
             grouping: tokio::sync::Mutex::default(),
         }
@@ -154,6 +156,8 @@ impl Snapshots {
         let (to, name) = (wanted.version, &wanted.record.name);
         if request.discard {
             self.core.announce_discard(id, message!("impact-contents-discarded", volume));
+        } else {
+            self.announce_rewriting(&[self.core.record_of(&volume)?]).await?;
         }
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
@@ -177,6 +181,19 @@ impl Snapshots {
         let message = message!("volume-rolled-back", volume, snapshot = name, previous = kept.record.name);
         self.core.events.log_warning("volume-rolled-back", message, &[("volume", volume.to_string())]);
         Ok(self.snapshot_message(&volume, &kept))
+    }
+
+    /// Predicts what gives way to a rollback. It writes at most the data that only snapshots have.
+    pub(super) async fn announce_rewriting(&self, records: &[VolumeRecord]) -> Result<(), Refusal> {
+        let report = self.data_plane.report_in_time().await?;
+        let bytes =
+            records.iter().filter_map(|own| Some(report.volume(own.id)?.snapshot_bytes.min(own.size_bytes)));
+        let only =
+            records.iter().all(|own| own.redundancy == Redundancy::Local).then(|| self.core.node.clone());
+        match bytes.sum() {
+            0 => Ok(()),
+            bytes => self.core.approve(Change::Write(only, bytes)).await,
+        }
     }
 
     /// The snapshots of a volume that this node serves, with the space that each would free, as far as it can be measured in

@@ -14,7 +14,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
-use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
@@ -127,11 +126,6 @@ impl Snapshots {
             .filter(is_meant)
             .filter(|record| !record.forks.is_empty());
         forced.map(|record| (record.id, record.name.clone())).collect()
-    }
-
-    /// Why hosts may still be quiesced after a snapshot.
-    pub(crate) fn quiesced_hosts(&self) -> Option<Trouble> {
-        self.snapshot_commands.trouble().map(Trouble::HostsQuiesced)
     }
 
     /// The records of a volume's snapshots. For a local volume that is out of service, they are read from the pool, provided

@@ -1,13 +1,10 @@
 //! Snapshots between the site's commands that quiesce and resume the hosts, and the alert for those that went without.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::Snapshots;
 use crate::control::{Refusal, now_ms};
-use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
@@ -17,40 +14,31 @@ use gemel_model::conditions::troubles::Trouble;
 use gemel_node::snapshot_commands::SnapshotContext;
 
 /// When each volume's snapshot went without quiescing, in milliseconds since 1970, and why.
-type Failures = BTreeMap<VolumeId, (u64, Message)>;
-
-/// The volumes whose last scheduled snapshot is only crash-consistent. A file keeps them through a restart.
-pub(super) struct Unquiesced {
-    failures: Mutex<Failures>,
-    /// Whether a save is waiting to start.
-    is_changed: AtomicBool,
-    /// Locked while it is written.
-    file: Mutex<PathBuf>,
-}
-
-impl Unquiesced {
-    pub(super) fn load(state_dir: &Path) -> Self {
-        let file = state_dir.join("unquiesced.json");
-        let saved: Option<Failures> =
-            std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        Self {
-            failures: Mutex::new(saved.unwrap_or_default()),
-            is_changed: AtomicBool::new(false),
-            file: Mutex::new(file),
-        }
-    }
-
-    fn save(&self) -> std::io::Result<()> {
-        let file = self.file.lock();
-        self.is_changed.store(false, Ordering::SeqCst);
-        let bytes = serde_json::to_vec(&*self.failures.lock())?;
-        let temporary = file.with_extension("new");
-        std::fs::write(&temporary, bytes)?;
-        std::fs::rename(temporary, &*file)
-    }
-}
+pub(super) type Unquiesced = BTreeMap<VolumeId, (u64, Message)>;
 
 impl Snapshots {
+    /// Resumes the hosts that an earlier process has left quiesced.
+    pub async fn resume_hosts(&self) {
+        self.snapshot_commands.resume_hosts().await;
+    }
+
+    /// Why hosts may still be quiesced.
+    pub(crate) fn quiesced_hosts(&self, state: &ControlState) -> Option<Trouble> {
+        self.snapshot_commands.forget_failures(|name, failed_ms| {
+            let record = name.parse().ok().and_then(|name| state.volume(&name));
+            (record.is_some() || state.cluster().is_none()) && self.is_last_snapshot(state, record, failed_ms)
+        });
+        self.snapshot_commands.trouble().map(Trouble::HostsQuiesced)
+    }
+
+    /// Whether the last snapshot that this node has taken of a volume still counts. The other node reports on the next one of a
+    /// volume that has moved. After a restart, the state may not have the volume yet.
+    fn is_last_snapshot(&self, state: &ControlState, record: Option<&VolumeRecord>, taken_ms: u64) -> bool {
+        let interval = record.and_then(|record| shortest_interval(state, record)).unwrap_or(UNKNOWN_INTERVAL);
+        record.is_some_and(|record| record.primary == self.core.node)
+            || Duration::from_millis(now_ms().abs_diff(taken_ms)) < interval
+    }
+
     /// Runs `taking` between the pre-snapshot and post-snapshot commands.
     pub(crate) async fn with_hosts_quiesced<T>(
         &self,
@@ -85,21 +73,12 @@ impl Snapshots {
             name.parse::<VolumeName>().ok().and_then(|name| state.volume(&name).map(|own| own.id))
         };
         let mut reasons = self.snapshot_commands.unquiesced_volumes(|name| id_of(name).is_some());
-        let (mut failures, mut is_changed) = (self.unquiesced.failures.lock(), false);
-        for name in volumes.split(' ') {
-            let Some(id) = id_of(name) else { continue };
-            let reason = reasons.remove(name);
-            is_changed |= failures.remove(&id).is_some() || reason.is_some();
-            failures.extend(reason.map(|reason| (id, (now_ms(), reason))));
-        }
-        if is_changed && !self.unquiesced.is_changed.swap(true, Ordering::SeqCst) {
-            let unquiesced = self.unquiesced.clone();
-            tokio::task::spawn_blocking(move || {
-                if let Err(error) = unquiesced.save() {
-                    tracing::warn!(%error, "cannot save which snapshots are not quiesced");
-                }
-            });
-        }
+        self.unquiesced.update(|failures| {
+            for (name, id) in volumes.split(' ').filter_map(|name| Some((name, id_of(name)?))) {
+                failures.remove(&id);
+                failures.extend(reasons.remove(name).map(|reason| (id, (now_ms(), reason))));
+            }
+        });
     }
 
     /// Whether the site has such commands, so that snapshots are taken one at a time.
@@ -109,17 +88,8 @@ impl Snapshots {
 
     /// The volumes whose last scheduled snapshot is only crash-consistent.
     pub(crate) fn unquiesced_volumes(&self, state: &ControlState) -> Option<Trouble> {
-        let mut volumes = self.unquiesced.failures.lock();
-        volumes.retain(|id, (taken_ms, _)| {
-            // After a restart, the state may not have caught up yet.
-            let Some(record) = state.volume_by_id(*id) else {
-                return now_ms().abs_diff(*taken_ms) < UNKNOWN_MS;
-            };
-            // The other node reports on the next snapshot of a volume that has moved.
-            let age = Duration::from_millis(now_ms().abs_diff(*taken_ms));
-            record.primary == self.core.node
-                || shortest_interval(state, record).is_none_or(|every| age < every)
-        });
+        let mut volumes = self.unquiesced.lock();
+        volumes.retain(|id, (taken_ms, _)| self.is_last_snapshot(state, state.volume_by_id(*id), *taken_ms));
         let volumes = Vec::from_iter(volumes.iter().filter_map(|(id, (_, reason))| {
             let record = state.volume_by_id(*id).filter(|own| !own.is_deleted() && !own.is_retired())?;
             shortest_interval(state, record).map(|_| (&record.name, reason))
@@ -136,7 +106,6 @@ fn shortest_interval(state: &ControlState, record: &VolumeRecord) -> Option<Dura
     all.map(|schedule| Duration::from_secs(schedule.every_seconds)).min()
 }
 
-/// How long the failure of a volume that the state does not have is remembered.
-const UNKNOWN_MS: u64 = 86_400_000;
+const UNKNOWN_INTERVAL: Duration = Duration::from_secs(86_400);
 /// How long a scheduled snapshot waits for other snapshots' commands that hang.
 const MAX_STALL: Duration = Duration::from_secs(300);

@@ -15,8 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::core::{Core, has_copy};
 use super::data_plane::DataPlane;
 use super::{Refusal, now_ms};
-use crate::opaque::Opaque;
-use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -26,16 +24,14 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_node::damage::{AffectedData, VerifiedPart};
 use gemel_node::engine::Request;
-use gemel_peer::authority::write_secret;
+use gemel_node::remembered::Remembered;
 use gemel_rpc::management as messages;
 
 /// The verifications that this node coordinates.
 pub struct Verifications {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
-    records: Mutex<Records>,
-    /// The contents of the file. The lock keeps older contents from being written last.
-    saved: Opaque<tokio::sync::Mutex<Records>>,
+    records: Remembered<Records>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,10 +91,11 @@ impl Verification {
 impl Verifications {
     /// Loads the records. If the file is invalid, the volumes are verified again as after a scrub.
     pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
-        let bytes = std::fs::read(core.records.path().join(NAME)).unwrap_or_default();
-        let records: Records = serde_json::from_slice(&bytes).unwrap_or_default();
-        let saved = tokio::sync::Mutex::new(records.clone()).into();
-        Self { core: core.clone(), data_plane: data_plane.clone(), records: Mutex::new(records), saved }
+        Self {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            records: core.remembered("verifications.json"),
+        }
     }
 
     /// The node that coordinates the verification of a volume.
@@ -132,7 +129,7 @@ impl Verifications {
             self.check_comparable(&record)?;
             self.start(record.id, false);
         }
-        self.save().await;
+        self.records.save().await;
         Ok(())
     }
 
@@ -174,22 +171,6 @@ impl Verifications {
         let record = self.core.state().volume_by_id(volume).cloned();
         Ok(record.ok_or(gemel_cluster::state::Rejection::NoSuchVolumeId(volume))?)
     }
-
-    /// Saves any change. A failed attempt is repeated by the next call; an unwritable state directory has its own alert.
-    async fn save(&self) {
-        let mut saved = self.saved.lock().await;
-        let now = self.records.lock().clone();
-        if now == *saved {
-            return;
-        }
-        let (path, text) = (
-            self.core.records.path().join(NAME),
-            serde_json::to_string(&now).expect("plain values always encode"),
-        );
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || write_secret(&path, &text)).await {
-            *saved = now;
-        }
-    }
 }
 
 fn coordinator<'a>(state: &'a ControlState, record: &'a VolumeRecord) -> &'a NodeName {
@@ -200,9 +181,6 @@ fn coordinator<'a>(state: &'a ControlState, record: &'a VolumeRecord) -> &'a Nod
 fn not_in_sync(record: &VolumeRecord) -> Refusal {
     Refusal::Impossible(message!("verify-not-in-sync", volume = record.name))
 }
-
-/// Name of the file.
-const NAME: &str = "verifications.json";
 
 #[cfg(test)]
 mod tests {

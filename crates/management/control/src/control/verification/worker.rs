@@ -50,7 +50,7 @@ impl Worker<'_> {
                     .volumes
                     .retain(|id, _| state.cluster().is_none() || state.volume_by_id(*id).is_some());
                 self.follow_scrub().await;
-                self.all.save().await;
+                self.all.records.save().await;
                 saved_at = Instant::now();
             }
             let began = Instant::now();
@@ -166,7 +166,7 @@ impl Worker<'_> {
                 &evidence,
             );
         }
-        self.all.save().await;
+        self.all.records.save().await;
     }
 
     /// Queues the volumes of this node once its scrub has finished. It is retried while their coordinator cannot be asked.

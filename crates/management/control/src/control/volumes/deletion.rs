@@ -226,6 +226,9 @@ impl Volumes {
         {
             return Ok(());
         }
+        if !clones.is_empty() {
+            self.core.approve_first(&Vec::from_iter(clones.iter().map(purging))).await?;
+        }
         for clone in &clones {
             self.purge_deleted(clone, message!("purge-reason-snapshot", snapshot = snapshot.record.name))
                 .await?;
@@ -240,8 +243,7 @@ impl Volumes {
 
     pub(super) async fn purge_deleted(&self, record: &VolumeRecord, reason: Message) -> Result<(), Refusal> {
         let _change_lock = self.core.change_lock().await;
-        let deleted_unix_ms = record.deleted_unix_ms.unwrap_or_default();
-        if self.core.change(Command::PurgeDeletedVolume { volume: record.id, deleted_unix_ms }).await? {
+        if self.core.change(purging(record)).await? {
             let message = message!("volume-purged", volume = record.name, reason);
             self.core.events.log_info("volume-purged", message, &[("volume", record.name.to_string())]);
         }
@@ -266,6 +268,13 @@ impl Volumes {
             }
         }
         self.data_plane.catch_up().await.and(outcome)
+    }
+}
+
+fn purging(record: &VolumeRecord) -> Command {
+    Command::PurgeDeletedVolume {
+        volume: record.id,
+        deleted_unix_ms: record.deleted_unix_ms.unwrap_or_default(),
     }
 }
 

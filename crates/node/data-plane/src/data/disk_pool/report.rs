@@ -57,7 +57,10 @@ impl DiskPool {
         let ids = |is_wanted: &dyn Fn(Slot) -> bool| {
             disks.iter().filter(|disk| is_wanted(disk.slot)).map(|disk| disk.uuid.to_string()).collect()
         };
+        let listed = self.disks();
+        let spares = self.registry.pages().spares.into_iter().map(|path| path.display().to_string());
         PoolOutlook {
+            lost_spares: spares.filter(|path| listed.iter().all(|disk| disk.path != *path)).collect(),
             space: self.store.space_outlook(),
             cache: self.store.cache_usage(),
             parity: Tier::ALL.map(|tier| array.parity().columns(array.slots(tier)) as u32),
@@ -138,7 +141,6 @@ impl DiskPool {
             errors: [status.read_errors, 0, status.repairs],
             operations: status.operations,
             reads: self.store.array().reads_of(status.slot),
-            is_leaving: self.store.array().leaving().contains(status.slot),
             silence: stalled.iter().find(|(slot, _)| *slot == status.slot).map(|(_, silence)| *silence),
             rebuild: progress.map(|progress| RebuildReport {
                 total_bytes: progress.segments.0 * segment_bytes,

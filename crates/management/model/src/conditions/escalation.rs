@@ -1,21 +1,24 @@
-//! A recipient of errors only is promised every loss of service or redundancy. The status shows a loss of redundancy as a
-//! warning, because hosts are still served. For such a recipient it is an error.
+//! An unplanned loss of the data's redundancy is an error, although hosts are still served. A planned one is a warning.
 
-use gemel_model::attention::Kind;
 use gemel_rpc::management::{Attention, Severity, Status};
 
-/// The active alerts, as a recipient with the minimum severity `least` gets them. A loss of redundancy that it `has_got` lasts
-/// until its alert ends.
-pub fn alerts_for(least: Severity, status: &Status, has_got: impl Fn(&Attention) -> bool) -> Vec<Attention> {
-    let mut alerts = status.attention.clone();
-    for alert in
-        alerts.iter_mut().filter(|alert| least == Severity::Error && alert.severity() == Severity::Warning)
-    {
-        if is_redundancy_lost(alert, status).is_some_and(|is_lost| is_lost || has_got(alert)) {
-            alert.set_severity(Severity::Error);
+use crate::attention::Kind;
+
+/// Raises the warnings that report such a loss, and sorts the alerts, the worst first.
+pub fn escalate(status: &mut Status) {
+    for index in 0..status.attention.len() {
+        let alert = &status.attention[index];
+        if alert.severity() == Severity::Warning && is_redundancy_lost(alert, status) == Some(true) {
+            status.attention[index].set_severity(Severity::Error);
         }
     }
-    alerts
+    status.attention.sort_by_key(|alert| std::cmp::Reverse(alert.severity));
+}
+
+/// Whether an alert is of a kind that [`escalate`] raises.
+#[must_use]
+pub fn may_escalate(alert: &Attention) -> bool {
+    is_redundancy_lost(alert, &Status::default()).is_some()
 }
 
 /// Whether an alert reports an unplanned loss of the data's redundancy. `None` if its kind never does.
@@ -45,7 +48,7 @@ mod tests {
     use gemel_rpc::management::{Node, Pool};
 
     #[test]
-    fn a_pager_gets_each_unplanned_loss_of_redundancy() {
+    fn each_unplanned_loss_of_redundancy_is_an_error() {
         let alert = |(kind, about): (&str, &str)| Attention {
             severity: Severity::Warning.into(),
             kind: kind.into(),
@@ -65,15 +68,14 @@ mod tests {
             pools: vec![Pool { redundancy: Some(0), ..Pool::default() }],
             ..Status::default()
         };
-        let paged = |status: &Status, got: &str| {
-            let alerts = alerts_for(Severity::Error, status, |alert| alert.kind == got);
-            Vec::from_iter((0..alerts.len()).filter(|index| alerts[*index].severity() == Severity::Error))
+        let errors = |mut status: Status| {
+            escalate(&mut status);
+            status.attention.retain(|alert| alert.severity() == Severity::Error);
+            Vec::from_iter(status.attention.into_iter().map(|alert| alert.about))
         };
-        assert_eq!(paged(&status, ""), [0, 1, 3]);
-        assert_eq!(alerts_for(Severity::Warning, &status, |_| true), status.attention);
+        assert_eq!(errors(status.clone()), ["b", "b", "1"]);
         status.attention.push(alert(("maintenance", "b")));
         status.pools[0].redundancy = Some(1);
-        assert!(paged(&status, "volume-quota").is_empty());
-        assert_eq!(paged(&status, "not-redundant"), [0], "maintenance does not resolve it");
+        assert!(errors(status).is_empty());
     }
 }
