@@ -190,6 +190,7 @@ resync-limit-too-low = the resync limit must be at least 1 MiB/s, because a volu
 
 maintenance-needs-pair = a single node has no other node to hand over to: stop it with `gemel node shutdown`
 maintenance-not-in-sync = node { $node } cannot enter maintenance because it has the only up-to-date copy of { $volumes }: wait until both nodes are in sync (see `gemel status`)
+maintenance-of-both-nodes = node { $node } cannot hand its volumes over, because the other node is in maintenance: end that first, or stop both with `gemel cluster shutdown`
 maintenance-handover-incomplete = node { $node } is in maintenance but has not handed over all its volumes yet, and keeps trying: `gemel status` shows which remain and why
 maintenance-entered = node { $node } is in maintenance and serves no mirrored volumes
 maintenance-ended = node { $node } is back in service
@@ -316,6 +317,7 @@ import-updating-volume = an import is updating the contents of volume { $volume 
 import-piece-invalid = invalid write of { $length } bytes at offset { $offset }: the volume has { $size } bytes, and the previous write ended at { $previous }
 import-nothing-to-resume = volume { $volume } already exists and has no import to resume: to overwrite it, add --confirm { $volume }
 import-incomplete = the import ended before it was complete
+import-would-lose = the import has stopped, because more data would have these losses: { $losses }. Free space and run it again, or add --accept-loss
 import-interrupted-by-failover = the import was interrupted by a failover: run it again
 import-undo-needs-upgrade = an import cannot be undone until all members are upgraded: finish the upgrade, or use --in-place
 import-undo-needs-space = to undo a failed import, volume { $volume } needs { $needed } of free space, but its pool or quota has only { $free }: free up space, or import with --in-place, which cannot be undone

@@ -173,6 +173,8 @@ action-fail-and-replace-disk = install a new disk and run `gemel disk replace { 
 action-keep-needed-disk = do not fail or pull this disk yet: the pool would go offline. First restore the redundancy of the pool (`gemel pool show`), then replace it
 status-feature-unavailable = { $subject } does not work on node { $node }: { $reason }
 action-repair-feature = fix the cause; node { $node } tries again by itself. After a change of gemeld.toml, run `gemeld check-config` there and restart gemeld
+status-records-lost = node { $node } may have forgotten faults that it had found, because the file { $path } was damaged
+action-records-lost = check the system disk and `gemel event list`, run `gemel pool scrub start`, and then delete the file
 fault-no-nvme-portal = no portal is configured, so NVMe hosts cannot reach { $volumes }
 status-certificate-expires = node { $node }: { $reason }
 action-renew-certificate = write a valid certificate to that file on node { $node }; no restart is needed
@@ -311,3 +313,4 @@ impact-contents-discarded = volume { $volume }: its present contents are permane
 impact-node-silent = node { $node } has not reported, so its pool is left out
 change-would-lose = nothing was changed, because this would have other losses than those asked for: { $losses }. To accept them, add --accept-loss; in the REST API, accept_loss=true; in the console, choose Show the plan
 change-would-stop = the command would stop, unless these losses are accepted with --accept-loss
+impact-import-would-stop = This is an estimate. Without --accept-loss, the import stops before it costs a deleted volume or a recovery point.

@@ -190,6 +190,7 @@ resync-limit-too-low = la limite de resynchronisation doit être d’au moins 1 
 
 maintenance-needs-pair = un nœud unique n’a pas d’autre nœud à qui transférer ses volumes : l’arrêter avec `gemel node shutdown`
 maintenance-not-in-sync = le nœud { $node } ne peut pas passer en maintenance, car il a la seule copie à jour pour { $volumes } : attendre que les deux nœuds soient synchronisés (voir `gemel status`)
+maintenance-of-both-nodes = le nœud { $node } ne peut pas céder ses volumes, car l’autre nœud est en maintenance : terminez-la d’abord, ou arrêtez les deux avec `gemel cluster shutdown`
 maintenance-handover-incomplete = le nœud { $node } est en maintenance, mais n’a pas encore transféré tous ses volumes et continue d’essayer : `gemel status` indique lesquels restent et pourquoi
 maintenance-entered = le nœud { $node } est en maintenance et ne sert aucun volume en miroir
 maintenance-ended = le nœud { $node } est de nouveau en service
@@ -316,6 +317,7 @@ import-updating-volume = un import est en train de modifier le contenu du volume
 import-piece-invalid = écriture invalide de { $length } octets à la position { $offset } : le volume fait { $size } octets, et l’écriture précédente s’est terminée à { $previous }
 import-nothing-to-resume = le volume { $volume } existe déjà et n’a aucun import à reprendre. Pour l’écraser, ajouter --confirm { $volume }
 import-incomplete = l’import s’est arrêté avant d’être complet
+import-would-lose = l’importation s’est arrêtée, car d’autres données causeraient ces pertes : { $losses }. Libérez de l’espace et relancez-la, ou ajoutez --accept-loss
 import-interrupted-by-failover = l’import a été interrompu par un basculement : le relancer
 import-undo-needs-upgrade = un import ne peut pas être annulé tant que tous les membres ne sont pas à niveau : terminer la mise à niveau, ou utiliser --in-place
 import-undo-needs-space = pour annuler un import échoué, le volume { $volume } a besoin de { $needed } d’espace libre, mais son pool ou son quota n’a que { $free } : libérer de l’espace, ou importer avec --in-place, qui ne peut pas être annulé

@@ -172,6 +172,8 @@ action-fail-and-replace-disk = installer un nouveau disque et lancer `gemel disk
 action-keep-needed-disk = ne pas encore mettre ce disque hors service ni le retirer : le pool passerait hors ligne. Rétablir d’abord la redondance du pool (`gemel pool show`), puis le remplacer
 status-feature-unavailable = { $subject } ne fonctionne pas sur le nœud { $node } : { $reason }
 action-repair-feature = corriger la cause ; le nœud { $node } réessaie de lui-même. Après une modification de gemeld.toml, y lancer `gemeld check-config` et redémarrer gemeld
+status-records-lost = le nœud { $node } a peut-être oublié des défauts qu’il avait trouvés, car le fichier { $path } était endommagé
+action-records-lost = vérifiez le disque système et `gemel event list`, lancez `gemel pool scrub start`, puis supprimez le fichier
 fault-no-nvme-portal = aucun portail n’est configuré, les hôtes NVMe n’ont donc pas accès à : { $volumes }
 status-certificate-expires = nœud { $node } : { $reason }
 action-renew-certificate = écrire un certificat valide dans ce fichier sur le nœud { $node } ; aucun redémarrage n’est nécessaire
@@ -310,3 +312,4 @@ impact-contents-discarded = volume { $volume } : son contenu actuel est définit
 impact-node-silent = le nœud { $node } n’a pas répondu ; son pool n’est donc pas pris en compte
 change-would-lose = rien n’a été modifié, car cela entraînerait d’autres pertes que celles demandées : { $losses }. Pour les accepter, ajouter --accept-loss ; dans l’API REST, accept_loss=true ; dans la console, choisir « Afficher le plan »
 change-would-stop = la commande s’arrêterait, sauf si ces pertes sont acceptées avec --accept-loss
+impact-import-would-stop = C’est une estimation. Sans --accept-loss, l’importation s’arrête avant de coûter un volume supprimé ou un point de restauration.

@@ -62,3 +62,15 @@ fn a_lost_spare_is_an_alert_and_lost_parity_has_one_severity() {
     assert_eq!(crate::api::script(&service)("GET", "checks", Value::Null).1["checks"][0]["state"], 2);
     assert_eq!(service.gemel(&["status"]).status.code(), Some(1));
 }
+
+#[test]
+fn a_damaged_record_of_faults_is_an_alert_until_it_is_deleted() {
+    let mut service = Service::serving();
+    let file = service.folder.path().join("state/verifications.json");
+    service.end("-KILL");
+    std::fs::write(&file, "{\"volumes\":").unwrap();
+    service.start();
+    wait_until("it is reported", || alert(&service, "feature-unavailable").is_some());
+    std::fs::remove_file(alert(&service, "feature-unavailable").unwrap()["about"].as_str().unwrap()).unwrap();
+    wait_until("the alert ends", || alert(&service, "feature-unavailable").is_none());
+}

@@ -253,3 +253,33 @@ fn a_healthy_node_has_only_notices_and_a_closed_window_is_an_alert() {
     service.succeed(&words("snapshot window data off"));
     assert!(!is_short());
 }
+
+#[test]
+fn an_import_a_rollback_and_several_reservations_stop_before_they_purge_a_deleted_volume() {
+    let service = Service::serving();
+    let part = |percent: u64| {
+        (service.json(&["pool", "show"])[0]["capacity_bytes"].as_u64().unwrap() * percent / 100) >> 20 << 20
+    };
+    let import = |percent, rest: &str| {
+        let image = service.folder.path().join("image");
+        std::fs::write(&image, noise(percent, part(percent) as usize)).unwrap();
+        format!("volume import {} {rest}", image.display())
+    };
+    for line in ["cluster set --space-warning 10 --space-error 10", &import(2, "old"), "volume delete old"] {
+        service.succeed(&words(line));
+    }
+    assert!(service.refuse(&words(&import(9, "big"))).1.contains("--accept-loss"));
+    service.succeed(&words(&import(3, "db")));
+    service.succeed(&words("snapshot create db@first"));
+    service.succeed(&words(&import(3, "db --in-place --confirm db")));
+    service.succeed(&words("snapshot create db@second"));
+    assert!(service.refuse(&words("snapshot rollback db@first")).1.contains("--accept-loss"));
+    service.succeed(&words("snapshot rollback db@second"));
+    for name in ["one", "two"] {
+        service.succeed(&["volume", "create", name, "--size", "8G"]);
+    }
+    let plans = service.json(&words(&format!("volume set one two --reserve {} --dry-run", part(60))));
+    assert_eq!([&plans[0]["verdict"], &plans[1]["verdict"]], ["goes-ahead", "stops"]);
+    assert_eq!(service.json(&words("volume list --deleted")).len(), 1);
+    service.succeed(&words(&import(9, "big --accept-loss")));
+}

@@ -470,7 +470,8 @@ macro_rules! calls {
                 // The volume's name arrives later, in the stream.
                 let act = audited("volume import".to_owned());
                 self.admit(&actor, Role::Administrator, act.as_deref(), "write_volume")?;
-                let answered = self.service.write_volume(request).await;
+                let (wanted, gate) = (Intent::of(&request).unwrap_or_default(), self.gate(Purpose::RESTORES, None, false));
+                let answered = wanted.carry_out(gate.around(self.service.write_volume(request))).await;
                 self.audit_result(&actor, act, answered.as_ref().err());
                 answered
             }

@@ -69,7 +69,9 @@ impl ManagementService {
                     }
                 }
             });
-            return relay(other.write_volume(forwarded(ReceiverStream::new(receiver))).await);
+            let mut request = forwarded(ReceiverStream::new(receiver));
+            gemel_rpc::intent::current().unwrap_or_default().attach(&mut request);
+            return relay(other.write_volume(request).await);
         }
         let answers = self.control.imports.write_volume(first, Box::pin(pieces)).await.map_err(status)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))

@@ -25,7 +25,7 @@ pub async fn run(
     if !is_dry_run {
         return intent.carry_out(command).await;
     }
-    let DryRun { plans, result } = intent.dry_run(command).await;
+    let DryRun { plans, result } = intent::with_claims(Vec::new(), intent.dry_run(command)).await;
     plans.iter().try_for_each(|plan| output.one(plan, plan_text))?;
     if result.is_none() && !output.is_json() {
         super::commands::print("Dry run: nothing was changed.\n")?;
@@ -68,7 +68,8 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
     Ok(impact.consequences.iter().map(|own| 1 + u8::from(own.loss)).max().unwrap_or(0))
 }
 
-/// Warns of what gives way to an image's data, on `node` or else on both. It only warns, because zeros take no space.
+/// Warns of what gives way to an image's data, on `node` or else on both. That is an estimate, because zeros take no
+/// space. The node stops the import if it comes true.
 pub async fn warn_of_import(client: &mut Client, file: &Path, node: Option<String>) {
     let written_bytes = file.metadata().map_or(0, |file| file.blocks() * 512);
     let request =
@@ -85,6 +86,7 @@ pub async fn warn_of_import(client: &mut Client, file: &Path, node: Option<Strin
         intent::step(intent::end_with::<()>(Impact {
             act,
             verdict: Verdict::Warns.name().to_owned(),
+            lines: gemel_rpc::text::plan([gemel_model::space::import_would_stop()], false).lines,
             ..impact
         }))
         .await;
@@ -106,7 +108,7 @@ pub async fn of_import(client: &mut Client, file: &Path, volume: &str) -> Result
     };
     let (act, verdict) =
         (format!("volume import {} {volume}", file.display()), Verdict::GoesAhead.name().to_owned());
-    Ok(Impact { act, lines: Vec::new(), consequences: vec![overwritten], verdict })
+    Ok(Impact { act, consequences: vec![overwritten], verdict, ..Impact::default() })
 }
 
 fn plan_text(plan: &Impact) -> String {

@@ -80,11 +80,32 @@ impl Facts {
         ]
     }
 
+    /// The replicas whose remote has used up its quota.
+    pub(crate) fn at_remote_quota(&self) -> BTreeSet<VolumeId> {
+        let mut full = BTreeSet::new();
+        for (name, remote) in self.state.remotes().filter(|(_, remote)| remote.policy.quota_bytes > 0) {
+            let replicas =
+                || self.state.replications().filter(|(_, own)| own.remote == *name && own.is_read_only());
+            let used = replicas()
+                .filter_map(|(record, _)| self.pool(&record.primary)?.counted_bytes.get(&record.id));
+            if used.sum::<u64>() >= remote.policy.quota_bytes {
+                full.extend(replicas().map(|(record, _)| record.id));
+            }
+        }
+        full
+    }
+
     /// Whether a volume has recovery points in a window. It is assumed while its primary has not reported.
     pub(crate) fn has_points(&self, record: &VolumeRecord) -> bool {
         self.state.window_in_effect(record).is_some()
             && self.pool(&record.primary).is_none_or(|pool| pool.with_points.contains(&record.id))
     }
+}
+
+/// The line of an import's plan that says what happens if its estimate comes true.
+#[must_use]
+pub fn import_would_stop() -> gemel_message::Message {
+    gemel_message::message!("impact-import-would-stop")
 }
 
 /// The highest usage threshold that has been reached, and its severity.

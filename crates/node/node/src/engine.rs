@@ -222,6 +222,8 @@ pub enum Request {
     BeginGap(VolumeId, gemel_volume::Absence, Vec<Version>, Reply<()>),
     /// Report the rollbacks in progress, and pass them the cursors that this state has saved.
     Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
+    /// Count the data that a rollback to this snapshot would write, in this node's copy of a volume.
+    RollbackBytes(VolumeId, Version, Reply<u64>),
     /// A request for several volumes together.
     Group(GroupRequest),
     /// A request for a volume that is migrated from a foreign disk.
@@ -276,6 +278,7 @@ impl Request {
                 true
             }
             Self::SnapshotSpace(..)
+            | Self::RollbackBytes(..)
             | Self::Group(GroupRequest::Candidates(..))
             | Self::Migration(Links(_)) => true,
             _ => false,

@@ -1,7 +1,7 @@
 //! A fact that only this node knows, and that must outlast a restart. It is a JSON file in the state directory.
 //!
-//! A lost or damaged file gives the default value. A failed save is repeated by the next one; a state directory that cannot be
-//! written has an alert of its own.
+//! A damaged file gives the default value, and is set aside for [`damaged_files`] to find. A failed save is repeated by the next
+//! one; a state directory that cannot be written has an alert of its own.
 
 use std::ops::DerefMut;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,12 @@ impl<T: Default + Serialize + DeserializeOwned + Send + 'static> Remembered<T> {
     #[must_use]
     pub fn load(state_dir: &Path, name: &str) -> Self {
         let path = state_dir.join(name);
-        let value: T = serde_json::from_slice(&std::fs::read(&path).unwrap_or_default()).unwrap_or_default();
+        let read = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let value: T = read.unwrap_or_else(|| {
+            // This fails if there is no file.
+            _ = std::fs::rename(&path, path.with_extension(DAMAGED));
+            T::default()
+        });
         let saved = Mutex::new(encode(&value));
         Self(Arc::new(Inner {
             value: Mutex::new(value),
@@ -73,6 +78,15 @@ impl<T: Serialize> Inner<T> {
         }
     }
 }
+
+/// The files that could not be read at some start, and that no one has deleted since.
+#[must_use]
+pub fn damaged_files(state_dir: &Path) -> Vec<PathBuf> {
+    let paths = state_dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|own| own == DAMAGED)).collect()
+}
+
+const DAMAGED: &str = "json-damaged";
 
 fn encode(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain values always encode")

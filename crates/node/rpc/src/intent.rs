@@ -5,6 +5,7 @@
 //! way to change something begins with [`before_change`]: the control state, the data plane, and calls to another node.
 
 use std::any::Any;
+use std::cell::RefCell;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
@@ -40,6 +41,7 @@ struct Stop {
 tokio::task_local! {
     static CURRENT: Option<(Intent, Option<Arc<Stop>>)>;
     static SCOPE: String;
+    static CLAIMS: RefCell<Vec<u8>>;
 }
 
 impl Intent {
@@ -71,7 +73,11 @@ impl Intent {
         self.warn.is_some()
     }
 
-    pub(crate) fn attach<T>(self, request: &mut Request<T>) {
+    /// Sends it with a request. A unary call does that by itself.
+    pub fn attach<T>(self, request: &mut Request<T>) {
+        if let Some(claims) = Some(claims()).filter(|claims| !claims.is_empty()) {
+            request.metadata_mut().insert_bin(CLAIMS_KEY, MetadataValue::from_bytes(&claims));
+        }
         let value = MetadataValue::from_static(if self.accepts_loss { "true" } else { "false" });
         request.metadata_mut().insert(ACCEPT_LOSS_KEY, value);
         if let Ok(label) = SCOPE.try_with(|label| MetadataValue::from_bytes(label.as_bytes())) {
@@ -108,6 +114,29 @@ pub fn scope_of<T>(request: &Request<T>) -> Option<String> {
     String::from_utf8(request.metadata().get_bin(SCOPE_KEY)?.to_bytes().ok()?.into()).ok()
 }
 
+/// Runs `work`, whose dry runs take the space of `claims` as granted, and that of each dry run before them.
+pub fn with_claims<F: Future>(claims: Vec<u8>, work: F) -> impl Future<Output = F::Output> {
+    CLAIMS.scope(claims.into(), work)
+}
+
+/// The claims that came with a request from [`with_claims`].
+pub fn claims_of<T>(request: &Request<T>) -> Vec<u8> {
+    request.metadata().get_bin(CLAIMS_KEY).and_then(|value| value.to_bytes().ok()).unwrap_or_default().into()
+}
+
+/// The claims of this task's earlier dry runs, as a sequence of JSON values.
+#[must_use]
+pub fn claims() -> Vec<u8> {
+    CLAIMS.try_with(|claims| claims.borrow().clone()).unwrap_or_default()
+}
+
+/// Adds the claims of a plan, as long as they fit into a header.
+pub fn add_claims(more: &[u8]) {
+    if claims().len() + more.len() <= MAX_CLAIMS_BYTES {
+        _ = CLAIMS.try_with(|claims| claims.borrow_mut().extend(more));
+    }
+}
+
 /// Whether this task is a dry run.
 #[must_use]
 pub fn is_dry_run() -> bool {
@@ -124,6 +153,7 @@ pub async fn before_change() {
 
 /// Ends a dry run with its plan. It must be called in one.
 pub async fn end_with<T>(plan: Impact) -> T {
+    add_claims(&plan.claims);
     stop().inspect(|stop| stop.add([plan]));
     before_change().await;
     unreachable!("a plan is made only in a dry run")
@@ -194,4 +224,6 @@ fn stop() -> Option<Arc<Stop>> {
 }
 
 const ACCEPT_LOSS_KEY: &str = "gemel-accept-loss";
+const CLAIMS_KEY: &str = "gemel-claims-bin";
+const MAX_CLAIMS_BYTES: usize = 10 << 10;
 const SCOPE_KEY: &str = "gemel-scope-bin";

@@ -25,7 +25,7 @@ pub fn plan(lines: impl IntoIterator<Item = Message>, started: bool) -> Plan {
         .into_iter()
         .map(|line| encode(&line))
         .map(|(message, message_text)| PlanLine { message, message_text });
-    Plan { lines: lines.collect(), started }
+    Plan { lines: lines.collect(), started, ..Plan::default() }
 }
 
 /// The message of a sentence and its `_text` field.

@@ -24,7 +24,11 @@ impl Calls {
         scope: Option<&Scope>,
         mut warnings: Vec<Message>,
     ) -> Answer<C::Response> {
-        let run = |request| C::run(&self.service, request).map_err(explain_connection_error).boxed();
+        let run = |request| {
+            intent::with_claims(intent::claims_of(&request), C::run(&self.service, request))
+                .map_err(explain_connection_error)
+                .boxed()
+        };
         let (Some(purpose), Some(wanted)) = (C::PURPOSE, intent::current()) else {
             return run(request).await;
         };
@@ -53,14 +57,19 @@ impl Calls {
         }
         let mut answer = gate.around(run(request)).await?;
         match as_plan(&mut answer).filter(|_| is_own_dry_run) {
-            Some(own) => own.lines.extend(plan(gate.plan_lines(), false).lines),
+            Some(own) if own.verdict.is_empty() => {
+                own.lines.extend(plan(gate.plan_lines(), false).lines);
+                Impact { verdict: own.verdict, claims: own.claims, .. } = gate.impact();
+            }
+            // The other node has made it.
+            Some(_) => {}
             None => warnings.extend(gate.warnings()),
         }
         gemel_rpc::warnings::attach(&mut answer, warnings);
         Ok(answer)
     }
 
-    fn gate(&self, purpose: Purpose, scope: Option<&Scope>, is_own_dry_run: bool) -> Arc<Gate> {
+    pub(super) fn gate(&self, purpose: Purpose, scope: Option<&Scope>, is_own_dry_run: bool) -> Arc<Gate> {
         let service = self.service.clone();
         let source = Box::new(move || {
             let service = service.clone();
@@ -100,5 +109,6 @@ pub fn plan_of<T, E>(DryRun { plans, result }: DryRun<Result<T, E>>) -> Result<I
         lines: plans.iter().flat_map(|own| own.lines.clone()).collect(),
         consequences: plans.iter().flat_map(|own| own.consequences.clone()).collect(),
         verdict: verdict.name().to_owned(),
+        claims: plans.iter().flat_map(|own| own.claims.clone()).collect(),
     })
 }

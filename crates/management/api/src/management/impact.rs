@@ -43,7 +43,7 @@ impl Call for messages::GetImpactRequest {
             act: named.join(", "),
             lines: gemel_rpc::text::plan(silent_nodes(&facts), false).lines,
             consequences: consequences.iter().map(|own| own.encode(None, false)).collect(),
-            verdict: String::new(),
+            ..Default::default()
         }))
     }
 }

@@ -330,7 +330,8 @@ async fn send(
         return intent::end_with(crate::impact::of_import(client, file, volume).await?).await;
     }
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-    let requests = tokio_stream::once(first).chain(ReceiverStream::new(receiver));
+    let mut requests = tonic::Request::new(tokio_stream::once(first).chain(ReceiverStream::new(receiver)));
+    intent::current().unwrap_or_default().attach(&mut requests);
     let mut answers = client.write_volume(requests).await?.into_inner();
     (attempts.has_begun, attempts.interrupted_at) = (true, None);
     // The check can take long, so it runs once the import has locked out hosts and other imports.

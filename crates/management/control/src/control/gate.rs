@@ -6,6 +6,7 @@
 //! A call publishes its claim to space before it collects the facts, and the facts include the other node's claims. Of two calls on
 //! two nodes, at least one therefore sees the other. On one node, the change lock orders them.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,6 +17,7 @@ use super::core::Core;
 use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::scope::Scope;
@@ -95,6 +97,12 @@ impl Gate {
         let worst = consequences.iter().map(verdict).max().unwrap_or(Verdict::GoesAhead);
         Impact {
             act: String::new(),
+            claims: self
+                .claims
+                .lock()
+                .iter()
+                .flat_map(|own| serde_json::to_vec(&**own).unwrap_or_default())
+                .collect(),
             lines: plan(
                 self.notes.lock().iter().cloned().chain(self.facts.get().into_iter().flat_map(silent_nodes)),
                 false,
@@ -138,6 +146,29 @@ impl Core {
             intent::before_change().await;
         }
         Ok(())
+    }
+
+    /// How much of `wanted` the call may write now, on the node `only` or else on both, without a loss that would stop it.
+    /// The error names the losses of the smallest amount.
+    pub(crate) async fn allowance(
+        &self,
+        only: Option<NodeName>,
+        wanted: RangeInclusive<u64>,
+    ) -> Result<u64, Message> {
+        let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten().filter(|_| !accepts_loss()) else {
+            return Ok(*wanted.end());
+        };
+        let (facts, mut bytes) = (aside((gate.source)()).await, *wanted.end());
+        loop {
+            let consequences = facts.impact(&Change::Write(only.clone(), bytes)).unwrap_or_default();
+            match gate.messages(&consequences, Verdict::Stops) {
+                losses if losses.is_empty() => return Ok(bytes),
+                losses if bytes == *wanted.start() => {
+                    return Err(Message::clauses(losses.into_iter().take(MAX_NAMED_LOSSES)));
+                }
+                _ => bytes = (bytes / 4).max(*wanted.start()),
+            }
+        }
     }
 
     /// Tells the plan of a dry run about data that the call is meant to discard.
@@ -187,8 +218,8 @@ impl Core {
         if gate.purpose.intends_all() && !is_dry_run {
             return Ok(());
         }
-        if let Some(claim) = change.claim().filter(|_| !is_dry_run).map(Arc::new) {
-            self.claims.lock().push(Arc::downgrade(&claim));
+        if let Some(claim) = change.claim().map(Arc::new) {
+            self.claims.lock().extend((!is_dry_run).then(|| Arc::downgrade(&claim)));
             gate.claims.lock().push(claim);
         }
         let mut facts = match change.needs_reports(&self.state()) {
@@ -197,6 +228,14 @@ impl Core {
         };
         facts.state = self.state();
         facts.grant_claims_except(&self.node);
+        if is_dry_run {
+            let earlier = intent::claims();
+            facts.grant(
+                serde_json::Deserializer::from_slice(&earlier)
+                    .into_iter()
+                    .map_while(|own| Change::claim(&own.ok()?)),
+            );
+        }
         let consequences = match facts.impact(change) {
             // This node's copy of the state may be behind. The quorum decides.
             Err(_) if !is_dry_run => return Ok(()),

@@ -21,6 +21,8 @@ use crate::attention::Kind;
 pub enum Trouble {
     /// The state directory cannot be written.
     StateUnwritable(Message),
+    /// This file of the state directory was damaged, so the faults that it recorded are unknown.
+    RecordsLost(String),
     /// The pool holds volumes that have no record. Some are `replacing` an older volume of their name.
     VolumesFound { names: Vec<String>, replacing: Vec<String> },
     /// The disk with this ID is failing.
@@ -79,6 +81,10 @@ impl NodeView<'_> {
                 let (message, action) =
                     (unwritable(node, self.state_dir, reason), message!("action-repair-system-disk", node));
                 own(Kind::StateUnwritable, Error, node.as_str(), &message, action)
+            }
+            Trouble::RecordsLost(path) => {
+                let message = message!("status-records-lost", node, path);
+                own(Kind::FeatureUnavailable, Warning, path, &message, message!("action-records-lost"))
             }
             Trouble::VolumesFound { names, replacing } => {
                 let action = match replacing.is_empty() {

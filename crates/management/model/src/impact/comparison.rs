@@ -26,6 +26,10 @@ pub(super) fn compare(before: &Facts, after: &Facts, change: &Change) -> Vec<Con
         before.state.volumes().for_each(|record| comparison.volume(record));
         comparison.hosts();
         comparison.pools();
+        after
+            .at_remote_quota()
+            .difference(&before.at_remote_quota())
+            .for_each(|id| comparison.add(Case::NoReplication, [*id]));
     } else {
         let changed = after.state.changed_volumes(Some(&before.state));
         changed
@@ -114,9 +118,10 @@ impl Comparison<'_> {
             } else if new.redundancy() < old.redundancy() && !old.is_offline {
                 self.add(Case::LessParity(node.clone(), new.redundancy()), []);
             }
+            let lack = if new.incoming_bytes > 0 { Case::Filled } else { Case::Overfull };
             let (old, new) = (before.forecast(node), after.forecast(node));
             if new.lacking_bytes > old.lacking_bytes {
-                self.add(Case::Overfull(node.clone(), new.lacking_bytes), []);
+                self.add(lack(node.clone(), new.lacking_bytes), []);
             }
             new.purged
                 .difference(&old.purged)

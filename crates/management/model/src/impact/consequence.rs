@@ -112,6 +112,8 @@ pub(super) enum Case {
     OverQuota,
     /// With the bytes that the pool lacks.
     Overfull(NodeName, u64),
+    /// The same for data that the call writes itself.
+    Filled(NodeName, u64),
     OneCopy,
     PoolOffline(NodeName),
     /// With the disks that may still fail.
@@ -149,7 +151,7 @@ impl Consequence {
             | Case::PointsOverQuota => Effect::RecoveryPoints,
             Case::Offline | Case::WithoutSource(_) => Effect::Service,
             Case::HostCut(_) | Case::HostReadOnly(_) => Effect::HostPath,
-            Case::Overfull(..) | Case::OverQuota => Effect::Space,
+            Case::Overfull(..) | Case::Filled(..) | Case::OverQuota => Effect::Space,
             Case::OneCopy => Effect::Mirror,
             Case::PoolOffline(_) | Case::LessParity(..) => Effect::Parity,
             Case::NoFailover => Effect::Failover,
@@ -188,7 +190,9 @@ impl Consequence {
             Case::HostReadOnly(host) => message!("impact-host-read-only", host, volumes),
             Case::PointsOverQuota => message!("impact-points-over-quota", volumes),
             Case::OverQuota => message!("impact-over-quota", volumes),
-            Case::Overfull(node, bytes) => message!("impact-overfull", node, size = show_size(*bytes)),
+            Case::Overfull(node, bytes) | Case::Filled(node, bytes) => {
+                message!("impact-overfull", node, size = show_size(*bytes))
+            }
             Case::OneCopy => message!("impact-one-copy", volumes),
             Case::PoolOffline(node) => message!("impact-pool-offline", node),
             Case::LessParity(node, 0) => message!("impact-no-parity", node),

@@ -104,7 +104,12 @@ impl Facts {
     /// Takes the claims of the other node as granted. One that is rejected has been applied already, or never will be.
     pub fn grant_claims_except(&mut self, own: &NodeName) {
         let others = self.nodes.iter().filter(|(node, _)| *node != own);
-        for claim in Vec::from_iter(others.flat_map(|(_, other)| other.claims.clone())) {
+        self.grant(Vec::from_iter(others.flat_map(|(_, other)| other.claims.clone())));
+    }
+
+    /// Takes these claims as granted.
+    pub fn grant(&mut self, claims: impl IntoIterator<Item = Change>) {
+        for claim in claims {
             if let Ok(after) = self.after(&claim) {
                 *self = after;
             }
@@ -183,8 +188,8 @@ impl Purpose {
     /// A call that makes replicas the volumes in use. It withdraws a rehearsal's clones, and must work after any disaster.
     pub const PROMOTES: Self = Self { accepts: &Effect::ALL, ..Self::SETS_PROTECTION };
 
-    /// A call that returns volumes to an earlier state. The space that it takes is an estimate, which must not hold up a recovery.
-    pub const RESTORES: Self = Self { intends: &[Effect::Data], accepts: &Effect::ALL };
+    /// A call that replaces the contents of volumes. It waits or fails by itself if they do not fit.
+    pub const RESTORES: Self = Self { intends: &[Effect::Data], accepts: &[Effect::Space] };
 
     /// A call that is meant to have these effects.
     #[must_use]

@@ -9,7 +9,7 @@ use super::pool::Pool;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
 use gemel_store_api::outlook::CopyTarget;
-use gemel_store_api::{BlockRun, BlockStore};
+use gemel_store_api::{BlockRun, BlockStore, SnapshotStore};
 use gemel_volume::SnapshotError;
 use gemel_volume::device::BlockDevice;
 
@@ -32,6 +32,26 @@ impl<P: Pool> DataThread<P> {
         self.device(id)?;
         let store = self.pool.disk_store().ok_or(EngineError::NoSuchVolume(id))?;
         Ok(store.readable_runs(id, at, blocks).await.map_err(SnapshotError::Store)?)
+    }
+
+    /// The snapshot's data in the blocks that have changed since.
+    pub(super) async fn rollback_bytes(&self, id: VolumeId, to: Version) -> Result<u64, SnapshotError> {
+        let (store, mut next, mut blocks) = (self.pool.store(), Some(Default::default()), 0);
+        while let Some(from) = next {
+            let changes = store.changed_between(id, to, Version::GREATEST, from, RUNS_AT_A_TIME).await?;
+            for changed in &changes.runs {
+                let mut first = changed.address;
+                while first < changed.end() {
+                    let runs =
+                        store.allocation_at(id, to, first, changed.end().0 - first.0, RUNS_AT_A_TIME).await?;
+                    blocks += runs.iter().filter(|run| run.mapped).map(|run| run.count).sum::<u64>();
+                    first = runs.last().map_or(changed.end(), |run| run.address.offset(run.count));
+                }
+            }
+            next = changes.next;
+            self.runtime.give_way().await;
+        }
+        Ok(blocks * BLOCK_SIZE as u64)
     }
 
     /// Reads blocks from a snapshot.
@@ -63,3 +83,5 @@ impl<P: Pool> DataThread<P> {
         Ok(())
     }
 }
+
+const RUNS_AT_A_TIME: usize = 256;

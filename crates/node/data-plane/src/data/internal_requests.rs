@@ -88,6 +88,9 @@ impl<P: Pool> DataThread<P> {
                 };
                 answer(reply, Ok(state.volumes().map(|record| record.id).filter_map(rollback).collect()));
             }
+            Request::RollbackBytes(id, to, reply) => {
+                self.spawn_on(reply, async move |thread| Ok(thread.rollback_bytes(id, to).await?))
+            }
             Request::Group(request) => self.handle_group(request),
             Request::Migration(request) => self.handle_migration(request),
             Request::Mark(id, reply) => self.spawn_on(reply, async move |thread| {

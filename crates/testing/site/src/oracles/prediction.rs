@@ -35,12 +35,8 @@ impl Prediction {
                         })
                 })
         };
-        let stops = |plan: &Value| {
-            plan["verdict"] == "stops"
-                || plan.list("lines").iter().any(|line| line.text("message").contains("would stop"))
-        };
         let mut prediction = Self {
-            is_refused: plans.iter().any(|plan| stops(plan) || lacks_disks(plan)),
+            is_refused: plans.iter().any(|plan| plan["verdict"] == "stops" || lacks_disks(plan)),
             has_consequences: plans.iter().any(|plan| plan["consequences"].is_array()),
             ..Self::default()
         };

@@ -46,7 +46,7 @@ fn pools_that_change_their_disks_survive_a_second_accident() {
             [Feature::of(seed), vec![Feature::Retirement, Feature::Growth, Feature::Shrinking]].concat();
         run_features(seed, Theme::Healing, &features).err()
     };
-    let failures = Vec::from_iter((first()..first() + seeds().unwrap_or(4)).filter_map(run));
+    let failures = Vec::from_iter((first()..first() + seeds().unwrap_or(4)).chain([71]).filter_map(run));
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 

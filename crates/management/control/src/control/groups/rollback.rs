@@ -59,7 +59,8 @@ impl Groups {
             }
         }
         if !discard {
-            self.snapshots.announce_rewriting(&records).await?;
+            let targets = Vec::from_iter(sources.iter().map(|own| own.point.version));
+            self.snapshots.approve_rewriting(&records, &targets).await?;
         }
         self.core.change(begin).await?;
         self.changed.notify_one();

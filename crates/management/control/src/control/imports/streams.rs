@@ -16,11 +16,13 @@ use tonic::Status;
 
 use super::{Imports, PERIOD, Transaction};
 use crate::control::Refusal;
+use crate::control::gate::Delegation;
 use crate::control::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::host::HostCommand;
+use gemel_cluster::state::volume::Redundancy;
 use gemel_message::{Message, message};
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
@@ -167,9 +169,10 @@ impl Imports {
             false => message!("import-updating-volume", volume = name),
         };
         self.core.events.log_info("volume-import", message, &[("volume", name.to_string())]);
+        let call = Delegation::current();
         tokio::spawn(async move {
             writing.imports.progress.lock().pieces.insert(id, 0);
-            let written = writing.run(&first, pieces).await;
+            let written = call.around(writing.run(&first, pieces)).await;
             writing.imports.progress.lock().pieces.remove(&id);
             let is_kept = match &written {
                 Err(StreamError::Refused(Refusal::Elsewhere(_))) if first.offset == OUTLASTS_NODE => true,
@@ -388,6 +391,7 @@ impl WriteStream {
         }
         let mut writing = FuturesOrdered::new();
         let (mut through, mut is_committed, mut keeps_previous) = (0, false, false);
+        let mut allowed_bytes = 0;
         let received = async {
             loop {
                 // Even an idle stream must end once another one could take over.
@@ -397,7 +401,15 @@ impl WriteStream {
                 let piece = piece.map_err(|_| StreamError::Disconnected)?;
                 (is_committed, keeps_previous) = (piece.commit, piece.volume == KEEP_PREVIOUS);
                 let clears = clears_later && piece.clear;
+                let data_bytes = piece.data.len() as u64;
                 let (block, filling, end) = self.checked(piece, through)?;
+                if data_bytes > allowed_bytes {
+                    while !writing.is_empty() {
+                        self.wait_for_one(&mut writing).await?;
+                    }
+                    allowed_bytes = self.allowance().await?;
+                }
+                allowed_bytes -= data_bytes;
                 if clears {
                     self.clear_from(block).await?;
                 }
@@ -424,6 +436,30 @@ impl WriteStream {
         }
         let _ = self.sender.send(Ok(WriteVolumeResponse { through: self.size_bytes })).await;
         Ok(())
+    }
+
+    /// The data that may follow before it could cost other volumes anything.
+    async fn allowance(&self) -> Result<u64, Refusal> {
+        let (Imports { core, data_plane, .. }, mut tries) = (&*self.imports, 0);
+        let is_local =
+            core.state().volume_by_id(self.volume).is_some_and(|own| own.redundancy == Redundancy::Local);
+        loop {
+            // The other half is left to hosts, and to other imports.
+            let losses = match core
+                .allowance(is_local.then(|| core.node.clone()), 2 * PIECE_BYTES..=MAX_ALLOWED_BYTES)
+                .await
+            {
+                Ok(bytes) => return Ok(bytes / 2),
+                Err(losses) => losses,
+            };
+            tries += 1;
+            if tries == 1 {
+                data_plane.overcount_bytes().await;
+            } else if tries == MAX_TRIES || !data_plane.free_by_compression(1).await {
+                return Err(Refusal::Impossible(message!("import-would-lose", losses)));
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 
     async fn clear_from(&self, first: u64) -> Result<(), Refusal> {
@@ -485,6 +521,8 @@ pub(crate) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
 /// Maximum data in one piece.
 const PIECE_BYTES: u64 = 1 << 20;
 pub(super) const PIECE_BLOCKS: u64 = PIECE_BYTES / BLOCK_BYTES;
+/// The most space that an import asks for at a time.
+const MAX_ALLOWED_BYTES: u64 = 2 << 30;
 /// Pieces that are queued for the caller.
 const PIECES_AHEAD: usize = 4;
 pub(super) const READS_AHEAD: usize = 4;

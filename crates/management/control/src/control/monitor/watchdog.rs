@@ -21,6 +21,7 @@ use gemel_node::faults::{FaultKind, FaultsBySubject};
 pub(super) struct Findings {
     /// Why the state directory can't be written.
     state_trouble: Option<Message>,
+    damaged_files: Vec<std::path::PathBuf>,
     /// The other node is reachable, and the mirror connection to it is down.
     mirror_down: Unchanged<()>,
     /// Volumes that the other node lacks, and how often any of their resyncs has advanced.
@@ -58,7 +59,9 @@ impl Monitor {
             self.log_faults(&mut logged_faults);
             self.divergences(&self.core.state());
             let records = self.core.records.clone();
-            let trouble = tokio::task::spawn_blocking(move || records.trouble()).await.unwrap_or_default();
+            let look = move || (records.trouble(), gemel_node::remembered::damaged_files(records.path()));
+            let (trouble, damaged_files) = tokio::task::spawn_blocking(look).await.unwrap_or_default();
+            self.observed.findings.lock().damaged_files = damaged_files;
             let is_writable = trouble.is_none();
             self.note_state_trouble(trouble);
             let status = self.core.quorum().map(|quorum| quorum.status());
@@ -118,6 +121,9 @@ impl Monitor {
     pub(super) fn stalls(&self, troubles: &mut Vec<Trouble>) -> Stalls {
         let findings = self.observed.findings.lock();
         troubles.extend(findings.state_trouble.clone().map(Trouble::StateUnwritable));
+        troubles.extend(
+            findings.damaged_files.iter().map(|path| Trouble::RecordsLost(path.display().to_string())),
+        );
         troubles.extend(findings.long_work.troubles(Instant::now()));
         if findings.lost_spares.for_at_least(SPARE_GRACE).is_some() {
             let (seen, now) =

@@ -103,6 +103,11 @@ impl Operation {
         };
         if request.on {
             self.check_dispensable(&node, |volumes| message!("maintenance-not-in-sync", node, volumes))?;
+            let state = self.core.state();
+            let is_last = state.nodes().all(|(name, other)| *name == node || other.is_in_maintenance);
+            if is_last && mirrored(&state).any(|record| record.primary == node) {
+                return Err(Refusal::Impossible(message!("maintenance-of-both-nodes", node)));
+            }
             let warning = self.hosts.stop_warning(&self.core.state(), &node);
             if !warning.is_empty() {
                 super::gate::note(message!("maintenance-plan-if-stopped", node, warning));

@@ -17,7 +17,7 @@ use super::snapshots::refusal as snapshot_refusal;
 use super::{Refusal, now_ms};
 use crate::opaque::Opaque;
 use gemel_base::sync::Mutex;
-use gemel_base::units::VolumeId;
+use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::format::SITE_FORMAT;
@@ -157,7 +157,7 @@ impl Snapshots {
         if request.discard {
             self.core.announce_discard(id, message!("impact-contents-discarded", volume));
         } else {
-            self.announce_rewriting(&[self.core.record_of(&volume)?]).await?;
+            self.approve_rewriting(&[self.core.record_of(&volume)?], &[to]).await?;
         }
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
@@ -183,14 +183,26 @@ impl Snapshots {
         Ok(self.snapshot_message(&volume, &kept))
     }
 
-    /// Predicts what gives way to a rollback. It writes at most the data that only snapshots have.
-    pub(super) async fn announce_rewriting(&self, records: &[VolumeRecord]) -> Result<(), Refusal> {
+    /// Predicts what gives way to a rollback to `targets`. It writes at most the data that only snapshots have, so the blocks are
+    /// counted only if that much would cost something.
+    pub(super) async fn approve_rewriting(
+        &self,
+        records: &[VolumeRecord],
+        targets: &[Version],
+    ) -> Result<(), Refusal> {
         let report = self.data_plane.report_in_time().await?;
         let bytes =
             records.iter().filter_map(|own| Some(report.volume(own.id)?.snapshot_bytes.min(own.size_bytes)));
         let only =
             records.iter().all(|own| own.redundancy == Redundancy::Local).then(|| self.core.node.clone());
-        match bytes.sum() {
+        let mut bytes = bytes.sum();
+        if bytes > 0 && self.core.allowance(only.clone(), bytes..=bytes).await.is_err() {
+            bytes = 0;
+            for (own, to) in records.iter().zip(targets).filter(|(own, _)| report.volume(own.id).is_some()) {
+                bytes += self.data_plane.ask(|reply| Request::RollbackBytes(own.id, *to, reply)).await?;
+            }
+        }
+        match bytes {
             0 => Ok(()),
             bytes => self.core.approve(Change::Write(only, bytes)).await,
         }

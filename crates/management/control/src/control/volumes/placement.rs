@@ -57,10 +57,17 @@ impl Volumes {
             self.core.wait_for_record(record.id, |now| now.proposer_life != 0).await;
             return self.volume_by_id(record.id).await;
         }
-        if intent::is_dry_run() && !self.is_offline(&record, &*self.data_plane.report().await?) {
-            let refused =
-                if record.primary == node { ForceRefused::NotNeeded } else { ForceRefused::PeerThere };
-            return Err(Refusal::Impossible(refused.to_message()));
+        if intent::is_dry_run() {
+            let report = self.data_plane.report().await?;
+            let is_whole = report
+                .volume(record.id)
+                .and_then(|own| own.part.as_ref())
+                .is_some_and(|part| part.problem.is_none());
+            if record.primary != node && self.core.is_reachable(&record.primary) {
+                return Err(Refusal::Impossible(ForceRefused::PeerThere.to_message()));
+            } else if !self.is_offline(&record, &report) || record.in_sync.len() == 2 && is_whole {
+                return Err(Refusal::Impossible(ForceRefused::NotNeeded.to_message()));
+            }
         }
         self.data_plane.ask(|reply| Request::ForcePrimary(record.id, reply)).await?;
         let is_forced = |now: &VolumeRecord| {
