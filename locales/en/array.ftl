@@ -93,4 +93,6 @@ array-shrink-busy = the pool is still shrinking or gaining parity: wait until `g
 array-shrink-part-of-fast-tier = the fast tier is removed as a whole: name all of its disks
 array-shrink-too-few = the pool needs at least { $min } disks to keep its redundancy
 array-shrink-too-many = at most { $max } disks can leave this pool at once: remove the others afterwards
+array-shrink-not-running = the pool is not shrinking: no shrink was started, or its disks have already been removed
+array-shrink-cancelled-too-often = the pool is still restriping after several cancelled shrinks: wait until `gemel pool show` reports no restriping
 array-shrink-interrupted = the pool went offline; when it is back, `gemel pool show` tells whether it is shrinking

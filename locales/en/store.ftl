@@ -41,5 +41,6 @@ store-fast-tier-suspended = the fast tier has lost its redundancy. Writes go to 
 store-fast-tier-resumed = the fast tier is in use again
 store-shrunk = the pool no longer uses these disks, which can be taken out: { $paths }
 store-shrink-no-space = the data and reservations need { $needed } MiB with a margin, and the remaining disks hold { $usable } MiB
+store-shrink-cancel-interrupted = the pool was closed; when it is back, `gemel pool show` tells whether it is still shrinking
 store-shrink-unreadable = some data in the pool cannot be moved: run `gemel pool scrub start`, and follow `gemel status`
 store-shrink-no-free-segments = the pool could not free enough segments in time: try again

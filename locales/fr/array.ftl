@@ -93,4 +93,6 @@ array-shrink-busy = le pool est encore en cours de réduction ou d’ajout de pa
 array-shrink-part-of-fast-tier = le niveau rapide se retire en entier : nommez tous ses disques
 array-shrink-too-few = le pool a besoin d’au moins { $min } disques pour garder sa redondance
 array-shrink-too-many = au plus { $max } disques peuvent quitter ce pool à la fois : retirez les autres ensuite
+array-shrink-not-running = le pool n’est pas en cours de réduction : aucune réduction n’a été lancée, ou ses disques ont déjà été retirés
+array-shrink-cancelled-too-often = le pool redistribue encore ses données après plusieurs réductions annulées : attendez que `gemel pool show` n’indique plus de redistribution
 array-shrink-interrupted = le pool est passé hors ligne ; à son retour, `gemel pool show` indique s’il est en cours de réduction

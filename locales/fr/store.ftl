@@ -41,5 +41,6 @@ store-fast-tier-suspended = le niveau rapide a perdu sa redondance. Les écritur
 store-fast-tier-resumed = le niveau rapide est de nouveau utilisé
 store-shrunk = le pool n’utilise plus ces disques, qui peuvent être retirés : { $paths }
 store-shrink-no-space = les données et réservations demandent { $needed } Mio avec une marge, et les disques restants contiennent { $usable } Mio
+store-shrink-cancel-interrupted = le pool a été fermé ; à son retour, `gemel pool show` indique s’il est encore en cours de réduction
 store-shrink-unreadable = certaines données du pool ne peuvent pas être déplacées : lancez `gemel pool scrub start` et suivez `gemel status`
 store-shrink-no-free-segments = le pool n’a pas pu libérer assez de segments à temps : réessayez

@@ -143,7 +143,8 @@ impl PoolRecord {
         rows.saturating_mul(BLOCK_SIZE as u64).saturating_add(Geometry::RESERVED_BYTES)
     }
 
-    /// The slots that a tier has now and had before each of its expansions, widest first. Those with leaving disks follow.
+    /// The slots that a tier has now and had before each of its expansions, widest first. Those with leaving disks follow,
+    /// and then those without the disks of a cancelled removal.
     pub fn widths(&self, tier: Tier) -> impl Iterator<Item = MemberSet> + use<> {
         let before = || {
             self.layout
@@ -155,7 +156,8 @@ impl PoolRecord {
         let each =
             |all: MemberSet| Vec::from_iter(before().map(|slots| slots.intersection(all))).into_iter().rev();
         let mut widths = Vec::new();
-        for slots in each(self.staying(tier)).chain(each(self.slots(tier))) {
+        let narrowed = self.removal.cancelled().map(|slots| self.slots(tier).difference(slots));
+        for slots in [self.staying(tier), self.slots(tier)].into_iter().chain(narrowed).flat_map(each) {
             widths.extend((slots != MemberSet::EMPTY && !widths.contains(&slots)).then_some(slots));
         }
         widths.into_iter()

@@ -2,6 +2,9 @@
 //!
 //! A disk is first *leaving*: it stays a full member, but no new segment uses it. The store then rewrites its segments across the
 //! other disks, with the same parity. Once nothing lies on it, it is *removed*. Its slot is never used again.
+//!
+//! Until then the removal can be *cancelled*. The record keeps the slots of a cancelled removal until the store has rewritten the
+//! segments that lack them, because reconstructing a lost header needs its segment's members.
 
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_message::{Message, message};
@@ -11,11 +14,16 @@ use crate::record::PoolRecord;
 use crate::superblock::KEYED_FORMAT;
 use crate::{Array, ArrayError, MemberSet, Parity};
 
+/// The size of the superblock's last field, the cancelled removals. It is sure to fit only if the root is that much below its limit.
+pub const CANCELLED_BYTES: usize = 16;
+
 /// The slots that are being taken out, or have been.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Removal {
     pub(crate) leaving: MemberSet,
     pub(crate) removed: MemberSet,
+    /// The capacity slots of each cancelled removal. Unused entries are empty, and there is one while disks are leaving.
+    pub(crate) cancelled: [MemberSet; CANCELLED_BYTES / size_of::<u32>()],
 }
 
 impl Removal {
@@ -27,7 +35,15 @@ impl Removal {
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, CutShort> {
-        Ok(Self { leaving: MemberSet(reader.u32()?), removed: MemberSet(reader.u32()?) })
+        Ok(Self { leaving: MemberSet(reader.u32()?), removed: MemberSet(reader.u32()?), ..Self::default() })
+    }
+
+    pub(crate) fn cancelled(self) -> impl Iterator<Item = MemberSet> {
+        self.cancelled.into_iter().filter(|slots| *slots != MemberSet::EMPTY)
+    }
+
+    fn unused_entry(self) -> Option<usize> {
+        self.cancelled.iter().position(|slots| *slots == MemberSet::EMPTY)
     }
 
     /// Whether a pool with this record can have it.
@@ -37,6 +53,8 @@ impl Removal {
             || record.format >= KEYED_FORMAT
                 && self.removed.is_within(vacant)
                 && self.leaving.is_within(record.all_slots())
+                && self.cancelled().all(|slots| slots.is_within(record.slots(Tier::Capacity)))
+                && (self.leaving == MemberSet::EMPTY || self.unused_entry().is_some())
                 && record.staying(Tier::Capacity) != MemberSet::EMPTY
     }
 }
@@ -74,6 +92,8 @@ impl PoolRecord {
             || self.parity.is_converting(self.all_slots())
         {
             return Err(message!("array-shrink-busy"));
+        } else if self.removal.unused_entry().is_none() {
+            return Err(message!("array-shrink-cancelled-too-often"));
         } else if ![MemberSet::EMPTY, fast].contains(&fast.intersection(leaving)) {
             return Err(message!("array-shrink-part-of-fast-tier"));
         } else if staying.width() < min {
@@ -125,8 +145,35 @@ impl Array {
     pub async fn begin_removal(&self, slots: MemberSet) -> Result<(), Message> {
         let planned = self.plan_removal(slots)?;
         let change =
-            |record: &mut PoolRecord| (record.removal, record.parity) = (planned.removal, planned.parity);
+            |record: &mut PoolRecord| (record.removal.leaving, record.parity) = (slots, planned.parity);
         self.membership().commit_confirmed(change).await.map_err(|_| message!("array-shrink-interrupted"))
+    }
+
+    /// Makes the leaving disks ordinary members again. Must not overlap with [`Self::finish_removal`].
+    ///
+    /// # Errors
+    /// If no disk is leaving, or the pool goes offline.
+    pub async fn cancel_removal(&self) -> Result<(), Message> {
+        if self.leaving() == MemberSet::EMPTY {
+            return Err(message!("array-shrink-not-running"));
+        }
+        let change = |PoolRecord { removal, layout, .. }: &mut PoolRecord| {
+            let slots = std::mem::take(&mut removal.leaving).difference(layout.fast);
+            if !removal.cancelled.contains(&slots) {
+                removal.cancelled[removal.unused_entry().expect("checked when the removal began")] = slots;
+            }
+        };
+        self.membership().commit_confirmed(change).await.map_err(|_| message!("array-shrink-interrupted"))
+    }
+
+    /// The capacity slots of each cancelled removal. Segments that were opened during it lack them.
+    pub fn cancelled_removals(&self) -> impl Iterator<Item = MemberSet> + use<> {
+        self.membership().with_record(|record| record.removal).cancelled()
+    }
+
+    /// Records that no such segment is in use. Must not overlap with [`Self::cancel_removal`].
+    pub async fn forget_cancelled_removals(&self) -> Result<(), ArrayError> {
+        self.membership().commit_confirmed(|record| record.removal.cancelled.fill(MemberSet::EMPTY)).await
     }
 
     /// Removes and closes the leaving disks. No segment in use may lie on them.
@@ -138,8 +185,11 @@ impl Array {
                 record.set_rebuild(slot, None);
                 record.forget_exclusion(slot);
             }
-            record.removal =
-                Removal { leaving: MemberSet::EMPTY, removed: record.removal.removed.union(slots) };
+            record.removal = Removal {
+                leaving: MemberSet::EMPTY,
+                removed: record.removal.removed.union(slots),
+                cancelled: record.removal.cancelled.map(|own| own.difference(slots)),
+            };
             record.layout.fast = record.layout.fast.difference(slots);
             record.parity = record.parity.without(slots);
             record.successor.take_if(|own| slots.contains(own.progress.slot));

@@ -187,6 +187,7 @@ impl Superblock {
         record.removal.encode(&mut bytes);
         bytes.put_u8(u8::from(record.is_paired));
         put_successor(&mut bytes, record.successor);
+        record.removal.cancelled.iter().for_each(|slots| bytes.put_u32(slots.0));
         bytes.resize(SUPERBLOCK_BYTES, 0);
         sign(&mut bytes);
         AlignedBuf::copy_of(&bytes)
@@ -263,6 +264,9 @@ impl Superblock {
             exclusions: [exclusion, earlier_exclusion],
             owner,
         };
+        for slots in &mut record.removal.cancelled {
+            slots.0 = reader.u32().unwrap_or(0); // see `CANCELLED_BYTES`
+        }
         let is_member =
             |own: RebuildRecord| record.disks.get(own.slot.index()).is_some_and(|disk| disk.member);
         let may_join = |second: RebuildRecord| {

@@ -184,7 +184,7 @@ const ROW_BITS: u32 = 24;
 pub(crate) const POSITION_BYTES: usize = 8 + 8 + 4 + HEADS * 28;
 const _: () = assert!(
     4 + 1 + 28 + 1 + POSITION_BYTES * (MAX_RECOVERY_BOUNDARIES + 1) + 2 + super::mac::KEY_RECORD_BYTES
-        <= gemel_array::superblock::MAX_ROOT_BYTES
+        <= gemel_array::superblock::MAX_ROOT_BYTES - gemel_array::removal::CANCELLED_BYTES
 );
 
 #[cfg(test)]

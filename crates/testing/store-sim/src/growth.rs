@@ -35,7 +35,9 @@ impl PoolUnderTest {
             let policy = [TierPolicy::Auto, TierPolicy::Fast, TierPolicy::Capacity][random.index(3)];
             store.set_tier_policy(VolumeId(random.below(VOLUMES) as u32), policy);
             executor_sleep(executor, lifetime.mul_f64(random.below(50) as f64 / 100.0)).await;
-            if random.below(3) == 0 {
+            if store.array().leaving() != MemberSet::EMPTY && random.coin() {
+                cancel_shrink(store).await?;
+            } else if random.below(3) == 0 {
                 self.expand(random, world, store).await?;
             } else if self.plan.shrinks && random.coin() {
                 self.shrink(random, world, store).await?;
@@ -130,7 +132,13 @@ impl PoolUnderTest {
             trace(|| format!("shrinking by {slots:?}: {begun:?}"));
             self.has_shrunk.update(|before| before || begun.is_ok());
             if begun.is_ok() {
-                return self.second_accident(random, world, store, accidents::SHRINK).await;
+                self.second_accident(random, world, store, accidents::SHRINK).await?;
+                if random.coin() {
+                    store.set_restripe_pace(random.below(3) == 0, random.below(2) << 22);
+                    world.sleep(Duration::from_micros(1 << (8 + random.below(10)))).await;
+                    store.set_restripe_pace(false, 0);
+                    return cancel_shrink(store).await;
+                }
             }
         }
         Ok(())
@@ -209,6 +217,19 @@ impl PoolUnderTest {
             _ if !store.array().is_redundant() => Err("a restriped pool has no redundancy".to_owned()),
             _ => Ok(()),
         }
+    }
+}
+
+/// Either all leaving disks stay, or the call is refused because all have been removed.
+async fn cancel_shrink(store: &Store) -> Result<(), String> {
+    let (array, leaving) = (store.array(), store.array().leaving());
+    let cancelled = store.cancel_shrink().await;
+    trace(|| format!("cancelling the shrink by {leaving:?}: {cancelled:?}"));
+    let kept = leaving.intersection(array.all_slots());
+    let expected = if cancelled.is_ok() { leaving } else { MemberSet::EMPTY };
+    match (kept, array.leaving()) == (expected, MemberSet::EMPTY) || store.is_offline() {
+        true => Ok(()),
+        false => Err(format!("cancelling a shrink by {leaving:?} has kept {kept:?}: {cancelled:?}")),
     }
 }
 

@@ -237,23 +237,33 @@ pub async fn unverified_first_headers(
 ) -> Result<Vec<BatchHeader>, ArrayError> {
     let geometry = array.geometry();
     let slots = array.slots(array.tier_of(segment));
-    let top = |slot, count| async move {
-        match array.read_rows(segment, slot, 0, count).await {
-            Err(_) if array.is_read_only() || array.parity().is_double(slots) => {
-                array.reconstruct_rows(segment, slots, slot, 0, count).await.ok()
+    let may_reconstruct = array.is_read_only() || array.parity().is_double(slots);
+    let across = async |members, slot, is_reconstructed: &mut bool| {
+        let mut top = async |count| match array.read_rows(segment, slot, 0, count).await {
+            Err(_) if may_reconstruct => {
+                *is_reconstructed = true;
+                array.reconstruct_rows(segment, members, slot, 0, count).await.ok()
             }
             read => read.ok(),
-        }
-    };
-    let on = async |slot| {
-        let first = top(slot, 1).await?;
+        };
+        let first = top(1).await?;
         let whole = match BatchHeader::peek_blocks(&first)? {
             1 => first,
-            blocks => top(slot, (blocks as u32).min(geometry.rows)).await?,
+            blocks => top((blocks as u32).min(geometry.rows)).await?,
         };
         let (header, _) = BatchHeader::decode(&whole).ok()?;
         let is_own = (header.pool, header.key) == (array.pool(), array.log_key());
         (is_own && header.place.segment == segment).then_some(header)
+    };
+    let on = async |slot| {
+        for members in array.widths(array.tier_of(segment)).filter(|members| members.contains(slot)) {
+            let mut is_reconstructed = false;
+            let header = across(members, slot, &mut is_reconstructed).await;
+            if header.is_some() || !is_reconstructed {
+                return header;
+            }
+        }
+        None
     };
     let headers = futures::future::join_all(slots.iter().map(on)).await;
     if array.is_offline() { Err(ArrayError::Offline) } else { Ok(headers.into_iter().flatten().collect()) }

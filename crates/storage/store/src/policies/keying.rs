@@ -117,7 +117,7 @@ impl Keying {
             // Restriping converts what it moves.
             if !self.restripe.is_running() {
                 self.relocator.leave(|index| self.is_due(&self.segments.get(index))).await;
-                if !self.restripe.pass(|segment| self.is_due(segment)).await {
+                if !self.restripe.pass(None, |segment| self.is_due(segment)).await {
                     break;
                 }
             }

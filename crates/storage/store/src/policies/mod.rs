@@ -4,5 +4,6 @@ pub(crate) mod cleaner;
 pub(crate) mod compression;
 pub(crate) mod defragment;
 pub(crate) mod keying;
+pub(crate) mod pace;
 pub(crate) mod restripe;
 pub(crate) mod tiering;

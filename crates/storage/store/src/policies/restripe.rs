@@ -1,6 +1,7 @@
 //! Restriping: after disks were added, rewrites the older, narrower segments across all disks, at the rebuild priority.
 //! That also converts them to double parity. The fast tier is restriped only for that. Leaving disks are emptied
-//! in the same way, and then removed; demotion empties a fast tier.
+//! in the same way, and then removed; demotion empties a fast tier. After a cancelled shrink, the segments that lack its
+//! disks are rewritten as after an expansion.
 //!
 //! This task only names the segments; the cleaner moves their blocks whenever it has no other work. A segment's members
 //! tell whether it is due, so nothing has to be saved for a restart. It pauses while the pool is degraded.
@@ -9,11 +10,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use gemel_array::{MemberSet, SegmentIndex, Tier};
+use futures::lock::Mutex;
+
+use gemel_array::{ArrayError, MemberSet, SegmentIndex, Tier};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_message::message;
+use gemel_message::{Message, message};
 
 use crate::base::env::Env;
 use crate::base::mutant::{self, Mutant};
@@ -21,6 +24,7 @@ use crate::base::part;
 use crate::io::log::Log;
 use crate::io::unkeyed::UnkeyedReads;
 use crate::policies::cleaner::Cleaner;
+use crate::policies::pace::Pace;
 use crate::services::checkpoint::Checkpoints;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
@@ -47,10 +51,14 @@ part! {
     pub(crate) struct Restripe {
         /// While the task runs: when it began, and the live blocks that were due then.
         run: Cell<Option<(Instant, u64)>>,
+        /// Counts cancelled shrinks. Each invalidates what the task has found out about the segments.
+        cancellations: Cell<u64>,
+        /// Keeps a cancellation apart from the commits that rely on such findings.
+        committing: Mutex<()>,
     }
     uses {
         env: Env, segments: Segments, tiers: Tiers, log: Log, unkeyed: UnkeyedReads, checkpoints: Checkpoints,
-        compaction: Compaction, relocator: Relocator, cleaner: Cleaner,
+        compaction: Compaction, relocator: Relocator, cleaner: Cleaner, pace: Pace,
     }
 }
 
@@ -62,7 +70,11 @@ impl Restripe {
     pub(crate) fn restripe_progress(&self) -> Option<RestripeProgress> {
         let run = self.run.get()?;
         let progress = RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now());
-        Some(if self.may_run() { progress } else { progress.paused() })
+        Some(if self.may_run() && !self.pace.is_paused() { progress } else { progress.paused() })
+    }
+
+    pub(crate) fn set_pace(&self, is_paused: bool, bytes_per_second: u64) {
+        self.pace.set(is_paused, bytes_per_second);
     }
 
     /// Starts the task if there is work for it, or makes it start over.
@@ -79,23 +91,36 @@ impl Restripe {
             .into_iter()
             .chain(fast)
             .fold(MemberSet::EMPTY, MemberSet::union);
-        let is_shrinking = array.leaving() != MemberSet::EMPTY;
-        if self.tiers.former.replace(former) == former && !is_shrinking {
+        if self.tiers.former.replace(former) == former && !self.has_removal() {
             return;
         }
         let blocks = self.due_blocks();
-        let is_due = blocks > 0
-            || is_shrinking
-            || array.layout().is_unprotected
-            || Tier::ALL.into_iter().any(is_converting);
+        let is_due = blocks > 0 || self.has_change_to_commit();
         if is_due && self.run.replace(Some((self.env.runtime.now(), blocks))).is_none() {
             self.env.runtime.spawn(Box::pin(self.clone().run()));
         }
     }
 
+    /// Makes the leaving disks stay, unless they have been removed. Call [`Self::start`] afterwards.
+    pub(crate) async fn cancel_shrink(&self) -> Result<(), Message> {
+        let _committing = self.committing.lock().await;
+        self.env.array.cancel_removal().await?;
+        self.cancellations.update(|count| count + 1);
+        Ok(())
+    }
+
+    /// Whether disks are leaving, or segments may lack those of a cancelled shrink.
+    fn has_removal(&self) -> bool {
+        self.env.array.leaving() != MemberSet::EMPTY || self.env.array.cancelled_removals().next().is_some()
+    }
+
+    fn has_change_to_commit(&self) -> bool {
+        let array = &self.env.array;
+        self.has_removal() || array.layout().is_unprotected || array.parity().is_converting(array.all_slots())
+    }
+
     fn is_due(&self, segment: &Segment) -> bool {
-        let is_former =
-            segment.members.is_within(self.tiers.former.get()) || self.tiers.is_outgrown(segment.members);
+        let is_former = self.tiers.is_narrow(segment.members) || self.tiers.is_outgrown(segment.members);
         has_data(segment) && !segment.is_unknown && is_former
     }
 
@@ -128,13 +153,19 @@ impl Restripe {
             if self.env.is_stopped() {
                 return;
             }
-            let former = self.tiers.former.get();
+            let goal = || (self.tiers.former.get(), self.cancellations.get());
+            let before = goal();
             self.relocator.leave(|index| self.tiers.is_outgrown(self.segments.get(index).members)).await;
-            if !self.pass(|segment| self.is_due(segment)).await
+            let is_moved = !self.pass(Some(&self.pace), |segment| self.is_due(segment)).await;
+            self.pace.wait(|| is_moved && self.has_change_to_commit()).await;
+            if is_moved
+                && before == goal()
+                && !self.env.is_stopped()
                 && self.protect().await
                 && self.remove_disks().await
+                && self.forget_cancelled().await
                 && self.env.array.leaving() == MemberSet::EMPTY
-                && former == self.tiers.former.get()
+                && before == goal()
             {
                 break;
             }
@@ -149,7 +180,7 @@ impl Restripe {
     }
 
     /// Offers each segment that is due to the cleaner once. Returns whether there were any.
-    pub(crate) async fn pass(&self, is_due: impl Fn(&Segment) -> bool) -> bool {
+    pub(crate) async fn pass(&self, pace: Option<&Pace>, is_due: impl Fn(&Segment) -> bool) -> bool {
         let (mut is_any, count) = (false, self.segments.table().count() as u32);
         let with_last_read =
             |index| self.unkeyed.last_segment.take().into_iter().chain([SegmentIndex(index)]);
@@ -161,6 +192,13 @@ impl Restripe {
                 continue;
             }
             is_any = true;
+            if let Some(pace) = pace {
+                pace.wait(|| is_due(&self.segments.get(index))).await;
+                if !is_due(&self.segments.get(index)) {
+                    continue;
+                }
+                pace.charge(self.segments.table().live_space(index).into());
+            }
             if self.env.is_stopped() || !self.may_run() {
                 break;
             }
@@ -205,18 +243,48 @@ impl Restripe {
         if leaving.is_empty() || self.is_on_leaving(array.slots(Tier::Fast)) && !array.is_fast_unused() {
             return leaving.is_empty();
         }
-        let is_stuck =
-            self.segments.table().iter().any(|(_, own)| own.is_unknown && self.is_on_leaving(own.members));
-        if is_stuck
-            || !(self.rewrite(|members| self.is_on_leaving(members)).await
-                && self.may_run()
-                && array.finish_removal().await.is_ok())
-        {
+        let is_former = |members| self.is_on_leaving(members);
+        if self.is_stuck(&is_former) || !self.commit_without(&is_former, array.finish_removal()).await {
             return false;
         }
         let paths = Vec::from_iter(leaving.iter().filter_map(|disk| disk.path.as_deref())).join(", ");
         self.env.report(Severity::Info, "pool-shrunk", message!("store-shrunk", paths));
         true
+    }
+
+    /// Forgets the cancelled shrinks, once no segment lacks their disks. Returns whether nothing more can be done for that.
+    async fn forget_cancelled(self: &Rc<Self>) -> bool {
+        let array = &self.env.array;
+        let is_former = |members: MemberSet| {
+            array
+                .cancelled_removals()
+                .any(|slots| members.is_within(array.slots(Tier::Capacity).difference(slots)))
+        };
+        array.cancelled_removals().next().is_none()
+            || self.is_stuck(&is_former)
+            || self.commit_without(&is_former, array.forget_cancelled_removals()).await
+    }
+
+    /// Whether a segment with members that `is_former` selects cannot be moved.
+    fn is_stuck(&self, is_former: &dyn Fn(MemberSet) -> bool) -> bool {
+        self.segments.table().iter().any(|(_, own)| own.is_unknown && is_former(own.members))
+    }
+
+    /// Runs `commit` if [`Self::rewrite`] leaves no such segment, and no shrink was cancelled meanwhile. Returns whether it succeeded.
+    async fn commit_without(
+        self: &Rc<Self>,
+        is_former: &dyn Fn(MemberSet) -> bool,
+        commit: impl Future<Output = Result<(), ArrayError>>,
+    ) -> bool {
+        let cancellations = self.cancellations.get();
+        if !self.rewrite(is_former).await {
+            return false;
+        }
+        let _committing = self.committing.lock().await;
+        cancellations == self.cancellations.get()
+            && self.may_run()
+            && !self.pace.is_paused()
+            && commit.await.is_ok()
     }
 
     /// Rewrites the checkpoint, and the map if it has tables whose members `is_former` selects. Returns whether no segment with
@@ -242,7 +310,7 @@ impl Restripe {
 }
 
 impl RestripeProgress {
-    /// The same while the work waits for a disk.
+    /// The same while the work is paused, or waits for a disk.
     pub(crate) fn paused(self) -> Self {
         Self { bytes_per_second: 0, remaining: None, ..self }
     }

@@ -163,6 +163,22 @@ impl Store {
         self.parts.restripe.restripe_progress()
     }
 
+    /// Pauses or limits the work that [`Self::restripe_progress`] reports; zero is no limit. The setting is not stored on disk. It
+    /// is ignored while a leaving disk has failed, or while hosts wait for space.
+    pub fn set_restripe_pace(&self, is_paused: bool, bytes_per_second: u64) {
+        self.parts.restripe.set_pace(is_paused, bytes_per_second);
+    }
+
+    /// Runs `work` as one turn of the budget for background work, and then rests. `share` is the most of the time that such turns
+    /// should take, from 0.01 to 1. The caller must hold nothing that hosts wait for.
+    pub async fn in_background<T>(&self, share: f64, work: impl Future<Output = T>) -> T {
+        let share = Share::UpTo(share.max(0.01));
+        let turn = self.parts.env.budget.turn(share);
+        let result = work.await;
+        turn.rest(|| share).await;
+        result
+    }
+
     /// Scrubs one segment, or skips it if it is free.
     ///
     /// # Errors

@@ -24,6 +24,7 @@ use crate::policies::cleaner::Cleaner;
 use crate::policies::compression::Compressor;
 use crate::policies::defragment::Defragmenter;
 use crate::policies::keying::{self, Keying};
+use crate::policies::pace::Pace;
 use crate::policies::restripe::Restripe;
 use crate::policies::tiering::Tiering;
 use crate::services::bitmaps::Bitmaps;
@@ -185,10 +186,11 @@ impl Parts {
         let scrubber = Scrubber::new(&env, &contents, &segments, &damage, &log, &reader, &checkpoints, &map_repair, &sharing, &relocator);
         let rebuilder = Rebuilder::new(&env, &contents, &segments, &space, &damage, &log, &checkpoints, &relocator, &scrubber);
         let cleaner = Cleaner::new(&env, &contents, &segments, &space, &log, &checkpointer, &relocator);
+        let pace = Pace::new(&env, &space, &log);
         let defragmenter = Defragmenter::new(&env, &contents, &space, &tiers, &relocator);
-        let tiering = Tiering::new(&env, &contents, &segments, &space, &tiers, &log, &compaction, &checkpointer, &relocator, &cleaner);
+        let tiering = Tiering::new(&env, &contents, &segments, &space, &tiers, &log, &compaction, &checkpointer, &relocator, &cleaner, &pace);
         let compressor = Compressor::new(&env, &contents, &segments, &space, &compaction, &relocator);
-        let restripe = Restripe::new(&env, &segments, &tiers, &log, &unkeyed, &checkpoints, &compaction, &relocator, &cleaner);
+        let restripe = Restripe::new(&env, &segments, &tiers, &log, &unkeyed, &checkpoints, &compaction, &relocator, &cleaner, &pace);
         let keying = Keying::new(&env, &contents, &segments, &log, &checkpoints, &compaction, &relocator, &restripe);
         Self {
             env, contents, segments, space, holes, damage, log, unkeyed, reader,

@@ -1,4 +1,4 @@
-//! Begins to take disks out of an open pool. The capacity falls at once, and `restripe` empties and removes the disks.
+//! Begins or cancels a shrink of an open pool. The capacity changes at once, and `restripe` empties and removes the disks.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -53,6 +53,22 @@ impl Store {
             };
             parts.space.prepare_shrink(None);
             begun.map(|()| parts.adopt_geometry())
+        })
+    }
+
+    /// Makes the leaving disks ordinary members again, and restores the capacity. One that has failed must then be replaced.
+    /// Once begun, it continues if the future is dropped.
+    ///
+    /// # Errors
+    /// If no disk is leaving, as when the disks have been removed by now, or if the pool goes offline.
+    pub fn cancel_shrink(&self) -> LocalBoxFuture<'_, Result<(), Message>> {
+        Box::pin(async move {
+            let (store, (done, result)) = (self.clone(), futures::channel::oneshot::channel());
+            self.parts().env.runtime.spawn(Box::pin(async move {
+                let (parts, _one_at_a_time) = (store.parts(), store.lock_expansion().await);
+                drop(done.send(parts.restripe.cancel_shrink().await.map(|()| parts.adopt_geometry())));
+            }));
+            result.await.unwrap_or_else(|_| Err(message!("store-shrink-cancel-interrupted")))
         })
     }
 }

@@ -16,6 +16,7 @@ mod replacement;
 mod rig;
 mod rollbacks;
 mod sharing;
+mod shrink;
 mod slow_disks;
 mod space;
 

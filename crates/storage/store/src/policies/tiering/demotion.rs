@@ -35,11 +35,13 @@ impl Tiering {
             {
                 self.report_state(fast.is_writable);
             }
-            let has_worked = self.place_head(fast).await
-                | self.checkpointer.write_if(|| self.is_checkpoint_due()).await
-                | self.demote(&mut recycled).await
-                | self.record_use().await;
-            match has_worked {
+            let has_worked =
+                self.place_head(fast).await | self.checkpointer.write_if(|| self.is_checkpoint_due()).await;
+            if self.tiers.is_leaving() && self.is_short() && self.pace.is_held() {
+                self.pace.sleep().await;
+                continue;
+            }
+            match has_worked | self.demote(&mut recycled).await | self.record_use().await {
                 true => self.env.runtime.give_way().await,
                 false => {
                     // Looking for victims visits every fast segment, which must not happen for each batch.
@@ -122,6 +124,9 @@ impl Tiering {
             return false;
         };
         let (count, tiers) = (victims.len(), &self.tiers);
+        if tiers.is_leaving() {
+            self.pace.charge(blocks as u64);
+        }
         // Hosts need the space, or the data lacks redundancy.
         let _turn = self.env.budget.turn(Share::ALL);
         let Some(mut round) = Round::collect(&self.relocator, victims, None).await else { return false };

@@ -15,6 +15,7 @@ use crate::base::env::Env;
 use crate::base::part;
 use crate::io::log::Log;
 use crate::policies::cleaner::Cleaner;
+use crate::policies::pace::Pace;
 use crate::services::checkpointer::Checkpointer;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
@@ -33,7 +34,7 @@ part! {
     }
     uses {
         env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, tiers: Tiers, log: Log,
-        compaction: Compaction, checkpointer: Checkpointer, relocator: Relocator, cleaner: Cleaner,
+        compaction: Compaction, checkpointer: Checkpointer, relocator: Relocator, cleaner: Cleaner, pace: Pace,
     }
 }
 

@@ -152,11 +152,18 @@ impl Tiers {
         }
     }
 
-    /// Whether a segment across `members` lacks the disks that were added last, and a new one would have them. Or
-    /// it lies on a capacity disk that is leaving.
+    /// Whether a segment across `members` lacks the disks that were added last, or those that a cancelled shrink has given back.
+    pub(crate) fn is_narrow(&self, members: MemberSet) -> bool {
+        let array = &self.env.array;
+        let lacks = |slots| members.is_within(array.slots(Tier::Capacity).difference(slots));
+        (members.is_within(self.former.get()) || array.cancelled_removals().any(lacks))
+            && members != array.staying(Tier::Capacity)
+    }
+
+    /// Whether such a segment is narrower than a new one would be, or lies on a capacity disk that is leaving.
     pub(crate) fn is_outgrown(&self, members: MemberSet) -> bool {
         let array = &self.env.array;
-        members.is_within(self.former.get()) && array.is_whole()
+        self.is_narrow(members) && array.is_whole()
             || members.intersection(array.leaving()).intersection(array.slots(Tier::Capacity))
                 != MemberSet::EMPTY
     }

@@ -4,7 +4,7 @@ use super::*;
 use gemel_array::{NewDisks, Tier};
 
 /// Connects `count` blank disks, and starts to add them to the pool.
-fn start_expansion(rig: &mut Rig, store: &Store, tier: Tier, count: u8) {
+pub(super) fn start_expansion(rig: &mut Rig, store: &Store, (tier, adds_parity): (Tier, bool), count: u8) {
     let world = rig.world.borrow().clone();
     let mut new = NewDisks { tier, disks: Vec::new(), overwrite_foreign: false, unused_bytes: 0 };
     for n in 0..count {
@@ -14,7 +14,7 @@ fn start_expansion(rig: &mut Rig, store: &Store, tier: Tier, count: u8) {
         rig.media.push(medium);
     }
     let store = store.clone();
-    world.spawn(Box::pin(async move { store.expand(new).await.unwrap() }));
+    world.spawn(Box::pin(async move { store.expand_with_parity(new, adds_parity).await.unwrap() }));
 }
 
 #[test]
@@ -26,7 +26,7 @@ pub(super) fn an_interrupted_expansion_loses_nothing_with_a_disk_gone() {
             // Hosts fill several segments during each commit.
             let slow = Fault::always(Operation::Write, Effect::Stall(Duration::from_millis(10)));
             rig.media.iter().for_each(|medium| medium.inject(slow.clone().within(0..1 << 20)));
-            start_expansion(&mut rig, &store, Tier::Capacity, 1);
+            start_expansion(&mut rig, &store, (Tier::Capacity, false), 1);
             let (began, mut acknowledged) = (rig.executor.now(), 0);
             while rig.executor.now().since(began) < Duration::from_millis(milliseconds) {
                 rig.write(&store, acknowledged, 32, 1);
@@ -54,7 +54,7 @@ pub(super) fn an_unused_fast_tier_is_not_needed_after_a_power_cut() {
     for seed in 1..6 {
         let mut rig = Rig::new(seed, 4);
         let store = rig.open();
-        start_expansion(&mut rig, &store, Tier::Fast, 2);
+        start_expansion(&mut rig, &store, (Tier::Fast, false), 2);
         rig.wait(Duration::from_secs(1));
         (0..20).for_each(|part| rig.write(&store, part * 8, 8, 1));
         assert!(rig.find_block(159, 1).iter().all(|(disk, _)| *disk >= 4), "the write went to flash");
@@ -116,7 +116,7 @@ fn a_restripe_that_waits_for_a_disk_has_no_estimate() {
     let mut rig = Rig::new(1, 4);
     let store = rig.open();
     (0..30).for_each(|part| rig.write(&store, part * 32, 32, 1));
-    start_expansion(&mut rig, &store, Tier::Capacity, 1);
+    start_expansion(&mut rig, &store, (Tier::Capacity, false), 1);
     let has_estimate = |_| {
         rig.wait(Duration::from_millis(1));
         store.restripe_progress().is_some_and(|progress| progress.remaining.is_some())
