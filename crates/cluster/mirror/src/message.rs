@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::coverage::Coverage;
-use super::verify::HashRequest;
+use super::hashes::Query;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockWrite, Changes, SnapshotEntry, StoreError};
@@ -182,6 +182,15 @@ pub enum ToReplica {
     },
     /// A request of a verification.
     Hash(HashRequest),
+}
+
+/// Asks the replica for hashes. They arrive as the block of a [`FromReplica::Fetched`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HashRequest {
+    pub(super) volume: VolumeId,
+    pub(super) stream: StreamId,
+    pub(super) number: u64,
+    pub(super) query: Query,
 }
 
 impl ToReplica {

@@ -31,6 +31,8 @@
 
 mod contents;
 mod holes_first;
+mod snapshot_hold;
+mod stages;
 mod steps;
 
 use std::cell::Cell;
@@ -41,13 +43,13 @@ use std::rc::Rc;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 
-use super::coverage::VOLUME_END;
+use self::snapshot_hold::SnapshotHold;
+use self::stages::{HistorySent, Report, StageChanges, Stages};
+use super::coverage::{CoverageStep, VOLUME_END};
 use super::mutant::{self, Mutant};
 use super::primary::Mirror;
-use super::resync_target::{ResyncTarget, StreamEnded};
-use super::snapshot_hold::SnapshotHold;
-use super::stages::{HistorySent, Report, StageChanges, Stages};
-use super::throttle::ResyncThrottle;
+use super::primary::resync_target::{ResyncTarget, StreamEnded};
+use super::throttle::{CHUNK_BLOCKS, ResyncThrottle};
 use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
@@ -299,12 +301,9 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
 }
 
 /// The address ranges of the replica's coverage, each with its common point.
-fn parts(
-    steps: &[super::CoverageStep],
-    common_point: impl Fn(Version) -> Version,
-) -> Vec<(Range<u64>, Version)> {
+fn parts(steps: &[CoverageStep], common_point: impl Fn(Version) -> Version) -> Vec<(Range<u64>, Version)> {
     let mut start = 0;
-    let part = |step: &super::CoverageStep| {
+    let part = |step: &CoverageStep| {
         let blocks = start..step.end.0;
         start = step.end.0;
         (blocks, common_point(step.through))
@@ -552,8 +551,6 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
     }
 }
 
-/// Maximum number of blocks that are locked and copied together: 256 KiB.
-pub const CHUNK_BLOCKS: u64 = 64;
 /// Maximum number of copies in flight. The window limits their size in bytes.
 const MAX_COPIES: usize = 256;
 /// The cursor is sent to the replica each time it has advanced this far. An interrupted stream loses this much

@@ -9,8 +9,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::resync::CHUNK_BLOCKS;
-use super::window::COPY_BYTES;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::BLOCK_SIZE;
@@ -99,6 +97,10 @@ impl Drop for CopyPermit {
 /// How long copies may delay the messages queued behind them.
 const TARGET_DELAY: Duration = Duration::from_millis(500);
 const MIN_WINDOW_BYTES: u64 = CHUNK_BLOCKS * BLOCK_SIZE as u64;
+/// Maximum number of blocks that are locked and copied together: 256 KiB.
+pub(super) const CHUNK_BLOCKS: u64 = 64;
+/// Maximum bytes of copies in flight, both per volume and for all volumes of a node together.
+pub(super) const COPY_BYTES: u64 = 4 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -10,9 +10,9 @@ use std::ops::Range;
 
 use futures::FutureExt;
 
+use super::stages::Stages;
 use super::steps::MAX_HOLE_BLOCKS;
 use super::{CHUNK_BLOCKS, MAX_COPIES, ResyncError, Run};
-use crate::stages::Stages;
 use gemel_base::runtime::yield_now;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_store_api::{BlockWrite, Changes, LocalStore, SnapshotStore, StoreError};

@@ -5,9 +5,9 @@
 
 use std::ops::Range;
 
+use super::stages::{StageChanges, Stages};
 use super::{CHUNK_BLOCKS, Plan, ResyncError, Run};
 use crate::mutant::{self, Mutant};
-use crate::stages::{StageChanges, Stages};
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::{ChangedRun, LocalStore, SnapshotStore, StoreError};
 use gemel_volume::HOLE_BLOCKS;

@@ -347,7 +347,7 @@ pub(super) fn wide_holes_are_copied_in_few_steps_and_hide_no_history() {
         pair.resync(&volume, kept);
         pair.assert_equally_mapped();
         let appends = pair.there.append_count();
-        assert!(appends < 50, "{appends}, where chunks would be {}", 3 * WIDE / resync::CHUNK_BLOCKS);
+        assert!(appends < 50, "{appends}, where chunks would be {}", 3 * WIDE / throttle::CHUNK_BLOCKS);
     }
 }
 
@@ -366,7 +366,7 @@ fn many_holes_and_those_of_the_replica_are_copied_in_few_steps() {
         pair.resync(&volume, kept);
         pair.assert_equally_mapped();
         let appends = pair.there.append_count();
-        assert!(appends < 40, "{appends}, where chunks would be {}", WIDE / resync::CHUNK_BLOCKS);
+        assert!(appends < 40, "{appends}, where chunks would be {}", WIDE / throttle::CHUNK_BLOCKS);
     }
 }
 

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::WireError;
 use super::fields::{put_optional_version, put_version, read_flag, read_optional_version, read_version};
-use crate::verify::HashRequest;
-use crate::verify::hashes::{CHUNK_BLOCKS, Digest, END, Hashes, Query};
+use crate::hashes::{CHUNK_BLOCKS, Digest, END, Hashes, Query};
+use crate::message::HashRequest;
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::BLOCK_SIZE;
 

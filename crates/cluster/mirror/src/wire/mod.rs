@@ -17,8 +17,7 @@ mod tests;
 use bytes::Bytes;
 
 use self::fields::*;
-use super::message::{FromReplica, StreamId, ToReplica};
-use super::verify::HashRequest;
+use super::message::{FromReplica, HashRequest, StreamId, ToReplica};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BlockAddress, VolumeId};

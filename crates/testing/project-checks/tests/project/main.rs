@@ -7,6 +7,6 @@ mod documents;
 mod layering;
 mod library;
 mod messages;
+mod module_layers;
 mod setup_scripts;
 mod step_scripts;
-mod store_layers;

@@ -13,41 +13,67 @@
 //! may have freed any entry that only this snapshot referenced. Comparing from an older snapshot onward is not enough,
 //! because the source may have forgotten holes newer than that one (docs/internals/protocol.md).
 
-use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::{LocalBoxFuture, try_join_all};
 
-use super::coverage::Coverage;
-use super::message::{FromReplica, ReplicaFailure};
-use super::mutant::{self, Mutant};
-use super::replica::{Chain, MAX_REPORTED_RUNS, Shared};
+use super::volumes::{Chain, ReplicaVolumes};
+use crate::coverage::Coverage;
+use crate::message::{FromReplica, ReplicaFailure};
+use crate::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockWrite, Changes, LocalStore, SnapshotEntry, StoreError, rollback_of};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
-/// A stream's record of the replica's snapshots that are not in the source's list.
-#[derive(Default)]
-pub(super) struct PreResyncSnapshots {
-    /// Version of the pre-resync snapshot: the complete state that the replica had when it joined.
-    taken: Cell<Option<Version>>,
-    /// The same version, while it is still needed and the source may delete a snapshot of its own at that version.
-    spared: Cell<Option<Version>>,
-    /// All existing pre-resync snapshots.
-    all: RefCell<Vec<Version>>,
-    /// Snapshots missing from the parts of the source's list received so far. They are deleted with the last part,
-    /// because any part may contain a late snapshot, and a store stays prepared for one only until a snapshot is
-    /// deleted.
-    unlisted: RefCell<Vec<Version>>,
-    /// The blocks with a damaged map that the resync compares, in every snapshot.
-    pub(super) suspects: RefCell<Vec<std::ops::Range<u64>>>,
-}
+impl<S: LocalStore + 'static> ReplicaVolumes<S> {
+    pub(super) async fn join(&self, chain: &Rc<Chain>) {
+        let known = self.volumes.borrow().get(&chain.volume).map(|r| (r.coverage.clone(), r.is_recorded));
+        let Some((coverage, is_recorded)) = known else { return };
+        if mutant::is(Mutant::JoinNotRecorded) {
+            return;
+        }
+        self.take_pre_resync_snapshot(chain).await;
+        if coverage != Coverage::Whole && is_recorded {
+            return;
+        }
+        let has = Coverage::Partial(coverage.steps(chain.last.get()));
+        if !self.save(chain.volume, |_| Some(has), Some(chain)).await {
+            chain.fail(ReplicaFailure::Records);
+        }
+    }
 
-impl<S: LocalStore + 'static> Shared<S> {
+    pub(super) async fn finish(&self, chain: &Rc<Chain>) {
+        let (volume, stream) = (chain.volume, chain.stream);
+        // Before the save: a complete replica has exactly the snapshots of its source.
+        let deleted = self.delete_pre_resync_snapshots(chain).await;
+        if let Err(error) = deleted {
+            return chain.fail(error.into());
+        }
+        if let Err(reason) = self.trust_map(chain).await {
+            return chain.fail(reason);
+        }
+        if !self.save(volume, |_| Some(Coverage::Whole), Some(chain)).await {
+            return chain.fail(ReplicaFailure::Records);
+        }
+        if !chain.has_ended.get() {
+            (chain.answer)(FromReplica::Whole { volume, stream });
+        }
+    }
+
+    /// Ends the stream because of a store error. If the store is out of space or at its snapshot limit, first deletes
+    /// the pre-resync snapshot. The source will retry.
+    pub(super) fn fail(&self, chain: &Chain, reason: ReplicaFailure) {
+        let lacks_room = ReplicaFailure::Store(StoreError::OutOfSpace);
+        if reason == lacks_room || matches!(reason, ReplicaFailure::Store(StoreError::TooManySnapshots(_))) {
+            self.free_space_for_resync(chain);
+        }
+        chain.fail(reason);
+    }
+
     /// Takes the pre-resync snapshot if the replica's metadata still says that it is complete. After an interrupted
     /// resync, looks for that state among the source's snapshots, in case it was one of them.
-    pub(super) async fn take_pre_resync_snapshot(&self, chain: &Chain) {
+    async fn take_pre_resync_snapshot(&self, chain: &Chain) {
         let (volume, latest) = (chain.volume, chain.last.get());
         let coverage = self.records.coverage(volume);
         if coverage != Coverage::Whole {
@@ -261,7 +287,7 @@ impl<S: LocalStore + 'static> Shared<S> {
 
     /// Ends the suspicion that [`Self::discard_damaged_map`] began, once this stream's resync is complete. Fails if more damage was
     /// found meanwhile, so that the next resync compares those blocks before the replica counts as in sync.
-    pub(super) async fn trust_map(&self, chain: &Chain) -> Result<(), ReplicaFailure> {
+    async fn trust_map(&self, chain: &Chain) -> Result<(), ReplicaFailure> {
         let (compared, suspect) =
             (chain.kept.suspects.borrow().clone(), self.store.suspect_blocks(chain.volume));
         if suspect.is_empty() || !self.store.set_aside(chain.volume).is_empty() {
@@ -285,7 +311,7 @@ impl<S: LocalStore + 'static> Shared<S> {
     }
 
     /// Deletes the pre-resync snapshots, which are no longer needed.
-    pub(super) async fn delete_pre_resync_snapshots(&self, chain: &Chain) -> Result<(), StoreError> {
+    async fn delete_pre_resync_snapshots(&self, chain: &Chain) -> Result<(), StoreError> {
         chain.kept.spared.set(None);
         let all = chain.kept.all.take();
         let dropped = all.into_iter().map(|version| self.append_drop(chain, version));
@@ -293,7 +319,7 @@ impl<S: LocalStore + 'static> Shared<S> {
     }
 
     /// Frees space for the resync by deleting the pre-resync snapshots and those already due for deletion.
-    pub(super) fn free_space_for_resync(&self, chain: &Chain) {
+    fn free_space_for_resync(&self, chain: &Chain) {
         chain.kept.spared.set(None);
         for version in chain.kept.all.take().into_iter().chain(chain.kept.unlisted.take()) {
             // The append completes without being awaited.
@@ -388,3 +414,6 @@ fn find(entries: &[SnapshotEntry], version: Version) -> Option<&SnapshotEntry> {
     let index = entries.binary_search_by_key(&version, |entry| entry.version);
     index.ok().map(|index| &entries[index])
 }
+
+/// Maximum runs in a report, which is then about 20 KiB.
+const MAX_REPORTED_RUNS: usize = 512;

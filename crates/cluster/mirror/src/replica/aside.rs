@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::mutant::{self, Mutant};
-use super::replica::{Chain, Shared};
+use super::volumes::{Chain, ReplicaVolumes};
+use crate::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockWrite, LocalStore, SnapshotEntry, StoreError};
 use gemel_volume::snapshot::SnapshotRecord;
@@ -20,7 +20,7 @@ use gemel_volume::snapshot::SnapshotRecord;
 /// Appends in order, each with its version.
 pub(super) type Appends = Vec<(Version, Vec<BlockWrite>)>;
 
-impl<S: LocalStore + 'static> Shared<S> {
+impl<S: LocalStore + 'static> ReplicaVolumes<S> {
     /// Of the snapshots that the source lacks, returns those that must be kept. `None` if that cannot be determined
     /// yet.
     pub(super) async fn snapshots_to_set_aside<'a>(

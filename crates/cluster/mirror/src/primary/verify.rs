@@ -10,20 +10,16 @@
 //! The stores report and repair what they cannot read. The caller paces the steps, and ensures that the replica's release knows the
 //! request, and that a clone's origins are in sync.
 
-pub(crate) mod hashes;
-
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
 use futures::channel::oneshot;
 use futures::future::try_join_all;
 
-use self::hashes::{CHUNK_BLOCKS, END, Hashes, LocalCopy, Query, ZEROS, is_point, mask};
-use super::healing::Watch;
-use super::message::{FromReplica, StreamId, ToReplica};
-use super::primary::{Mirror, Shared};
-use super::replica::{Chain, ReplicaStream};
-use super::wire;
+use super::{Mirror, PrimaryVolume};
+use crate::hashes::{CHUNK_BLOCKS, END, Hashes, LocalCopy, Query, ZEROS, is_point, mask};
+pub use crate::message::HashRequest;
+use crate::message::ToReplica;
+use crate::wire;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{LocalStore, SnapshotEntry, overlay_of, rollback_of};
@@ -58,15 +54,6 @@ impl Verified {
     }
 }
 
-/// Asks the replica for hashes. They arrive as the block of a [`FromReplica::Fetched`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HashRequest {
-    pub(super) volume: VolumeId,
-    pub(super) stream: StreamId,
-    pub(super) number: u64,
-    pub(super) query: Query,
-}
-
 impl<S: LocalStore + 'static> Mirror<S> {
     /// Verifies the next 2 MiB. `None` unless the replica is complete and both stores work throughout.
     pub async fn verify(&self, from: BlockAddress) -> Option<Verified> {
@@ -86,28 +73,9 @@ pub async fn read_through<S: LocalStore>(
     Step { local: LocalCopy { store, runtime, volume }, mirror: None }.run(from).await
 }
 
-impl<S: LocalStore + 'static> ReplicaStream<S> {
-    pub(super) fn answer_hashes(
-        &self,
-        chain: Rc<Chain>,
-        HashRequest { volume, stream, number, query }: HashRequest,
-    ) {
-        let shared = self.shared.clone();
-        self.shared.runtime.spawn(Box::pin(async move {
-            let local = LocalCopy { store: &*shared.store, runtime: &*shared.runtime, volume };
-            // A reply is a sign of life, which a store whose writes hang must not give.
-            let hashes = if shared.store.flush().await.is_ok() { local.hash(query).await.ok() } else { None };
-            if !chain.has_ended.get() {
-                let block = hashes.as_ref().map(wire::hashes::encode);
-                (chain.answer)(FromReplica::Fetched { volume, stream, number, block });
-            }
-        }));
-    }
-}
-
 struct Step<'a, S> {
     local: LocalCopy<'a, S>,
-    mirror: Option<&'a Shared<S>>,
+    mirror: Option<&'a PrimaryVolume<S>>,
 }
 
 /// The comparison of a chunk in one view.
@@ -242,7 +210,8 @@ impl<S: LocalStore> Step<'_, S> {
         let ((sender, answer), first, volume) =
             (oneshot::channel(), BlockAddress(query.first), mirror.volume);
         let (link, stream) = mirror.stream.borrow().carrying()?;
-        let watch = Watch::of_chunk(mirror, first, sender);
+        // No host waits for the reply, so a slow one does not suspend mirroring.
+        let watch = mirror.healing.watch((first, CHUNK_BLOCKS), None, Some(sender));
         match query.at {
             None => mirror.until_settled(first, CHUNK_BLOCKS).await.ok()?,
             Some(at) => mirror.until_settled_through(at).await.ok()?,

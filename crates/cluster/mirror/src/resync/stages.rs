@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::mutant::{self, Mutant};
+use crate::mutant::{self, Mutant};
 use gemel_base::units::Version;
 use gemel_store_api::ChangedRun;
 

@@ -2,12 +2,13 @@
 //!
 //! A message counts against the window until the replica acknowledges it, so the stream's queue and the replica's
 //! memory hold at most one window. One message always fits an empty window. Copies are also limited by a window for all
-//! volumes ([`super::ResyncThrottle`]), because they share one link.
+//! volumes ([`crate::ResyncThrottle`]), because they share one link.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use crate::throttle::COPY_BYTES;
 use gemel_base::histogram::Histogram;
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
@@ -45,9 +46,6 @@ impl Default for WindowLimits {
         Self { append_bytes: 8 << 20, appends: 2048, copy_bytes: COPY_BYTES }
     }
 }
-
-/// Maximum bytes of copies in flight, both per volume and for all volumes of a node together.
-pub(super) const COPY_BYTES: u64 = 4 << 20;
 
 impl Window {
     pub(super) fn new(limits: WindowLimits) -> Self {

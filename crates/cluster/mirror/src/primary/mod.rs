@@ -23,20 +23,28 @@
 //! Left to others: when to shrink or expand the in-sync set or to stop ([`Mirror::silent_since`] shows how long the
 //! replica has not responded), the limit on appends in flight (`iscsi`'s budget), and the stream's transport.
 
+pub(super) mod chain;
+mod healing;
+mod requests;
+pub(super) mod resync_target;
+mod snapshots;
+pub(super) mod stream;
+pub mod verify;
+pub(super) mod window;
+
 use std::cell::{Cell, RefCell};
-use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
-use super::chain::Chain;
-use super::coverage::StoredVersions;
-use super::healing::{Healing, damaged};
-use super::message::{FromReplica, ReplicaFailure, StreamId, ToReplica};
-use super::mutant::{self, Mutant};
-use super::resync_target::ResyncRequests;
-use super::stream::Stream;
-use super::window::{Window, WindowLimits};
+use self::chain::{Chain, Requirement};
+use self::healing::damaged;
+use self::requests::{Healing, ResyncRequests};
+use self::stream::{MirrorEvent, PrimaryVolume, ReplicaLink, Stream};
+use self::window::{Window, WindowLimits};
+use crate::coverage::{CoverageStep, StoredVersions};
+use crate::message::{FromReplica, ToReplica};
+use crate::mutant::{self, Mutant};
 use gemel_base::histogram::Histogram;
 use gemel_base::read_plan::{self, Fetched, ReadMode};
 use gemel_base::runtime::{Instant, RuntimeHandle};
@@ -47,30 +55,9 @@ use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, Prepared, Restore, SharedBlocks, SnapshotStore, StoreError, WriteScope,
 };
 
-/// The outgoing connection to the replica. Sending never blocks. A message that the stream loses is resent after the
-/// next [`Mirror::connected`].
-pub trait ReplicaLink {
-    /// Queues a message after those sent earlier for its volume, and for [`ToReplica::shares_from`].
-    fn send(&self, message: ToReplica);
-    /// Whether the replica supports every [`BlockWrite`]. An older release supports neither [`BlockWrite::Shared`] nor
-    /// [`BlockWrite::Unreadable`].
-    fn knows_every_write(&self) -> bool;
-    /// Whether the replica supports the repair of blocks that only snapshots reference. An older release does not.
-    fn heals_history(&self) -> bool;
-}
-
-/// The nodes on which an append must be durable before it completes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requirement {
-    /// The local store: the committed in-sync set is this node alone, and no larger one is proposed.
-    Local,
-    /// Both replicas: the committed or a proposed in-sync set has both.
-    Both,
-}
-
 /// A mirrored volume, for as long as this node remains its primary. Clones are handles to the same mirror.
 pub struct Mirror<S> {
-    pub(super) shared: Rc<Shared<S>>,
+    shared: Rc<PrimaryVolume<S>>,
 }
 
 impl<S: BlockStore + 'static> Mirror<S> {
@@ -98,7 +85,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
         limits: WindowLimits,
     ) -> Self {
         Self {
-            shared: Rc::new(Shared {
+            shared: Rc::new(PrimaryVolume {
                 local,
                 runtime,
                 volume,
@@ -157,6 +144,30 @@ impl<S: BlockStore + 'static> Mirror<S> {
         self.shared.settle();
     }
 
+    /// Whether a stream exists or is starting.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        !matches!(*self.shared.stream.borrow(), Stream::None)
+    }
+
+    /// The coverage of a replica that is [`MirrorEvent::Behind`].
+    #[must_use]
+    pub fn behind(&self) -> Option<Vec<CoverageStep>> {
+        match &*self.shared.stream.borrow() {
+            Stream::Behind { durable, coverage, .. } => Some(coverage.steps(*durable)),
+            _ => None,
+        }
+    }
+
+    /// The latest version of a replica that is [`MirrorEvent::Behind`].
+    #[must_use]
+    pub fn latest_behind(&self) -> Option<Version> {
+        match &*self.shared.stream.borrow() {
+            Stream::Behind { durable, .. } => Some(*durable),
+            _ => None,
+        }
+    }
+
     /// Start time of the oldest request that the replica has not answered, such as the start of a stream or an append.
     #[must_use]
     pub fn silent_since(&self) -> Option<Instant> {
@@ -173,7 +184,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
     #[must_use]
     pub fn holds_up_appends(&self) -> bool {
         let chain = self.shared.chain.borrow();
-        match self.shared.requirement() {
+        match self.shared.requirement.get() {
             Requirement::Both => chain.unconfirmed_since().is_some(),
             Requirement::Local => chain.sent().is_some_and(|sent| sent < chain.last()),
         }
@@ -250,33 +261,18 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
     }
 }
 
+impl<S: Restore + 'static> Mirror<S> {
+    /// The number of unreadable blocks repaired from the replica, and the number sent to repair the replica.
+    #[must_use]
+    pub fn healed(&self) -> (u64, u64) {
+        (self.shared.healing.fetched.get(), self.shared.healing.repaired.get())
+    }
+}
+
 impl<S> Clone for Mirror<S> {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone() }
     }
-}
-
-/// What the replica's answer means for the volume's configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MirrorEvent {
-    /// The replica has everything except the appends in flight, and is receiving those.
-    Streaming,
-    /// The replica lacks appends that are no longer in flight, or is ahead of this node. Nothing is sent to it until
-    /// [`Mirror::join`], which requires it to be outside the in-sync set.
-    Behind,
-    /// The resync is complete and the replica has recorded that. It may return to the in-sync set once
-    /// [`Mirror::is_replica_whole`].
-    Whole,
-    /// The replica has promised a newer epoch: this primary is deposed, or will be.
-    Fenced {
-        /// That epoch.
-        promised: u32,
-    },
-    /// The replica cannot continue. It must leave the in-sync set and be reconnected.
-    ReplicaLost {
-        /// The cause.
-        reason: ReplicaFailure,
-    },
 }
 
 impl<S: Restore + 'static> BlockStore for Mirror<S> {
@@ -319,7 +315,7 @@ impl<S: Restore + 'static> BlockStore for Mirror<S> {
 
     fn reach(&self) -> WriteScope {
         let shared = &self.shared;
-        match (shared.requirement(), &*shared.stream.borrow()) {
+        match (shared.requirement.get(), &*shared.stream.borrow()) {
             _ if shared.local.reach() == WriteScope::Unequal => WriteScope::Unequal,
             (Requirement::Local, Stream::None) => WriteScope::Here,
             (_, Stream::Streaming { link, .. }) if link.knows_every_write() && self.is_replica_whole() => {
@@ -357,7 +353,7 @@ impl<S: Restore + 'static> BlockStore for Mirror<S> {
                 Ok(_) => mode = ReadMode::Cached,
                 Err(error) => {
                     damaged(&error, volume).ok_or(error)?;
-                    return Box::pin(self.read_healing(address, count)).await.map(Fetched::Data); // boxed: rare
+                    return Box::pin(shared.read_healing(address, count)).await.map(Fetched::Data); // boxed: rare
                 }
             }
         }
@@ -383,116 +379,9 @@ impl<S: Restore + 'static> BlockStore for Mirror<S> {
     }
 }
 
-pub(super) struct Shared<S> {
-    pub(super) local: Rc<S>,
-    pub(super) runtime: RuntimeHandle,
-    pub(super) volume: VolumeId,
-    pub(super) epoch: Cell<u32>,
-    requirement: Cell<Requirement>,
-    pub(super) stream: RefCell<Stream>,
-    /// Number of the latest stream.
-    pub(super) streams: Cell<u64>,
-    pub(super) chain: RefCell<Chain>,
-    pub(super) window: RefCell<Window>,
-    /// The pending requests of the resync on the current stream.
-    pub(super) joining: RefCell<Option<ResyncRequests>>,
-    pub(super) healing: Healing,
-    /// Signalled when a message is sent or answered, or the stream ends.
-    pub(super) progress: Signal,
-    is_closed: Cell<bool>,
-}
-
-impl<S> Shared<S> {
-    pub(super) fn requirement(&self) -> Requirement {
-        self.requirement.get()
-    }
-
-    /// See [`ReplicaLink::knows_every_write`]. `None` while no stream carries the chain.
-    pub(super) fn replica_knows_every_write(&self) -> Option<bool> {
-        self.stream.borrow().carrying().map(|(link, _)| link.knows_every_write())
-    }
-
-    /// See [`ReplicaLink::heals_history`]. False while no stream carries the chain.
-    pub(super) fn replica_heals_history(&self) -> bool {
-        self.stream.borrow().carrying().is_some_and(|(link, _)| link.heals_history())
-    }
-
-    /// Sends on the current stream, if it carries the chain.
-    pub(super) fn send(&self, message: impl FnOnce(StreamId) -> ToReplica) {
-        let carrying = self.stream.borrow().carrying();
-        if let Some((link, stream)) = carrying {
-            link.send(message(stream));
-        }
-    }
-
-    /// Sends as many appends as the window allows.
-    pub(super) fn pump(&self) {
-        let Some((link, stream)) = self.stream.borrow().carrying() else { return };
-        let mut has_sent = false;
-        while self.window.borrow().has_room() {
-            let Some(sent) = self.chain.borrow_mut().take_unsent() else { break };
-            self.window.borrow_mut().sent(sent.version, sent.bytes, sent.since, self.runtime.now());
-            let (version, previous, writes) = (sent.version, sent.previous, sent.writes);
-            link.send(ToReplica::Write { volume: self.volume, stream, version, previous, writes });
-            has_sent = true;
-        }
-        if has_sent {
-            self.progress.notify();
-        }
-    }
-
-    /// Wakes the waiters of appends that are durable on all required nodes.
-    pub(super) fn settle(&self) {
-        let mut woken = self.chain.borrow_mut().settle(self.requirement.get());
-        if self.is_closed.get() {
-            woken.extend(self.chain.borrow_mut().all_wakers());
-        }
-        woken.into_iter().for_each(Waker::wake);
-    }
-
-    pub(super) fn check_open(&self) -> Result<(), StoreError> {
-        if self.is_closed.get() { Err(StoreError::Offline) } else { Ok(()) }
-    }
-
-    /// Waits until the in-flight appends that touch a range have settled.
-    pub(super) async fn until_settled(&self, address: BlockAddress, count: u64) -> Result<(), StoreError> {
-        self.check_open()?;
-        let newest = self.chain.borrow().newest_in(address, count);
-        let newest = newest.filter(|_| !mutant::is(Mutant::ReadInFlight));
-        let Some(newest) = newest else { return Ok(()) };
-        self.until_settled_through(newest).await
-    }
-
-    /// Waits until the appends through `version` have settled.
-    pub(super) async fn until_settled_through(&self, version: Version) -> Result<(), StoreError> {
-        std::future::poll_fn(|context| self.poll_settled(version, context)).await
-    }
-
-    fn poll_settled(&self, version: Version, context: &mut Context<'_>) -> Poll<Result<(), StoreError>> {
-        // Checked first: a closed mirror acknowledges nothing, not even durable appends.
-        if self.is_closed.get() {
-            Poll::Ready(Err(StoreError::Offline))
-        } else if self.chain.borrow_mut().is_settled_or_wakes(version, context.waker()) {
-            Poll::Ready(Ok(()))
-        } else {
-            Poll::Pending
-        }
-    }
-
-    /// Records that the local store has the append and all earlier ones, or has failed permanently.
-    fn local_completed(&self, version: Version, outcome: Result<(), StoreError>) {
-        match outcome {
-            Ok(()) => self.chain.borrow_mut().record_local_durable(version),
-            // An admitted append fails only if the whole store fails.
-            Err(_) => self.is_closed.set(true),
-        }
-        self.settle();
-    }
-}
-
 /// An append in flight. Dropping the future does not cancel the append, which continues as a task.
 struct Append<S: BlockStore + 'static, F: Future<Output = Result<(), StoreError>> + 'static> {
-    shared: Rc<Shared<S>>,
+    shared: Rc<PrimaryVolume<S>>,
     version: Version,
     /// `None` once the local append has completed.
     local: Option<Pin<Box<F>>>,

@@ -2,16 +2,54 @@
 //!
 //! Invariant: a message that names any stream but the current one has no effect.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 
-use super::coverage::{Coverage, CoverageStep};
-use super::message::{FromReplica, ReplicaFailure, StreamId, ToReplica};
-use super::mutant::{self, Mutant};
-use super::primary::{Mirror, MirrorEvent, ReplicaLink, Requirement, Shared};
-use super::resync_target::{ResyncRequests, ResyncTarget};
-use gemel_base::runtime::Instant;
-use gemel_base::units::{Version, VolumeId};
-use gemel_store_api::{BlockStore, SnapshotStore};
+use super::chain::{Chain, Requirement};
+use super::requests::{Healing, ResyncRequests};
+use super::window::Window;
+use crate::coverage::Coverage;
+use crate::message::{FromReplica, ReplicaFailure, StreamId, ToReplica};
+use crate::mutant::{self, Mutant};
+use gemel_base::runtime::{Instant, RuntimeHandle};
+use gemel_base::signal::Signal;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::StoreError;
+
+/// The outgoing connection to the replica. Sending never blocks. A message that the stream loses is resent after the
+/// next [`crate::Mirror::connected`].
+pub trait ReplicaLink {
+    /// Queues a message after those sent earlier for its volume, and for [`ToReplica::shares_from`].
+    fn send(&self, message: ToReplica);
+    /// Whether the replica supports every `BlockWrite`. An older release supports neither `Shared` nor `Unreadable`.
+    fn knows_every_write(&self) -> bool;
+    /// Whether the replica supports the repair of blocks that only snapshots reference. An older release does not.
+    fn heals_history(&self) -> bool;
+}
+
+/// What the replica's answer means for the volume's configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MirrorEvent {
+    /// The replica has everything except the appends in flight, and is receiving those.
+    Streaming,
+    /// The replica lacks appends that are no longer in flight, or is ahead of this node. Nothing is sent to it until
+    /// [`crate::Mirror::join`], which requires it to be outside the in-sync set.
+    Behind,
+    /// The resync is complete and the replica has recorded that. It may return to the in-sync set once
+    /// [`crate::Mirror::is_replica_whole`].
+    Whole,
+    /// The replica has promised a newer epoch: this primary is deposed, or will be.
+    Fenced {
+        /// That epoch.
+        promised: u32,
+    },
+    /// The replica cannot continue. It must leave the in-sync set and be reconnected.
+    ReplicaLost {
+        /// The cause.
+        reason: ReplicaFailure,
+    },
+}
 
 /// The state of the current stream.
 pub(super) enum Stream {
@@ -60,63 +98,108 @@ impl Stream {
     }
 }
 
-impl<S: SnapshotStore + 'static> Mirror<S> {
-    /// Lets a replica that is [`MirrorEvent::Behind`] join. It receives the appends in flight, all new appends, and the
-    /// copies sent through the returned handle.
-    ///
-    /// Returns `None` if there is no such replica, or if appends require it: it must be outside the in-sync set,
-    /// because it is inconsistent until the resync is complete. Also returns `None` while appends are in flight that
-    /// share blocks which the replica may lack. No more of those will be started.
-    pub fn join(&self) -> Option<ResyncTarget<S>> {
-        let shared = &self.shared;
-        if shared.requirement() != Requirement::Local || shared.chain.borrow().has_shared() {
-            return None;
-        }
-        let behind = match &*shared.stream.borrow() {
-            Stream::Behind { link, id, durable, coverage } => {
-                Some((link.clone(), *id, *durable, coverage.clone()))
-            }
-            _ => None,
-        };
-        let (link, stream, durable, coverage) = behind?;
-        let snapshots = shared.snapshots_for_join(durable).ok()?;
-        link.send(ToReplica::Join { volume: shared.volume, stream });
-        // Before any write, which could overwrite blocks on the replica that these snapshots need.
-        shared.send_snapshots(&*link, stream, snapshots);
-        let steps = coverage.steps(durable);
-        let mirrored_after = shared.chain.borrow().retired();
-        shared.start_streaming(link, stream, durable, false);
-        Some(ResyncTarget::begin(shared, stream, steps, mirrored_after))
-    }
+/// A volume on its primary: the stream to the replica, and what is in flight on it.
+pub(super) struct PrimaryVolume<S> {
+    pub(super) local: Rc<S>,
+    pub(super) runtime: RuntimeHandle,
+    pub(super) volume: VolumeId,
+    pub(super) epoch: Cell<u32>,
+    pub(super) requirement: Cell<Requirement>,
+    pub(super) stream: RefCell<Stream>,
+    /// Number of the latest stream.
+    pub(super) streams: Cell<u64>,
+    pub(super) chain: RefCell<Chain>,
+    pub(super) window: RefCell<Window>,
+    /// The pending requests of the resync on the current stream.
+    pub(super) joining: RefCell<Option<ResyncRequests>>,
+    pub(super) healing: Healing,
+    /// Signalled when a message is sent or answered, or the stream ends.
+    pub(super) progress: Signal,
+    pub(super) is_closed: Cell<bool>,
 }
 
-impl<S: BlockStore + 'static> Mirror<S> {
-    /// Whether a stream exists or is starting.
-    #[must_use]
-    pub fn is_connected(&self) -> bool {
-        !matches!(*self.shared.stream.borrow(), Stream::None)
+impl<S> PrimaryVolume<S> {
+    /// See [`ReplicaLink::heals_history`]. False while no stream carries the chain.
+    pub(super) fn replica_heals_history(&self) -> bool {
+        self.stream.borrow().carrying().is_some_and(|(link, _)| link.heals_history())
     }
 
-    /// The coverage of a replica that is [`MirrorEvent::Behind`].
-    #[must_use]
-    pub fn behind(&self) -> Option<Vec<CoverageStep>> {
-        match &*self.shared.stream.borrow() {
-            Stream::Behind { durable, coverage, .. } => Some(coverage.steps(*durable)),
-            _ => None,
+    /// Sends on the current stream, if it carries the chain.
+    pub(super) fn send(&self, message: impl FnOnce(StreamId) -> ToReplica) {
+        let carrying = self.stream.borrow().carrying();
+        if let Some((link, stream)) = carrying {
+            link.send(message(stream));
         }
     }
 
-    /// The latest version of a replica that is [`MirrorEvent::Behind`].
-    #[must_use]
-    pub fn latest_behind(&self) -> Option<Version> {
-        match &*self.shared.stream.borrow() {
-            Stream::Behind { durable, .. } => Some(*durable),
-            _ => None,
+    /// Sends as many appends as the window allows.
+    pub(super) fn pump(&self) {
+        let Some((link, stream)) = self.stream.borrow().carrying() else { return };
+        let mut has_sent = false;
+        while self.window.borrow().has_room() {
+            let Some(sent) = self.chain.borrow_mut().take_unsent() else { break };
+            self.window.borrow_mut().sent(sent.version, sent.bytes, sent.since, self.runtime.now());
+            let (version, previous, writes) = (sent.version, sent.previous, sent.writes);
+            link.send(ToReplica::Write { volume: self.volume, stream, version, previous, writes });
+            has_sent = true;
+        }
+        if has_sent {
+            self.progress.notify();
         }
     }
-}
 
-impl<S> Shared<S> {
+    /// Wakes the waiters of appends that are durable on all required nodes.
+    pub(super) fn settle(&self) {
+        let mut woken = self.chain.borrow_mut().settle(self.requirement.get());
+        if self.is_closed.get() {
+            woken.extend(self.chain.borrow_mut().all_wakers());
+        }
+        woken.into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), StoreError> {
+        if self.is_closed.get() { Err(StoreError::Offline) } else { Ok(()) }
+    }
+
+    /// Waits until the in-flight appends that touch a range have settled.
+    pub(super) async fn until_settled(&self, address: BlockAddress, count: u64) -> Result<(), StoreError> {
+        self.check_open()?;
+        let newest = self.chain.borrow().newest_in(address, count);
+        let newest = newest.filter(|_| !mutant::is(Mutant::ReadInFlight));
+        let Some(newest) = newest else { return Ok(()) };
+        self.until_settled_through(newest).await
+    }
+
+    /// Waits until the appends through `version` have settled.
+    pub(super) async fn until_settled_through(&self, version: Version) -> Result<(), StoreError> {
+        std::future::poll_fn(|context| self.poll_settled(version, context)).await
+    }
+
+    pub(super) fn poll_settled(
+        &self,
+        version: Version,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), StoreError>> {
+        // Checked first: a closed mirror acknowledges nothing, not even durable appends.
+        if self.is_closed.get() {
+            Poll::Ready(Err(StoreError::Offline))
+        } else if self.chain.borrow_mut().is_settled_or_wakes(version, context.waker()) {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
+    }
+
+    /// Records that the local store has the append and all earlier ones, or has failed permanently.
+    pub(super) fn local_completed(&self, version: Version, outcome: Result<(), StoreError>) {
+        match outcome {
+            Ok(()) => self.chain.borrow_mut().record_local_durable(version),
+            // An admitted append fails only if the whole store fails.
+            Err(_) => self.is_closed.set(true),
+        }
+        self.settle();
+    }
+
     /// Starts a stream on `link`.
     pub(super) fn begin(&self, link: Rc<dyn ReplicaLink>) {
         let number = self.streams.get() + 1;
@@ -128,7 +211,7 @@ impl<S> Shared<S> {
         self.settle();
     }
 
-    /// Ends the current stream and returns its link. Call [`Shared::settle`] afterwards to wake the waiters of appends.
+    /// Ends the current stream and returns its link. Call [`PrimaryVolume::settle`] afterwards to wake the waiters of appends.
     pub(super) fn end_stream(&self) -> Option<Rc<dyn ReplicaLink>> {
         let ended = self.stream.replace(Stream::None);
         self.chain.borrow_mut().end_stream();
@@ -232,7 +315,13 @@ impl<S> Shared<S> {
     }
 
     /// Starts sending the appends after `durable` on a stream.
-    fn start_streaming(&self, link: Rc<dyn ReplicaLink>, id: StreamId, durable: Version, is_whole: bool) {
+    pub(super) fn start_streaming(
+        &self,
+        link: Rc<dyn ReplicaLink>,
+        id: StreamId,
+        durable: Version,
+        is_whole: bool,
+    ) {
         self.chain.borrow_mut().begin(durable, is_whole);
         *self.stream.borrow_mut() = Stream::Streaming { link, id };
         self.pump();

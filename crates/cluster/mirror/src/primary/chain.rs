@@ -3,13 +3,21 @@
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use super::coverage::StoredVersions;
-use super::message::size_of_writes;
-use super::mutant::{self, Mutant};
-use super::primary::Requirement;
+use crate::coverage::StoredVersions;
+use crate::message::size_of_writes;
+use crate::mutant::{self, Mutant};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::BlockWrite;
+
+/// The nodes on which an append must be durable before it completes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requirement {
+    /// The local store: the committed in-sync set is this node alone, and no larger one is proposed.
+    Local,
+    /// Both replicas: the committed or a proposed in-sync set has both.
+    Both,
+}
 
 /// The appends in flight, oldest first. Epochs never decrease and sequence numbers increase. A node that has a version
 /// also has all earlier ones.

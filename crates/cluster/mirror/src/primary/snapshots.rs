@@ -1,14 +1,19 @@
-//! The snapshots of a mirrored volume, which are the local store's snapshots that have settled, and the list that is
-//! sent to a joining replica.
+//! The snapshots of a mirrored volume, which are the local store's snapshots that have settled, and what depends on
+//! them: letting a replica join, and repairing a block in all views.
 
 use bytes::Bytes;
 
 use super::healing::damaged;
-use super::message::{StreamId, ToReplica};
-use super::primary::{Mirror, ReplicaLink, Shared};
+use super::resync_target::ResyncTarget;
+use super::stream::{PrimaryVolume, ReplicaLink, Stream};
+use super::{Mirror, Requirement};
+use crate::message::{StreamId, ToReplica};
+use crate::views::views_of;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{BlockRun, BlockWrite, Changes, Restore, SnapshotEntry, SnapshotStore, StoreError};
+use gemel_store_api::{
+    BlockRun, BlockStore, BlockWrite, Changes, LocalStore, Restore, SnapshotEntry, SnapshotStore, StoreError,
+};
 
 impl<S: SnapshotStore + Restore + 'static> SnapshotStore for Mirror<S> {
     /// A snapshot that is being deleted may already be missing. A caller that needs certainty must wait for that
@@ -36,7 +41,7 @@ impl<S: SnapshotStore + Restore + 'static> SnapshotStore for Mirror<S> {
             for block in (first.0..address.0 + count).map(BlockAddress) {
                 let alone = local.read_at(volume, at, block, 1).await;
                 if alone.is_err_and(|error| damaged(&error, volume).is_some()) {
-                    self.fetch_at(at, block).await?;
+                    self.shared.fetch_at(at, block).await?;
                 }
             }
             read = local.read_at(volume, at, address, count).await;
@@ -103,10 +108,56 @@ impl<S: SnapshotStore + Restore + 'static> SnapshotStore for Mirror<S> {
     }
 }
 
-impl<S: SnapshotStore + 'static> Shared<S> {
+impl<S: LocalStore + 'static> Mirror<S> {
+    /// Repairs the unreadable versions of a block from the replica, both current and in snapshots. Returns whether all
+    /// of them are readable afterwards.
+    pub async fn heal(&self, address: BlockAddress) -> bool {
+        let (local, volume) = (&*self.shared.local, self.shared.volume);
+        let mut is_whole = true;
+        // Snapshots first: a block restored in place does not need another append. The data read is not used.
+        for at in views_of(local, volume, address).await.0 {
+            is_whole &= self.read_at(volume, at, address, 1).await.is_ok();
+        }
+        self.read(volume, address, 1).await.is_ok()
+            && local.read(volume, address, 1).await.is_ok()
+            && is_whole
+    }
+}
+
+impl<S: SnapshotStore + 'static> Mirror<S> {
+    /// Lets a replica that is [`crate::MirrorEvent::Behind`] join. It receives the appends in flight, all new appends, and the
+    /// copies sent through the returned handle.
+    ///
+    /// Returns `None` if there is no such replica, or if appends require it: it must be outside the in-sync set,
+    /// because it is inconsistent until the resync is complete. Also returns `None` while appends are in flight that
+    /// share blocks which the replica may lack. No more of those will be started.
+    pub fn join(&self) -> Option<ResyncTarget<S>> {
+        let shared = &self.shared;
+        if shared.requirement.get() != Requirement::Local || shared.chain.borrow().has_shared() {
+            return None;
+        }
+        let behind = match &*shared.stream.borrow() {
+            Stream::Behind { link, id, durable, coverage } => {
+                Some((link.clone(), *id, *durable, coverage.clone()))
+            }
+            _ => None,
+        };
+        let (link, stream, durable, coverage) = behind?;
+        let snapshots = shared.snapshots_for_join(durable).ok()?;
+        link.send(ToReplica::Join { volume: shared.volume, stream });
+        // Before any write, which could overwrite blocks on the replica that these snapshots need.
+        shared.send_snapshots(&*link, stream, snapshots);
+        let steps = coverage.steps(durable);
+        let mirrored_after = shared.chain.borrow().retired();
+        shared.start_streaming(link, stream, durable, false);
+        Some(ResyncTarget::begin(shared, stream, steps, mirrored_after))
+    }
+}
+
+impl<S: SnapshotStore + 'static> PrimaryVolume<S> {
     /// The snapshots that a replica joining at `durable` must have before the chain resumes: the settled ones, and
     /// those in flight that it has already received because they precede the resume point.
-    pub(super) fn snapshots_for_join(&self, durable: Version) -> Result<Vec<SnapshotEntry>, StoreError> {
+    fn snapshots_for_join(&self, durable: Version) -> Result<Vec<SnapshotEntry>, StoreError> {
         let chain = self.chain.borrow();
         let retired = chain.retired();
         let mut entries = self.local.snapshots(self.volume)?;
@@ -129,12 +180,7 @@ impl<S: SnapshotStore + 'static> Shared<S> {
     }
 
     /// Sends the snapshot list to a joining replica.
-    pub(super) fn send_snapshots(
-        &self,
-        link: &dyn ReplicaLink,
-        stream: StreamId,
-        entries: Vec<SnapshotEntry>,
-    ) {
+    fn send_snapshots(&self, link: &dyn ReplicaLink, stream: StreamId, entries: Vec<SnapshotEntry>) {
         let (volume, mut after, mut list, mut bytes) = (self.volume, None, Vec::new(), 0);
         for entry in entries {
             if bytes >= MAX_LIST_BYTES {

@@ -4,24 +4,22 @@
 //! Invariant: a copy counts as done only when the replica has acknowledged it on the stream on which it was sent. When
 //! the stream ends, all pending operations fail, and so do all later ones of the [`ResyncTarget`].
 
-use std::collections::BTreeMap;
-use std::future::Future;
 use std::rc::Rc;
 
 use futures::channel::oneshot;
 
-use super::coverage::{Coverage, CoverageStep};
-use super::message::{StreamId, ToReplica, size_of_writes};
-use super::primary::Shared;
-use super::throttle::CopyPermit;
-use gemel_base::runtime::Instant;
+use super::requests::ResyncRequests;
+use super::stream::PrimaryVolume;
+use crate::coverage::CoverageStep;
+use crate::message::{StreamId, ToReplica, size_of_writes};
+use crate::throttle::CopyPermit;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockWrite, Changes};
 
 /// The target of a resync: a replica that receives new writes but lacks older data. Valid until its stream ends.
 pub struct ResyncTarget<S> {
-    shared: Rc<Shared<S>>,
+    shared: Rc<PrimaryVolume<S>>,
     stream: StreamId,
     steps: Vec<CoverageStep>,
     mirrored_after: Version,
@@ -40,7 +38,7 @@ impl ToMessage for StreamEnded {
 
 impl<S> ResyncTarget<S> {
     pub(super) fn begin(
-        shared: &Rc<Shared<S>>,
+        shared: &Rc<PrimaryVolume<S>>,
         stream: StreamId,
         steps: Vec<CoverageStep>,
         mirrored_after: Version,
@@ -85,7 +83,7 @@ impl<S> ResyncTarget<S> {
     /// Whether the replica's release supports marking a block as unreadable.
     #[must_use]
     pub fn knows_unreadable(&self) -> bool {
-        self.shared.replica_knows_every_write() == Some(true)
+        self.shared.stream.borrow().carrying().is_some_and(|(link, _)| link.knows_every_write())
     }
 
     /// Waits until the window has room for a copy.
@@ -207,104 +205,4 @@ impl<S> ResyncTarget<S> {
         self.shared.progress.until(|| condition() || !self.is_present()).await;
         self.check()
     }
-}
-
-/// The pending requests of a resync.
-pub(super) struct ResyncRequests {
-    joined_at: Instant,
-    reconciled: Option<Vec<CoverageStep>>,
-    copies: BTreeMap<u64, PendingCopy>,
-    bytes: u64,
-    last_number: u64,
-    report: Option<(BlockAddress, Instant, oneshot::Sender<Changes>)>,
-    finishing_since: Option<Instant>,
-}
-
-struct PendingCopy {
-    bytes: u64,
-    /// Released when the copy is acknowledged.
-    place: CopyPermit,
-    since: Instant,
-    done: oneshot::Sender<()>,
-}
-
-impl ResyncRequests {
-    fn new(joined_at: Instant) -> Self {
-        Self {
-            joined_at,
-            reconciled: None,
-            copies: BTreeMap::new(),
-            bytes: 0,
-            last_number: 0,
-            report: None,
-            finishing_since: None,
-        }
-    }
-
-    /// Handles the reply to the snapshot list. Returns whether it was expected.
-    pub(super) fn reconciled(&mut self, coverage: Coverage) -> bool {
-        let is_first = self.reconciled.is_none();
-        let Coverage::Partial(steps) = coverage else { return false };
-        self.reconciled = Some(steps);
-        is_first
-    }
-
-    fn add_copy(
-        &mut self,
-        bytes: u64,
-        mut place: CopyPermit,
-        since: Instant,
-    ) -> (u64, oneshot::Receiver<()>) {
-        let (done, receiver) = oneshot::channel();
-        place.shrink_to(bytes);
-        self.last_number += 1;
-        self.bytes += bytes;
-        self.copies.insert(self.last_number, PendingCopy { bytes, place, since, done });
-        (self.last_number, receiver)
-    }
-
-    /// Handles a copy's acknowledgement. Returns whether that copy was pending.
-    pub(super) fn copied(&mut self, number: u64, now: Instant) -> bool {
-        let Some(copy) = self.copies.remove(&number) else { return false };
-        self.bytes -= copy.bytes;
-        copy.place.answered(now.since(copy.since));
-        // The receiver may have been dropped.
-        let _ = copy.done.send(());
-        true
-    }
-
-    /// Handles a report. Returns whether it is valid and was requested.
-    pub(super) fn reported(&mut self, from: BlockAddress, changes: Changes) -> bool {
-        let is_sound = is_ascending_from(from, &changes);
-        let Some((_, _, asked)) = self.report.take_if(|(asked, ..)| is_sound && *asked == from) else {
-            return false;
-        };
-        // The receiver may have been dropped.
-        let _ = asked.send(changes);
-        true
-    }
-
-    pub(super) fn is_finishing(&self) -> bool {
-        self.finishing_since.is_some() && self.copies.is_empty()
-    }
-
-    pub(super) fn waits_since(&self) -> Option<Instant> {
-        let copy = self.copies.values().next().map(|copy| copy.since);
-        let report = self.report.as_ref().map(|(_, since, _)| *since);
-        let joined = self.reconciled.is_none().then_some(self.joined_at);
-        [joined, copy, report, self.finishing_since].into_iter().flatten().min()
-    }
-}
-
-/// Whether a report's runs ascend from `from` without overlap or overflow, and its continuation makes progress.
-fn is_ascending_from(from: BlockAddress, changes: &Changes) -> bool {
-    let mut end = from;
-    for run in &changes.runs {
-        let Some(behind) = run.address.0.checked_add(run.count) else { return false };
-        if run.address < end || run.count == 0 {
-            return false;
-        }
-        end = BlockAddress(behind);
-    }
-    changes.next.is_none_or(|next| next >= end && next > from)
 }
