@@ -125,3 +125,4 @@ import-unfinished = the import into volume { $volume } has not finished
 move-reason-administrator = an administrator requested it
 pairing-addresses-invalid = each machine needs one or two addresses of its own; a node also uses the port two above
 pairing-section-missing = this node belongs to a pair, but { $path } is missing or unreadable: restore it
+pairing-not-undoable = this node lacks the key of the pair's stored secrets, so it cannot be single again

@@ -73,4 +73,3 @@ remote-token-damaged = the pairing token is damaged: copy all of it
 remote-token-newer = the pairing token was created by a newer release: upgrade this cluster
 remote-identity-unusable = the cluster's replication key is unusable: { $error }
 remote-key-differs = a different cluster responds at this address
-rotation-keys-lost = its new keys have been deleted: stop it, and go on without it

@@ -58,3 +58,4 @@ recovery-nothing-promoted = no promoted volume has the label { $label }: run `ge
 recovery-several-remotes = the volumes with the label { $label } are replicated with several remotes: choose a narrower label, or one destination with `--to`
 recovery-reversed-in-part = some volumes were left out ({ $count }); any others are being sent. Repeat the command after fixing this: { $reason }
 action-check-replaced = run `gemel replication list` at { $remote }. If { $volume } has no source there, { $other } has replaced it: delete { $volume } once you no longer need its data. Otherwise check the link with `gemel remote list`
+migration-left-errors = the migration of volume { $volume } has left unreadable blocks, so its group is replicated without it. Overwrite or discard them, and run `gemel volume verify { $volume }`

@@ -7,6 +7,7 @@ safe-not-served = all data on the nodes' disks. Waiting loses nothing, and a nod
 safe-started-after-stop = all data. Nothing was written between the shutdown and the restart.
 safe-group-rollback = all data. No host can read or write these volumes while only some are rolled back.
 safe-work-stalled = all acknowledged writes and snapshots. A volume gets no recovery points until its rollback ends.
+safe-job-paused = all data. The job resumes where it was.
 safe-recovery-stalled = all acknowledged writes, but without redundancy until the resync or rebuild completes.
 safe-volumes-found = the data and snapshots of these volumes. They are neither served nor overwritten, and no new volume reuses their identity.
 safe-volume-quota = all acknowledged writes. At the quota, only writes that need new space fail, and ESXi and other hypervisors then pause the virtual machine. Other volumes are not affected.

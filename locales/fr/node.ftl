@@ -125,3 +125,4 @@ import-unfinished = l’import dans le volume { $volume } n’est pas terminé
 move-reason-administrator = un administrateur l’a demandé
 pairing-addresses-invalid = chaque machine a besoin d’une ou deux adresses propres ; un nœud utilise aussi le port supérieur de deux
 pairing-section-missing = ce nœud appartient à une paire, mais { $path } est absent ou illisible : restaurez-le
+pairing-not-undoable = ce nœud n’a pas la clé des secrets enregistrés de la paire ; il ne peut donc pas redevenir seul

@@ -73,4 +73,3 @@ remote-token-damaged = le jeton d'appairage est abîmé : copiez-le en entier
 remote-token-newer = le jeton d'appairage vient d'une version plus récente : mettez ce cluster à niveau
 remote-identity-unusable = la clé de réplication du cluster est inutilisable : { $error }
 remote-key-differs = un autre cluster répond à cette adresse
-rotation-keys-lost = ses nouvelles clés ont été supprimées : arrêtez-le et continuez sans lui

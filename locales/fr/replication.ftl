@@ -58,3 +58,4 @@ recovery-nothing-promoted = aucun volume promu n’a l’étiquette { $label } :
 recovery-several-remotes = les volumes avec l’étiquette { $label } sont répliqués avec plusieurs sites distants : choisissez une étiquette plus précise, ou une destination avec `--to`
 recovery-reversed-in-part = des volumes ont été laissés de côté ({ $count }) ; les autres sont envoyés. Relancez la commande après avoir corrigé ceci : { $reason }
 action-check-replaced = lancez `gemel replication list` sur { $remote }. Si { $volume } n'y a pas de source, { $other } l'a remplacé : supprimez { $volume } dès que ses données sont inutiles. Sinon, vérifiez la liaison avec `gemel remote list`
+migration-left-errors = la migration du volume { $volume } a laissé des blocs illisibles ; son groupe est donc répliqué sans lui. Réécrivez-les ou libérez-les, puis lancez `gemel volume verify { $volume }`

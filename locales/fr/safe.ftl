@@ -7,6 +7,7 @@ safe-not-served = toutes les données présentes sur les disques des nœuds. Att
 safe-started-after-stop = toutes les données. Rien n’a été écrit entre l’arrêt et le redémarrage.
 safe-group-rollback = toutes les données. Aucun hôte ne peut lire ni écrire ces volumes tant que seuls certains sont restaurés.
 safe-work-stalled = toutes les écritures acquittées et les instantanés. Un volume n’a pas de nouveau point de récupération avant la fin de sa restauration.
+safe-job-paused = toutes les données. La tâche reprend où elle en était.
 safe-recovery-stalled = toutes les écritures acquittées, mais sans redondance jusqu’à la fin de la resynchronisation ou de la reconstruction.
 safe-volumes-found = les données et les instantanés de ces volumes. Ils ne sont ni servis ni écrasés, et aucun nouveau volume ne réutilise leur identité.
 safe-volume-quota = toutes les écritures acquittées. Une fois le quota atteint, seules les écritures qui demandent un nouvel espace échouent ; ESXi et d’autres hyperviseurs mettent alors la machine virtuelle en pause. Les autres volumes ne sont pas touchés.

@@ -159,3 +159,38 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     let records = gemel_node::state_directory::StateDirectory::open(&state).unwrap();
     assert!(records.control().unwrap().is_none(), "a single node's state would keep it from joining again");
 }
+
+#[test]
+fn an_unfinished_pairing_outlasts_the_witness_and_is_undone_without_quorum() {
+    let mut site = single_node();
+    let [a, b, w] = ["a", "b", "w"].map(|machine| site.address(machine));
+    succeed(run(&site, "a", "volume create data --size 8M"));
+    succeed(run(&site, "a", "access allow data *"));
+    set_chap(&site, "a");
+    let pair = format!("cluster pair --address {a} --peer b={b} --witness w={w} --json");
+    let tokens = Vec::from_iter(succeed(run(&site, "a", &pair)).lines().map(token));
+    let shows = |site: &Site, line: &str, text: &str| {
+        wait_until(text, || String::from_utf8_lossy(&run(site, "a", line).stdout).contains(text))
+    };
+    succeed(site.join("w", &tokens[0], true));
+    site.start("w");
+    shows(&site, "job show pairing", "waiting for b\n");
+    succeed(run(&site, "a", "volume set data --iops 1000"));
+    site.kill("w");
+    succeed(run(&site, "a", "volume set data --iops 2000"));
+    succeed(site.join("b", &tokens[1], false));
+    start_new(&mut site, "b");
+    site.wait_for("b");
+    site.kill("b");
+    succeed(run(&site, "a", "job cancel pairing"));
+    shows(&site, "job show pairing", "cancelled");
+    log_in_by_chap(&site, "a");
+    assert!(!site.file("a", "state/tls").exists());
+    for machine in ["b", "w"] {
+        std::fs::remove_dir_all(site.dir(machine)).unwrap();
+    }
+    std::fs::remove_dir_all(site.dir("b").with_file_name("disks-b")).unwrap();
+    let tokens = succeed(run(&site, "a", &pair));
+    join_others(&mut site, &tokens);
+    succeed(run(&site, "a", "job wait pairing"));
+}

@@ -46,7 +46,7 @@ fn add_user(service: &Service, name: &str, role: &str) {
     service.succeed(&["user", "add", name, "--role", role, "--password-file", &file]);
 }
 
-fn signed_in(service: &Service, role: &str) -> Web {
+pub fn signed_in(service: &Service, role: &str) -> Web {
     add_user(service, role, role);
     let mut web = web(service);
     web.sign_in(role, PASSWORD);

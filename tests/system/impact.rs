@@ -273,8 +273,8 @@ fn an_import_a_rollback_and_several_reservations_stop_before_they_purge_a_delete
     service.succeed(&words("snapshot create db@first"));
     service.succeed(&words(&import(3, "db --in-place --confirm db")));
     service.succeed(&words("snapshot create db@second"));
-    assert!(service.refuse(&words("snapshot rollback db@first")).1.contains("--accept-loss"));
-    service.succeed(&words("snapshot rollback db@second"));
+    assert!(service.refuse(&words("snapshot rollback db@first --confirm db")).1.contains("--accept-loss"));
+    service.succeed(&words("snapshot rollback db@second --confirm db"));
     for name in ["one", "two"] {
         service.succeed(&["volume", "create", name, "--size", "8G"]);
     }

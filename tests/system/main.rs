@@ -47,6 +47,7 @@ mod impact;
 mod initiator;
 mod install_guide;
 mod io_threads;
+mod jobs;
 mod life_cycle;
 mod limits;
 mod luns;

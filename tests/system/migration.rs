@@ -198,3 +198,74 @@ fn a_source_is_not_released_while_the_clone_of_a_deleted_volume_needs_it() {
     node.administer(&["volume", "migrate", "first", "--limit", "0", "--wait"]);
     assert!(node.administer(&["volume", "migrate", "second"]).contains("can be unplugged"));
 }
+
+#[test]
+fn a_source_that_only_one_node_reaches_is_migrated_and_read_by_both() {
+    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
+    let [path, copy] = ["old", "copy.raw"].map(|name| folder.path().join(name));
+    let (data, cluster) = (image(&path, 6), Cluster::start(ClusterSettings::on_plain_files()));
+    let array = Tgtd::start(folder.path(), port, TARGET, &path, &[]).unwrap();
+    array.admit_only("iqn.2026-11.io.gemel:test:node:b").unwrap();
+    let url = format!("iscsi://127.0.0.1:{port}/{TARGET}/1");
+    cluster.administer("a", &["volume", "migrate", &url, "data", "--limit", "4K"]);
+    assert_eq!(cluster.volume("a", "data", "primary"), "b");
+    cluster.move_volume("data", "a");
+    for is_finished in [false, true] {
+        if is_finished {
+            finish(&cluster, "data", "0");
+            cluster.stop("b");
+        }
+        cluster.administer("a", &["volume", "export", "data", copy.to_str().unwrap()]);
+        assert!(std::fs::read(&copy).unwrap() == data);
+        std::fs::remove_file(&copy).unwrap();
+    }
+}
+
+#[test]
+fn a_migration_takes_a_renamed_source_and_ends_without_a_lost_one() {
+    let [folder, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut node = Node::start(folder.path(), NodeSettings::on_plain_files());
+    let [old, same, other] =
+        ["old", "same", "other"].map(|name| outside.path().join(name).display().to_string());
+    for path in [&old, &same, &other] {
+        image(path.as_ref(), 7);
+        File::options().write(true).open(path).unwrap().write_all_at(b"EFI PART", 4096).unwrap();
+    }
+    File::options().write(true).open(&other).unwrap().write_all_at(b"changed", 128 << 10).unwrap();
+    for volume in ["moved", "lost", "zeroed", "left"] {
+        assert!(node.administer(&["volume", "migrate", &old, volume, "--limit", "256K"]).contains("4096"));
+        crate::support::service::wait_until("the start is copied", || {
+            !node.administer(&["job", "show", volume]).contains(" 0 %")
+        });
+        node.administer(&["job", "pause", volume]);
+    }
+    node.kill();
+    std::fs::remove_file(&old).unwrap();
+    node.restart();
+    let refusal = stderr(node.gemel(&["volume", "migrate", &other, "moved", "--force"]));
+    assert!(refusal.contains("differs from the copied"), "{refusal}");
+    assert!(stderr(node.gemel(&["volume", "migrate", &same, "moved"])).contains("add --force"));
+    node.administer(&["volume", "migrate", &same, "moved", "--force", "--limit", "0"]);
+    node.administer(&["job", "resume", "moved"]);
+    node.administer(&["job", "wait", "migration:moved"]);
+    let copy = outside.path().join("copy.raw").display().to_string();
+    assert!(stderr(node.gemel(&["volume", "export", "lost", &copy])).contains("only on the source"));
+    assert!(
+        stderr(node.gemel(&["volume", "migrate", "lost", "--finish"])).contains("and 16777216 is not copied")
+    );
+    let ended = node.gemel(&["volume", "migrate", "lost", "--finish", "--accept-loss", "--wait"]);
+    assert!(stderr(ended).contains("not a full copy"));
+    node.gemel(&["volume", "migrate", "zeroed", "--finish", "--zeros", "--accept-loss", "--wait"]);
+    node.administer(&["volume", "export", "zeroed", &copy]);
+    let zeroed = std::fs::read(&copy).unwrap();
+    assert!(zeroed[4096..].starts_with(b"EFI PART") && zeroed.ends_with(&[0; MIB]));
+    assert!(stderr(node.gemel(&["job", "cancel", "migration:left"])).contains("the only copy"));
+    node.administer(&["volume", "migrate", &same, "left", "--force"]);
+    crate::support::service::wait_until("it has a source to return to", || {
+        node.gemel(&["job", "cancel", "left"]).status.success()
+    });
+    assert!(
+        !node.gemel(&["volume", "show", "left"]).status.success()
+            && !node.administer(&["job", "list"]).contains("migration")
+    );
+}

@@ -106,7 +106,7 @@ pub struct SupportedVersions {
 }
 
 /// These versions differ in the newest control state format that they support ([`crate::state::format`]).
-const CONTROL: Versions = Versions { oldest: 1, newest: 15 };
+const CONTROL: Versions = Versions { oldest: 1, newest: 16 };
 
 /// Since version 3 the mirror stream marks blocks that are shared with others, and blocks that are unreadable. Since
 /// version 4 both ends can request blocks that exist only in snapshots.

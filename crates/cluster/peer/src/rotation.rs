@@ -20,9 +20,10 @@ use crate::tls::{CA_NAME, KEY_NAME, fingerprint};
 use crate::{key_files, sealing};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::sealing::SealingKey;
-use gemel_cluster::state::authority::{AuthorityCommand, Grant, Issued, Offer, Progress, Rotation, Step};
+use gemel_cluster::state::authority::{AuthorityCommand, Grant, Issued, Offer, Rotation};
 use gemel_cluster::state::secret::{Secret, authority_key_context};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
+use gemel_jobs::rotation::{KeyDirectory, Result};
 
 /// A node or the witness.
 pub(crate) struct Member {
@@ -31,8 +32,6 @@ pub(crate) struct Member {
     /// Its key directory.
     pub(crate) directory: PathBuf,
 }
-
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 impl Member {
     /// Takes each step when it is due.
@@ -60,62 +59,20 @@ impl Member {
         }
     }
 
-    /// Does what `state` asks of this member, and returns what to propose. The state may be older than the member's files.
-    pub(crate) fn act(&self, state: &ControlState) -> Result<Option<Command>> {
-        let (own, known) = (self.generation()?, state.authority());
-        let Some(rotation) = &known.rotation else {
-            key_files::complete_switch(&self.directory)?;
-            if own == known.generation {
-                key_files::forget_former(&self.directory)?;
-            }
-            // A restored cluster has not recorded its generation. A member that is only behind still has the former CA.
-            let is_restored =
-                own > known.generation && !key_files::load(&self.directory, |[.., former]| former.exists());
-            return Ok(is_restored.then(|| AuthorityCommand::Finish.toward(own)));
-        };
-        let next = known.generation + 1;
-        let Some(progress) = known.due(&self.name, own) else { return Ok(None) };
-        let command = self.take_step(state, rotation, own == next).unwrap_or_else(|error| {
-            let failed = Progress { failure: Some(error.to_string()), ..progress.clone() };
-            (failed != *progress).then(|| AuthorityCommand::Report(self.name.clone(), failed))
-        });
-        Ok(command.map(|command| command.toward(next)))
+    fn act(&self, state: &ControlState) -> Result<Option<Command>> {
+        gemel_jobs::rotation::act(self, &self.name, state)
     }
 
-    fn take_step(
-        &self,
-        state: &ControlState,
-        rotation: &Rotation,
-        has_switched: bool,
-    ) -> Result<Option<AuthorityCommand>> {
-        let report = |step, offer| {
-            Ok(Some(AuthorityCommand::Report(self.name.clone(), Progress { step, offer, failure: None })))
-        };
-        let granted =
-            rotation.issued.as_ref().and_then(|issued| Some((issued, issued.grants.get(&self.name)?)));
-        match (rotation.step(), granted) {
-            (Step::Offer, _) => report(Step::Trust, Some(self.offer()?)),
-            (Step::Switch, _) if has_switched => {
-                key_files::complete_switch(&self.directory)?;
-                report(Step::Finish, None)
-            }
-            (step @ (Step::Trust | Step::Switch), Some((issued, grant))) => {
-                if rotation.members[&self.name].offer != Some(self.offer()?) {
-                    return Err(gemel_message::message!("rotation-keys-lost").to_string().into());
-                }
-                self.trust(issued, grant)?;
-                if step == Step::Trust {
-                    return report(Step::Switch, None);
-                }
-                key_files::switch(&self.directory, &grant.certificate)?;
-                report(Step::Finish, None)
-            }
-            _ if !is_node(state, &self.name) => Ok(None),
-            (Step::Finish, _) => self.reseal(state).map(Some),
-            _ => Ok(Some(AuthorityCommand::Issue(self.issue(state, rotation)?))),
+    fn exchange_key(&self) -> Result<SecretKey> {
+        let path = key_files::next(&self.directory)?.join("exchange.key");
+        if !path.exists() {
+            write_secret(&path, &hex::encode(random_key()?.to_bytes()))?;
         }
+        Ok(SecretKey::from_slice(&hex::decode(read(&path)?)?)?)
     }
+}
 
+impl KeyDirectory for Member {
     fn generation(&self) -> Result<u32> {
         Ok(generation_of(&key_files::load(&self.directory, |[own, ..]| read(&own.join(CA_NAME)))?))
     }
@@ -125,12 +82,19 @@ impl Member {
         Ok(Offer { key: key.public_key().as_bytes().to_vec(), exchange_key: point(&self.exchange_key()?) })
     }
 
-    fn exchange_key(&self) -> Result<SecretKey> {
-        let path = key_files::next(&self.directory)?.join("exchange.key");
-        if !path.exists() {
-            write_secret(&path, &hex::encode(random_key()?.to_bytes()))?;
-        }
-        Ok(SecretKey::from_slice(&hex::decode(read(&path)?)?)?)
+    fn switch(&self, grant: Option<&Grant>) -> Result<()> {
+        Ok(grant.map_or_else(
+            || key_files::complete_switch(&self.directory),
+            |grant| key_files::switch(&self.directory, &grant.certificate),
+        )?)
+    }
+
+    fn has_former(&self) -> bool {
+        key_files::load(&self.directory, |[.., former]| former.exists())
+    }
+
+    fn forget_former(&self) -> Result<()> {
+        Ok(key_files::forget_former(&self.directory)?)
     }
 
     fn issue(&self, state: &ControlState, rotation: &Rotation) -> Result<Issued> {
@@ -170,7 +134,6 @@ impl Member {
         Ok(key_files::trust(&self.directory, &issued.certificate, key.as_ref().and_then(Secret::clear))?)
     }
 
-    /// Seals some of the old key's secrets with the new one, or finishes if none is left.
     fn reseal(&self, state: &ControlState) -> Result<AuthorityCommand> {
         // A node that lacked the old key leaves this to the other one.
         let former =

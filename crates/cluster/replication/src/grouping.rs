@@ -233,18 +233,19 @@ fn left_alone(state: &ControlState, group: &PolicyGroup) -> Option<Result<(), Fa
 
 /// Whether these volumes are sent at one cut with this schedule, or within an administrator's larger group.
 pub(super) fn is_formed(state: &ControlState, members: &BTreeSet<VolumeId>, settings: Settings) -> bool {
-    let Some(first) = members.first() else { return true };
+    let is_cut = |id: &VolumeId| state.volume_by_id(*id).is_none_or(|record| state.joins_cuts(record));
+    let Some(first) = members.iter().find(|id| is_cut(id)).or(members.first()) else { return true };
     let Some((first, source)) = state.replication(*first).and_then(|own| Some((own, own.source()?))) else {
         return false;
     };
     let records = || members.iter().map(|id| state.replication(*id));
     let last = |source: &SourceState| source.last.map(|cut| cut.id);
     // An undeleted volume has missed cuts.
-    let is_in_step = |own: &Replication| {
+    let is_in_step = |id, own: &Replication| {
         own.is_in_group_with(first)
-            && own
-                .source()
-                .is_some_and(|own| last(own) == last(source) || own.is_requested && source.is_requested)
+            && own.source().is_some_and(|own| {
+                !is_cut(id) || last(own) == last(source) || own.is_requested && source.is_requested
+            })
     };
     let has_schedule = |own: &Replication| {
         let (every, objective) = settings.usable_schedule(Some(own));
@@ -252,7 +253,7 @@ pub(super) fn is_formed(state: &ControlState, members: &BTreeSet<VolumeId>, sett
             && (settings.objective_seconds.is_none() || objective == own.objective_seconds)
     };
     let is_larger = || state.replication_group(first).count() > members.len();
-    records().all(|own| own.is_some_and(is_in_step))
+    members.iter().zip(records()).all(|(id, own)| own.is_some_and(|own| is_in_step(id, own)))
         && if is_larger() { !is_automatic(first.group) } else { records().flatten().all(has_schedule) }
 }
 

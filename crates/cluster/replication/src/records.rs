@@ -35,6 +35,16 @@ impl<S: Site> Replicator<S> {
         .await
     }
 
+    /// Like [`Self::modify`], for the volumes that take part in cuts.
+    pub(super) async fn modify_cut<T>(
+        &self,
+        volume: VolumeId,
+        mut change: impl FnMut(&ControlState, &mut Group) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let select = |state: &ControlState| Ok(cut_group(state, volume)?.into_keys().collect());
+        self.swap(Some(volume), select, |state, group| Ok((change(state, group)?, Vec::new()))).await
+    }
+
     /// Like [`Self::modify`], for the volumes that `select` returns.
     pub(super) async fn modify_all<T>(
         &self,
@@ -127,6 +137,13 @@ pub(super) fn group_of(state: &ControlState, volume: VolumeId) -> Result<Group, 
     let (_, own) = record_in(state, volume)?;
     let members = state.replication_group(own);
     Ok(members.map(|(record, replication)| (record.id, replication.clone())).collect())
+}
+
+/// The volumes of a group that take part in its cuts. One that lacks some of its data joins later, as an undeleted one does.
+pub(super) fn cut_group(state: &ControlState, volume: VolumeId) -> Result<Group, Failure> {
+    let mut group = group_of(state, volume)?;
+    group.retain(|id, _| state.volume_by_id(*id).is_some_and(|record| state.joins_cuts(record)));
+    Ok(group)
 }
 
 /// The volumes that are replicated with a remote, without incoming copies. A deleted one counts only if there is no other.

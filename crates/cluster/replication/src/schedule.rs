@@ -9,12 +9,13 @@ use std::rc::Rc;
 use super::admission::refused;
 use super::incoming::{copy_of, is_taking_copy, origin_of};
 use super::points::cut_name;
-use super::records::{Group, group_of, superseded};
+use super::records::{Group, cut_group, superseded};
 use super::{Failure, FailureKind, Pressure, Replicator, Site};
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::replication::{Cut, Replication, ReplicationRole, SourceState};
 use gemel_cluster::state::volume::VolumeRecord;
@@ -131,6 +132,13 @@ impl<S: Site> Replicator<S> {
                     self.activities.update(record.id, |activity| activity.is_confirmed = false);
                 }
                 let requests = own.source().map_or(0, |source| source.requests);
+                if own.source().is_some() && !state.joins_cuts(record) {
+                    let reason = waits_for_migration(state, record)
+                        .unwrap_or_else(|| message!("migration-left-errors", volume = record.name));
+                    self.activities.set_problem(record.id, Some(refused(reason)), (now_ms, requests));
+                    worker.check_at = Instant::default();
+                    continue;
+                }
                 let is_asked = worker.attempted.is_some_and(|(_, known)| known != requests)
                     && own.source().is_some_and(|source| source.is_sent);
                 let check = own.source().filter(|_| now >= worker.check_at || is_asked).map(|_| Work::Check);
@@ -209,7 +217,7 @@ impl<S: Site> Replicator<S> {
                 self.abandon_if_full(&record, &own, self.send_or_abandon(&record, &own).await).await
             }
             Work::Settle => {
-                self.modify(id, |_, group| {
+                self.modify_cut(id, |_, group| {
                     // The remote may be waiting for a volume that has left the group.
                     if sources(group).all(|(_, source)| source.is_sent) {
                         sources(group).for_each(|(_, source)| source.is_sent = false);
@@ -247,7 +255,7 @@ impl<S: Site> Replicator<S> {
     async fn send_or_abandon(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
         let (id, source) = (record.id, own.source().ok_or_else(superseded)?);
         let cut = source.pending.ok_or_else(superseded)?;
-        let offered = self.site.state(|state| group_of(state, id))?;
+        let offered = self.site.state(|state| cut_group(state, id))?;
         let copy = self.site.state(|state| Some(copy_of(state, id)?.0.id));
         // The delays keep cuts from piling up if the next one fares no better.
         let (outcome, delay_seconds) = match self.send(record, (own, &offered), cut).await {
@@ -263,7 +271,7 @@ impl<S: Site> Replicator<S> {
                     settle(group);
                     Ok(())
                 };
-                return self.modify(id, mark_sent).await;
+                return self.modify_cut(id, mark_sent).await;
             }
             Ok(false) => (
                 Ok(()),
@@ -296,7 +304,7 @@ impl<S: Site> Replicator<S> {
         // No recovery point arrives before the names and labels that it needs.
         self.announce(&own.remote).await?;
         let members = |state: &ControlState| {
-            let group = group_of(state, record.id)?;
+            let group = cut_group(state, record.id)?;
             let sized =
                 group.keys().filter_map(|id| state.volume_by_id(*id)).map(|record| match record.import {
                     None => Ok((record.id, record.size_bytes)),
@@ -310,7 +318,7 @@ impl<S: Site> Replicator<S> {
         let (id, unix_ms) = (self.runtime.random() as u32, self.now_ms());
         let cut = Cut { id, unix_ms, size_bytes: 0, requests: 0, verifies: false };
         self.site.snapshot_group(&before.keys().copied().collect::<Vec<_>>(), &cut_name(cut)).await?;
-        self.modify(record.id, |state, group| {
+        self.modify_cut(record.id, |state, group| {
             if members(state)?.0 != sizes {
                 return Err(superseded());
             }
@@ -328,7 +336,7 @@ impl<S: Site> Replicator<S> {
 
     /// Abandons a group's cut, if it is still pending.
     async fn abandon(&self, id: VolumeId, cut: Cut) -> Result<(), Failure> {
-        self.modify(id, |_, group| {
+        self.modify_cut(id, |_, group| {
             let pending =
                 sources(group).filter(|(_, source)| source.pending.is_some_and(|own| own.id == cut.id));
             pending.for_each(|(_, source)| (source.pending, source.is_sent) = (None, false));
@@ -409,7 +417,8 @@ fn next_work(
         return None;
     }
     let (first, is_unsettled) = *groups.entry((own.remote.clone(), own.group)).or_insert_with(|| {
-        let group: Vec<_> = state.replication_group(own).collect();
+        let group: Vec<_> =
+            state.replication_group(own).filter(|(member, _)| state.joins_cuts(member)).collect();
         let members = || group.iter().filter_map(|(_, member)| member.source());
         let cut_of = |source: &SourceState| source.pending.map(|cut| cut.id);
         let is_mixed = members().any(|member| cut_of(member) != cut_of(source));

@@ -20,7 +20,6 @@ use super::{BLOCK_BYTES, Failure, FailureKind, Link, Replicator, Site, SiteVolum
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
 use gemel_cluster::name::RemoteName;
-use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::replication::{Cut, Replication};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
@@ -49,9 +48,6 @@ impl<S: Site> Replicator<S> {
         (own, group): (&Replication, &Group),
         cut: Cut,
     ) -> Result<bool, Failure> {
-        if let Some(reason) = self.site.state(|state| waits_for_migration(state, record)) {
-            return Err(FailureKind::Refused.because(reason));
-        }
         let volume = self.site.volume(record.id)?;
         let (mut snapshots, name) = (volume.snapshots().await?, cut_name(cut));
         let found = snapshots.iter().position(|(_, snapshot)| snapshot.name == name);

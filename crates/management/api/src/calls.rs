@@ -83,6 +83,11 @@ pub(crate) trait Call: Rpc + Sized + 'static {
         None
     }
 
+    /// The job that it starts, so that the audit entry shows who asked for that. An empty subject stands for this node.
+    fn job(&self) -> Option<(gemel_jobs::JobKind, &str)> {
+        None
+    }
+
     /// Allows the request for a token with a scope, after changing it if necessary.
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         if Self::IS_OPEN_TO_SCOPES { Ok(None) } else { tenant.denied(message!("scope-call")) }
@@ -166,6 +171,10 @@ impl Calls {
 
     /// Writes an audit event: who requested `act`, and the reason if it was refused.
     pub fn audit(&self, actor: &Actor, act: &str, refusal: Option<Message>) {
+        self.audit_with_job(actor, act, refusal, None);
+    }
+
+    fn audit_with_job(&self, actor: &Actor, act: &str, refusal: Option<Message>, job: Option<String>) {
         if actor.way == CallSource::Member {
             return;
         }
@@ -187,7 +196,7 @@ impl Calls {
                 (act, format!("refused: {reason}"), message)
             }
         };
-        let evidence = [
+        let mut evidence = vec![
             ("user", name.clone()),
             ("role", role.to_string()),
             ("way", source_name(*way).to_owned()),
@@ -195,6 +204,7 @@ impl Calls {
             ("act", act),
             ("result", result),
         ];
+        evidence.extend(job.map(|job| ("job", job)));
         self.events.log_info("audit", message, &evidence);
     }
 
@@ -267,12 +277,26 @@ impl Calls {
             self.admit(&actor, required, act.as_deref(), name)?;
             // A node's own calls, and those of an older release, come without an intent and are not judged.
             let given = Intent::of(&request).or((actor.way != CallSource::Member).then(Intent::default));
+            let job = request.get_ref().job().map(|(kind, subject)| {
+                let is_own = subject.is_empty() && kind < gemel_jobs::JobKind::Rotation;
+                gemel_jobs::name_of(
+                    kind,
+                    if is_own { self.service.control.core.node().as_str() } else { subject },
+                )
+            });
             let running = self.run(&actor, request).boxed();
             let answered = match given.filter(|_| C::PURPOSE.is_some() && intent::current().is_none()) {
                 Some(given) => given.carry_out(running).await,
                 None => running.await,
             };
-            self.audit_result(&actor, act.filter(|_| !intent::is_dry_run()), answered.as_ref().err());
+            if let Some(act) = act.filter(|_| !intent::is_dry_run()) {
+                self.audit_with_job(
+                    &actor,
+                    &act,
+                    answered.as_ref().err().map(error::message),
+                    job.filter(|_| answered.is_ok()),
+                );
+            }
             answered
         })
     }

@@ -13,6 +13,7 @@ mod forwarding;
 mod groups;
 mod hosts;
 mod impact;
+mod jobs;
 mod migrations;
 mod people;
 mod platforms;
@@ -57,6 +58,7 @@ use gemel_control::control::{
 };
 use gemel_control::history::History;
 use gemel_control::opaque::Opaque;
+use gemel_jobs::JobKind;
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::impact::{Effect, Purpose};
 use gemel_node::event_log::EventLog;

@@ -82,6 +82,7 @@ async fn dispatch(arguments: Arguments, output: Output, setup: RunSetup) -> Resu
         Noun::Disk(verb) => run_disk(&mut client().await?, output, verb).await?,
         Noun::Pool(verb) => run_pool(&mut client().await?, output, verb).await?,
         Noun::Access(verb) => access::run(&mut client().await?, output, verb).await?,
+        Noun::Job(verb) => crate::job::run(&mut client().await?, output, verb).await?,
         Noun::Policy(verb) => policy::run(&mut client().await?, output, verb).await?,
         Noun::Remote(verb) => remote::run(&mut client().await?, output, verb).await?,
         Noun::Replication(verb) => replication::run(&mut client().await?, output, verb).await?,

@@ -1,13 +1,10 @@
 //! `gemel pool compress`: starts a sweep on each node, and may wait for it.
 
-use std::time::Duration;
-
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::show;
 use gemel_rpc::management::{CompressPoolRequest, GetClusterRequest, GetPoolRequest, Pool, PoolState};
-use gemel_rpc::size::show as size;
 use gemel_service::terminal;
 
 /// Runs the command. It prints the pool of `node`, or else that of the connected node.
@@ -43,20 +40,13 @@ pub async fn run(
 }
 
 async fn until_done(client: &mut Client, pool: &mut Pool) -> Result<(), CliError> {
-    let mut reported = String::new();
-    while let Some(compression) = pool.compression.filter(|compression| compression.running) {
+    let mut bar = crate::job::Bar::default();
+    while pool.compression.is_some_and(|compression| compression.running) {
         if pool.state() == PoolState::Offline {
             return Err(CliError::Refused(format!("the pool of node {} is offline", pool.node)));
         }
-        let progress =
-            format!("node {}: compressing, up to {} left", pool.node, size(compression.pending_bytes));
-        if std::mem::replace(&mut reported, progress.clone()) != progress {
-            terminal::notice(&progress);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        bar.follow(client, format!("compression:{}", pool.node)).await?;
         *pool = client.get_pool(GetPoolRequest { node: pool.node.clone() }).await?.into_inner();
     }
     Ok(())
 }
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -27,6 +27,7 @@ mod host;
 mod image;
 mod impact;
 mod initiator;
+mod job;
 mod local_socket;
 mod locate;
 mod manifests;

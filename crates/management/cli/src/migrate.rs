@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::client::Client;
 use super::commands::{Output, read_secret};
 use super::error::CliError;
-use super::plan::{PlanOptions, show_progress};
+use super::plan::PlanOptions;
 use gemel_rpc::management::{ListMigrationsRequest, MigrateVolumeRequest, Migration};
 use gemel_rpc::size;
 
@@ -33,9 +33,21 @@ pub struct MigrateArguments {
     /// Node that serves the volume.
     #[arg(long, value_name = "NODE")]
     primary: Option<String>,
-    /// Go on although the source shows another user, has unreadable areas or was written.
+    /// Sector size of the new volume. The default is that of the source, or of a file's GPT.
+    #[arg(long, value_parser = ["512", "4096"])]
+    sector: Option<String>,
+    /// Accept what the plan shows: another user of the source, an unreadable area, a change or a new identifier.
     #[arg(long)]
     force: bool,
+    /// End the migration without its source. The plan says what is missing.
+    #[arg(long, conflicts_with_all = ["volume", "limit", "chap_user"])]
+    finish: bool,
+    /// Fill what is missing with zeros, and not with read errors, which take as much space as data.
+    #[arg(long, requires = "finish")]
+    zeros: bool,
+    /// End the migration and delete the volume, to return to the source.
+    #[arg(long, conflicts_with_all = ["volume", "limit", "chap_user", "finish", "wait"])]
+    abandon: bool,
     /// Show the progress until the source can be unplugged. Fails if it was written, has bad sectors or is needed by another volume.
     #[arg(long)]
     wait: bool,
@@ -45,15 +57,34 @@ pub struct MigrateArguments {
 
 /// Runs the command.
 pub async fn run(client: &mut Client, output: Output, arguments: MigrateArguments) -> Result<(), CliError> {
-    let MigrateArguments { source, volume, chap_user, secret_file, limit, local, primary, force, wait, plan } =
-        arguments;
+    let MigrateArguments {
+        source,
+        volume,
+        chap_user,
+        secret_file,
+        limit,
+        local,
+        primary,
+        sector,
+        force,
+        finish,
+        zeros,
+        abandon,
+        wait,
+        plan,
+    } = arguments;
     let (source, name) = if volume.is_some() { (source, volume) } else { (None, source) };
-    let (is_change, name) =
-        (source.is_some() || chap_user.is_some() || limit.is_some() || force, name.unwrap_or_default());
+    let (is_change, name) = (
+        source.is_some() || chap_user.is_some() || limit.is_some() || force || finish || abandon,
+        name.unwrap_or_default(),
+    );
     if name.contains('/') || (is_change && name.is_empty()) {
         return Err(CliError::usage("the volume's name comes last: gemel volume migrate SOURCE VOLUME"));
     }
     if is_change {
+        let format =
+            (finish || abandon || sector.is_some()).then_some(gemel_cluster::state::format::JOBS_FORMAT);
+        super::client::require_format(client, format).await?;
         let request = MigrateVolumeRequest {
             name: name.clone(),
             source: source.unwrap_or_default(),
@@ -68,18 +99,24 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
             primary: primary.unwrap_or_default(),
             force,
             dry_run: true,
+            zeros,
+            finish,
+            abandon,
+            sector_bytes: sector.and_then(|bytes| bytes.parse().ok()).unwrap_or(0),
         };
         let call =
             async |dry_run| client.migrate_volume(MigrateVolumeRequest { dry_run, ..request.clone() }).await;
         if plan.run(output, call).await?.is_none() {
             return Ok(());
+        } else if abandon {
+            return output.done("abandoned", &name);
         }
     }
     show(client, output, name, wait).await
 }
 
 async fn show(client: &mut Client, output: Output, volume: String, wait: bool) -> Result<(), CliError> {
-    let mut reported = String::new();
+    let mut bar = super::job::Bar::default();
     let all = loop {
         let all = client
             .list_migrations(ListMigrationsRequest { volume: volume.clone() })
@@ -87,10 +124,11 @@ async fn show(client: &mut Client, output: Output, volume: String, wait: bool) -
             .into_inner()
             .migrations;
         match all.iter().find(|own| wait && own.phase != "done" && !own.stopped) {
-            Some(running) => show_progress(&mut reported, state(running)).await,
+            Some(running) => drop(bar.follow(client, format!("migration:{}", running.volume)).await?),
             None => break all,
         }
     };
+    drop(bar);
     if all.is_empty() && !volume.is_empty() {
         return Err(CliError::Refused(format!("no migration of volume {volume} is recorded")));
     }

@@ -46,11 +46,3 @@ impl PlanOptions {
         Ok(Some(call(false).await?.into_inner()))
     }
 }
-
-/// Shows progress when it has changed, and waits before the next look.
-pub async fn show_progress(last: &mut String, now: String) {
-    if std::mem::replace(last, now) != *last {
-        terminal::notice(last);
-    }
-    tokio::time::sleep(std::time::Duration::from_millis(250)).await;
-}

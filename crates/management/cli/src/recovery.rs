@@ -16,7 +16,6 @@ use gemel_rpc::management::{
     PruneReplicasRequest, RecoveryDisk, RecoveryPlan, Replication, ReverseByLabelRequest,
 };
 use gemel_rpc::time::{parse_duration, show_duration, show_seconds};
-use gemel_service::terminal;
 
 #[derive(Debug, Args)]
 pub struct PromoteOptions {
@@ -165,9 +164,8 @@ fn show_orphans(replicas: &[OrphanedReplica]) -> String {
 
 async fn wait_for_transfers(client: &mut Client, started: &[Replication]) -> Result<Listed, CliError> {
     let requests: BTreeMap<_, _> = started.iter().map(|own| (&own.volume, own.requests)).collect();
-    let (mut watch, mut reported) = (StallDetector::default(), 0);
+    let (mut watch, mut bar) = (StallDetector::default(), crate::job::Bar::default());
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
         let mut listed = list(client, "").await?;
         listed.get_mut().replications.retain(|own| requests.contains_key(&own.volume));
         let all = &listed.get_ref().replications;
@@ -180,9 +178,8 @@ async fn wait_for_transfers(client: &mut Client, started: &[Replication]) -> Res
         let Some(first) = left.first() else { return Ok(listed) };
         let failed = left.iter().find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
         watch.check(failed.unwrap_or(first), failed.is_some())?;
-        if std::mem::replace(&mut reported, left.len()) != left.len() && prompt::is_interactive() {
-            terminal::notice(&format!("sent {} of {} volumes", all.len() - left.len(), all.len()));
-        }
+        let sent = left.iter().find(|own| own.transfer.is_some()).unwrap_or(first);
+        bar.follow(client, format!("replication:{}", sent.volume)).await?;
     }
 }
 

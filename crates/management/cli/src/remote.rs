@@ -61,6 +61,8 @@ pub enum RemoteVerb {
         #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
         address: Vec<String>,
     },
+    /// Replace the key by which remotes know this cluster, after a leak. Each remote must then be paired again.
+    ReplaceKey(crate::plan::PlanOptions),
     /// End a pairing. The remote's replicas stay, and can be promoted. Pairing again restores its limits.
     Remove {
         /// The remote.
@@ -91,6 +93,14 @@ pub async fn run(client: &mut Client, output: Output, verb: RemoteVerb) -> Resul
             client.add_remote(AddRemoteRequest { name, token, addresses, replace }).await?.get_ref(),
             remotes,
         ),
+        RemoteVerb::ReplaceKey(plan) => {
+            let call = async |dry_run| {
+                client.replace_remote_key(gemel_rpc::management::ReplaceRemoteKeyRequest { dry_run }).await
+            };
+            plan.run(output, call)
+                .await?
+                .map_or(Ok(()), |done| output.one(&done, |_| "The key is replaced.\n".to_owned()))
+        }
         RemoteVerb::List => {
             output.list(&client.list_remotes(ListRemotesRequest {}).await?.get_ref().remotes, remotes)
         }

@@ -8,7 +8,6 @@ use tonic::Response;
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
-use super::image::progress::Progress;
 use super::manifests::{self, ManifestOptions};
 use super::prompt;
 use super::recovery::{self, PromoteOptions, PruneOptions};
@@ -319,28 +318,30 @@ async fn wait_for_transfer(
     let own =
         |listed: &Listed| listed.get_ref().replications.iter().find(|own| own.volume == volume).cloned();
     let Replication { requests, paused: was_paused, .. } = own(&listed).unwrap_or_default();
-    let (mut progress, mut moved_bytes, mut watch) =
-        (Progress::new("sending", 100), 0, StallDetector::default());
+    let (mut bar, mut watch) = (crate::job::Bar::default(), StallDetector::default());
     loop {
         let now = own(&listed).unwrap_or_default();
         if now.role != "source" || now.paused && !was_paused {
             return Err(CliError::Refused(format!("the replication of {volume} was paused or reversed")));
         }
         if now.completed_requests >= requests {
-            progress.at(100, now.last_transfer.map_or(0, |last| last.data_bytes).saturating_sub(moved_bytes));
-            progress.done();
             return Ok(listed);
         }
         let group = &listed.get_ref().replications;
-        let failed = group.iter().find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
+        // A member that waits for its migration is not part of the transfer.
+        let is_cut = |own: &&Replication| {
+            own.volume == volume
+                || !own.problem_text.as_ref().is_some_and(|text| {
+                    ["migration-not-finished", "migration-left-errors"].contains(&text.id.as_str())
+                })
+        };
+        let failed = group
+            .iter()
+            .filter(is_cut)
+            .find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
         watch.check(failed.unwrap_or(&now), failed.is_some())?;
-        if let Some(transfer) =
-            group.iter().filter_map(|own| own.transfer).min_by_key(|transfer| transfer.percent)
-        {
-            progress.at(transfer.percent.into(), transfer.data_bytes.saturating_sub(moved_bytes));
-            moved_bytes = transfer.data_bytes;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let sent = group.iter().find(|own| own.transfer.is_some()).unwrap_or(&now);
+        bar.follow(client, format!("replication:{}", sent.volume)).await?;
         listed = list(client, volume).await?;
     }
 }

@@ -3,9 +3,8 @@
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
-use super::plan::{PlanOptions, show_progress};
-use gemel_rpc::management::{Disk, DiskState, GetPoolRequest, GetStatusRequest, ShrinkPoolRequest};
-use gemel_rpc::size::show as size;
+use super::plan::PlanOptions;
+use gemel_rpc::management::{Disk, GetPoolRequest, ShrinkPoolRequest};
 
 /// The command's arguments.
 #[derive(Debug, clap::Args)]
@@ -38,30 +37,20 @@ pub async fn run(client: &mut Client, output: Output, arguments: ShrinkArguments
     };
     let Some(started) = plan.run(output, call).await? else { return Ok(()) };
     if !wait {
-        return output.one(&started, |_| format!("Started: see `gemel pool show --node {node}`.\n"));
+        return output.one(&started, |_| format!("Started: see `gemel job show shrink:{node}`.\n"));
     }
-    let mut reported = String::new();
+    let mut bar = crate::job::Bar::default();
     loop {
         let pool = client.get_pool(GetPoolRequest { node: node.clone() }).await?.into_inner();
         if !pool.disks.is_empty()
             && !pool.disks.iter().any(|own| own.slot.is_some_and(|slot| slots.contains(&slot)))
         {
+            drop(bar);
             return output
                 .one(&started, |_| "The disks can be taken out. They still hold old data.\n".to_owned());
         }
-        let work = pool.restripe.unwrap_or_default();
-        let percent = (work.done_bytes * 100).checked_div(work.total_bytes).unwrap_or(0);
-        let alerts = client.get_status(GetStatusRequest::default()).await?.into_inner().attention;
-        let is_stalled = alerts
-            .iter()
-            .any(|own| own.kind == "work-stalled" && own.about == "restripe" && own.node == node);
-        let lacks_disk =
-            |own: &&Disk| own.slot.is_some_and(|slot| !slots.contains(&slot)) && own.state() != DiskState::Ok;
-        let note = match pool.disks.iter().find(lacks_disk) {
-            Some(disk) => format!("; paused until disk {} is rebuilt or replaced", disk.slot()),
-            None if is_stalled => "; stalled: see `gemel status`".to_owned(),
-            None => String::new(),
-        };
-        show_progress(&mut reported, format!("{percent} % of {} moved{note}", size(work.total_bytes))).await;
+        if bar.follow(client, format!("shrink:{node}")).await? == "cancelled" {
+            return Err(CliError::refused("the shrink was cancelled: leave the disks in"));
+        }
     }
 }

@@ -1,7 +1,5 @@
 //! `gemel volume verify`.
 
-use std::time::Duration;
-
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
@@ -9,7 +7,6 @@ use super::show::table;
 use gemel_rpc::management::{GetVerificationRequest, Verification, VerifyVolumeRequest};
 use gemel_rpc::size;
 use gemel_rpc::time::show_seconds;
-use gemel_service::terminal;
 
 /// The command's arguments.
 #[derive(Debug, clap::Args)]
@@ -39,14 +36,12 @@ pub async fn run(client: &mut Client, output: Output, arguments: VerifyArguments
                 .await?
         }
     };
-    let (mut now, mut reported) = (first.into_inner(), String::new());
+    let (mut now, mut bar) = (first.into_inner(), crate::job::Bar::default());
     while wait && (now.running || !now.unreachable_node.is_empty()) {
-        if std::mem::replace(&mut reported, state(&now)) != reported {
-            terminal::notice(&format!("{name}: {reported}"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        bar.follow(client, format!("verification:{name}")).await?;
         now = client.get_verification(query()).await?.into_inner();
     }
+    drop(bar);
     output.one(&now, show)?;
     let failure = match now {
         _ if !wait => return Ok(()),
@@ -93,5 +88,3 @@ fn show(now: &Verification) -> String {
     }
     text
 }
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,7 +1,5 @@
 //! `gemel volume`.
 
-use std::time::Duration;
-
 use serde_json::json;
 use tonic::Response;
 
@@ -286,13 +284,9 @@ async fn until_detached(
     client: &mut Client,
     mut volume: Response<Volume>,
 ) -> Result<Response<Volume>, CliError> {
-    let (name, mut reported) = (volume.get_ref().name.clone(), String::new());
-    while let Some(detach) = &volume.get_ref().detach {
-        let progress = show::detach(detach);
-        if std::mem::replace(&mut reported, progress.clone()) != progress {
-            terminal::notice(&format!("{name}: {progress}"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let (name, mut bar) = (volume.get_ref().name.clone(), crate::job::Bar::default());
+    while volume.get_ref().detach.is_some() {
+        bar.follow(client, format!("detach:{name}")).await?;
         volume = client.get_volume(GetVolumeRequest { name: name.clone() }).await?;
     }
     match volume.get_ref().origin.is_empty() {
@@ -328,5 +322,3 @@ fn with_tier(answer: Response<Volume>, tier: Option<Tier>) -> Result<Response<Vo
         volume.name
     )))
 }
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -282,6 +282,7 @@ fn menu(view: View<'_>, path: &str) -> Markup {
         ("nodes", "console-nodes", Role::Viewer),
         ("policies", "console-policies", Role::Viewer),
         ("replication", "console-replication", Role::Viewer),
+        ("jobs", "console-jobs", Role::Viewer),
         ("events", "console-events", Role::Viewer),
         ("alerts", "console-alerts", Role::Viewer),
         ("users", "console-users", Role::Administrator),

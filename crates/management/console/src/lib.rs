@@ -23,6 +23,7 @@ mod group_dialogs;
 mod host_commands;
 mod host_pages;
 pub mod html;
+mod job_page;
 mod layout;
 mod list;
 pub mod listener;
@@ -107,6 +108,7 @@ pub fn router(console: Console) -> Router {
         .route("/hosts/groups", get(host_pages::groups))
         .route("/hosts/reservations", get(host_pages::reservations))
         .route("/top", get(top_page::top))
+        .route("/jobs", get(job_page::jobs))
         .route("/disks", get(disk_page::disks))
         .route("/disks/expand", get(expansion_page::leave).post(expansion_page::preview))
         .route("/plan/{call}", get(plan_page::leave).post(plan_page::preview))

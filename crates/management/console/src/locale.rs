@@ -75,6 +75,7 @@ static FRENCH: Catalog = Catalog::new(
         include_str!("../../../../locales/fr/source.ftl"),
         include_str!("../../../../locales/fr/store.ftl"),
         include_str!("../../../../locales/fr/replication.ftl"),
+        include_str!("../../../../locales/fr/jobs.ftl"),
         include_str!("../../../../locales/fr/volume.ftl"),
         include_str!("../../../../locales/fr/iscsi.ftl"),
         include_str!("../../../../locales/fr/mirror.ftl"),

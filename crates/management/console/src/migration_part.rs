@@ -37,7 +37,13 @@ pub fn migration_part(page: &Page, own: &Migration) -> Markup {
         ]))
         @if !own.waiting.is_empty() { p.notice.bad { (page.language.render_field(&own.waiting, &own.waiting_text)) } }
     };
-    let actions = html! { @if own.phase != "done" { (change.hidden("name", &own.volume).fields(source_fields(&own.source))) } };
+    let finish = plan_page::dialog(page, "migrate_volume", "console-migration-finish").for_administrators();
+    let actions = html! {
+        @if own.phase != "done" {
+            (change.hidden("name", &own.volume).fields(source_fields(&own.source)))
+            (finish.hidden("name", &own.volume).hidden("finish", true).field(Field::check("zeros", "console-migration-zeros")))
+        }
+    };
     card(page.label("console-migration"), actions, body)
 }
 

@@ -121,6 +121,7 @@ pub fn icon(name: &str) -> Markup {
         "nodes" => "M3 4h18v7H3zM3 13h18v7H3zM7 7.5h1M7 16.5h1",
         "policies" => "M12 3l8 3v6c0 5-4 8-8 9-4-1-8-4-8-9V6zM9 12l2 2 4-4",
         "replication" => "M4 8h15M15 4l4 4-4 4M20 16H5M9 12l-4 4 4 4",
+        "jobs" => "M12 3a9 9 0 1 0 .01 0M12 7v5l3 3",
         "events" => "M4 6h1M9 6h11M4 12h1M9 12h11M4 18h1M9 18h11",
         "alerts" => "M12 4l10 16H2zM12 10v4M12 17v.1",
         "users" => "M9 4a4 4 0 1 0 .01 0M2 20c0-7 14-7 14 0M16 4.5c4 1 4 6 0 7M19 15c2 1 3 3 3 5",

@@ -52,15 +52,6 @@ type Failure = Box<dyn std::error::Error>;
 /// Maximum size of a join request, which anyone may send.
 const MAX_JOIN_BYTES: usize = 4 << 10;
 
-/// Runs a service's background work on this thread.
-pub(crate) fn spawn_on<S: 'static>(
-    service: &Arc<S>,
-    work: impl AsyncFnOnce(Arc<S>) + 'static,
-) -> JoinHandle<()> {
-    let service = service.clone();
-    spawn_local(async move { work(service).await })
-}
-
 /// The services that share the cluster port with the quorum protocol.
 #[must_use]
 pub fn cluster_port_routes(late: &DeferredRoutes) -> Routes {
@@ -158,7 +149,6 @@ impl Services {
         let mut background = vec![
             spawn_local(history.run(control.clone())),
             spawn_local(pool_watch::run(control.clone(), config.state_dir.clone(), events.clone())),
-            spawn_on(&control.snapshots, async |own| own.keep_clock().await),
             spawn_local(disk_health::run(control.clone(), events.clone(), config.pool.retire_failing_disks)),
             spawn_local(alerts.run()),
             serve_locally(config, management, events.faults().clone(), stop),
@@ -168,7 +158,6 @@ impl Services {
             spawn_local(service.clone().rebalance_after_outages()),
             spawn_local(service.clone().copy_peer_events()),
             spawn_local(service.watch_hosts()),
-            spawn_on(&control.hosts, async |own| own.sample_load().await),
         ];
         background.extend(power.map(|power| spawn_local(power.run())));
         if !config.events.syslog.is_empty() {

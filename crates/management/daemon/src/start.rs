@@ -20,10 +20,9 @@ use tokio::task::LocalSet;
 
 use super::gateway::DeferredRoutes;
 use super::services::{self, Services};
-use crate::services::spawn_on;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::versions::VersionOverride;
-use gemel_control::control::{Control, OwnPortals};
+use gemel_control::control::Control;
 use gemel_control::power;
 use gemel_control::recreation_watch;
 use gemel_data_plane::data::mirrored::PairSetup;
@@ -294,23 +293,12 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
 
     let features = crate::features::watch(arguments.config.clone(), config.clone(), events.faults().clone());
+    gemel_node::pairing::finish_undoing(&config)?;
+    let services = Services::start(&config, &control, log, &events, &late)?;
     let tasks = [
         gemel_threads::spawn_local(features),
-        spawn_on(&control.snapshots, async |own| own.resume_hosts().await),
-        gemel_threads::spawn_local(control.clone().follow(OwnPortals::new(&config))),
-        spawn_on(&control.retention, async |own| own.keep_schedules().await),
-        spawn_on(&control.retention, async |own| own.keep_windows().await),
-        spawn_on(&control.imports, async |own| own.finish_abandoned_imports().await),
-        spawn_on(&control.imports, async |own| own.expire_export_snapshots().await),
-        spawn_on(&control.volumes, async |own| own.expire_deleted_volumes().await),
-        spawn_on(&control.volumes, async |own| own.detach_clones().await),
-        spawn_on(&control.volumes, async |own| own.free_former_replicas().await),
-        spawn_on(&control.migrations, async |own| own.run().await),
-        spawn_on(&control.snapshots, async |own| own.expire_clone_snapshots().await),
+        gemel_threads::spawn_local(control.clone().run(services.others.clone())),
     ];
-    let services = Services::start(&config, &control, log, &events, &late)?;
-    let verifying = gemel_threads::spawn_local(control.clone().verify_volumes(services.others.clone()));
-    let grouping = gemel_threads::spawn_local(control.clone().follow_groups(services.others.clone()));
     announce(&config, &events);
     notify::notify(notify::READY);
 
@@ -334,7 +322,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if renewal.is_none() {
         notify::notify(notify::STOPPING);
     }
-    tasks.iter().chain([&verifying, &grouping]).for_each(tokio::task::JoinHandle::abort);
+    tasks.iter().for_each(tokio::task::JoinHandle::abort);
     control.data_plane.begin_stop();
     let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
     events.log_info("node-stopped", message!("node-service-stopping", node = config.node), &[]);
@@ -343,6 +331,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if is_for_power {
         power::remember_stop(&config.state_dir);
     }
+    let unpaired = control.core.quorum().filter(|_| control.operation.is_undoing_pair()).cloned();
     drop((events, control));
     services.stop();
     // The writer exits when the last reporter is dropped, and a call in progress may still hold one.
@@ -350,6 +339,11 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     stopped?;
     stop_quorum(quorum).await?;
     data_thread.join().map_err(|_| "the data service panicked; see the log for details")?;
+    if let Some(quorum) = unpaired
+        && let Err(error) = gemel_node::pairing::undo(&config, &state, &quorum.state())
+    {
+        tracing::error!(%error, "the node stays in its pair");
+    }
     if is_for_power {
         // The service's user may not power off the machine, so the systemd unit does it (`Task::AfterStop`).
         if std::env::var_os("GEMEL_AFTER_STOP").is_none() {

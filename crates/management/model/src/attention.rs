@@ -131,6 +131,8 @@ kinds! {
     Rehearsal = ("rehearsal", "other", Other),
     /// Long work other than a resync or a rebuild makes no progress.
     WorkStalled = ("work-stalled", "other", Other),
+    /// An administrator has paused a job.
+    JobPaused = ("job-paused", "other", Other),
     /// A volume depends on the disk that it is migrated from.
     Migrating = ("migrating", "other", Other),
     /// That disk is unavailable or has changed, or the copy cannot go on.

@@ -46,6 +46,8 @@ pub struct NodeFacts {
     pub without_source: BTreeSet<VolumeId>,
     /// The changes with which its running calls are about to take space.
     pub claims: Vec<Change>,
+    /// What its jobs have yet to write to each volume, if they do not wait for space that others need.
+    pub promised_bytes: BTreeMap<VolumeId, u64>,
     /// How far it has applied the control state.
     pub applied_index: u64,
 }

@@ -33,9 +33,14 @@ impl Facts {
         candidates().find(is_in_service).or_else(|| candidates().next()).filter(|_| record.recovery.is_none())
     }
 
-    /// The same, if it can read all of the volume.
+    /// The same, if it can read all of the volume, by itself or through the other node.
     pub(crate) fn server<'a>(&'a self, record: &'a VolumeRecord) -> Option<&'a NodeName> {
-        self.primary(record).filter(|node| !self.lacks_source(node, record))
+        let is_relayed = || {
+            self.state.format() >= gemel_cluster::state::format::JOBS_FORMAT
+                && self.is_mirrored(record)
+                && self.nodes.keys().any(|node| !self.lacks_source(node, record))
+        };
+        self.primary(record).filter(|node| !self.lacks_source(node, record) || is_relayed())
     }
 
     /// Whether both nodes have the volume's writes, or are going to.

@@ -32,7 +32,9 @@ impl Facts {
             |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored || record.primary == *node;
         let bytes = |record: &VolumeRecord| {
             let at_primary = self.pool(&record.primary).filter(|_| !record.in_sync.contains(node));
+            let promised = self.nodes.get(&record.primary).and_then(|own| own.promised_bytes.get(&record.id));
             pool.stored(record.id).max(at_primary.map_or(0, |other| other.stored(record.id)))
+                + promised.unwrap_or(&0)
         };
         let in_use = Vec::from_iter(self.state.volumes_in_use().filter(is_here));
         let deleted = Vec::from_iter(self.state.disposable_volumes().filter(is_here));

@@ -179,17 +179,17 @@ fn a_smaller_pool_first_purges_and_then_sheds() {
 }
 
 #[test]
-fn every_way_to_a_node_without_the_source_loses_service() {
+fn a_node_without_the_source_serves_only_while_the_other_reads_for_it() {
     let mut facts = pair();
     facts.nodes.get_mut(&node("b")).unwrap().without_source.insert(VolumeId(1));
     for change in [
         Change::Move(VolumeId(1), node("b")),
         Change::Commands(vec![Command::SetMaintenance { node: node("a"), is_on: true }]),
         Change::Commands(vec![Command::SetHome { volume: "data".parse().unwrap(), home: Some(node("b")) }]),
-        failing(&facts, "node:a"),
     ] {
-        assert!(texts(&facts, change)[0].contains("node b, which cannot read the source"));
+        assert_eq!(effects(&facts, change), []);
     }
+    assert!(texts(&facts, failing(&facts, "node:a"))[0].contains("node b, which cannot read the source"));
     assert_eq!(
         effects(&facts, Change::Commands(vec![Command::SetMaintenance { node: node("b"), is_on: true }])),
         []

@@ -220,16 +220,21 @@ pub enum Request {
     Overcount(Reply<Option<u64>>),
     /// Record that a volume has been in use elsewhere. The versions are the origins of its clones.
     BeginGap(VolumeId, gemel_volume::Absence, Vec<Version>, Reply<()>),
-    /// Report the rollbacks in progress, and pass them the cursors that this state has saved.
+    /// Report the rollbacks in progress, and pass them the cursors and limits in this state.
     Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
-    /// Count the data that a rollback to this snapshot would write, in this node's copy of a volume.
-    RollbackBytes(VolumeId, Version, Reply<u64>),
+    /// Count the data that a rollback to this snapshot would write, in this node's copy of a volume. Without a snapshot,
+    /// what the running one has yet to write, as far as that can be counted in a moment.
+    RollbackBytes(VolumeId, Option<Version>, Reply<u64>),
     /// A request for several volumes together.
     Group(GroupRequest),
     /// A request for a volume that is migrated from a foreign disk.
     Migration(crate::internal_requests::MigrationRequest),
     /// Take the disks in these slots out of the pool, unless it is a dry run. Returns the remaining capacity in bytes.
     ShrinkPool(Vec<u8>, bool, Reply<u64>),
+    /// Make the leaving disks ordinary members again.
+    CancelShrink(Reply<()>),
+    /// Pause or limit the scrub, and restriping.
+    SetPaces([gemel_cluster::state::job::Pace; 2], Reply<()>),
     /// Refuse a change of the disks as [`Self::ChangeDisks`] would, but change nothing.
     CheckDisks(DiskChange, Reply<()>),
     /// Free the replica of a volume that has become local to the other node.
@@ -256,7 +261,7 @@ pub enum Request {
 impl Request {
     /// Whether a dry run may make it.
     fn is_query(&self) -> bool {
-        use crate::internal_requests::MigrationRequest::Links;
+        use crate::internal_requests::MigrationRequest::{Compare, Links, Survey};
         match self {
             Self::ExpandPool(ExpandRequest { is_dry_run, .. }, ..) | Self::ShrinkPool(_, is_dry_run, _) => {
                 *is_dry_run
@@ -280,7 +285,7 @@ impl Request {
             Self::SnapshotSpace(..)
             | Self::RollbackBytes(..)
             | Self::Group(GroupRequest::Candidates(..))
-            | Self::Migration(Links(_)) => true,
+            | Self::Migration(Links(_) | Survey(..) | Compare(..)) => true,
             _ => false,
         }
     }

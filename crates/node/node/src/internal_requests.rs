@@ -36,6 +36,16 @@ pub enum MigrationRequest {
     Step(VolumeId, Box<dyn ForeignDisk + Send + Sync>, Step, Reply<Option<Result<Stepped, StepError>>>),
     /// Remove a volume's link to its source. False if the replica is not ready for that.
     Unlink(VolumeId, Reply<bool>),
+    /// Find what only the source has, and what only the volume has.
+    Survey(VolumeId, Reply<gemel_migration::Survey>),
+    /// Read these blocks as they were copied from the source, if they all were.
+    ReadCopy(
+        VolumeId,
+        std::ops::Range<u64>,
+        Reply<Option<Result<bytes::Bytes, gemel_store_api::source::SourceError>>>,
+    ),
+    /// Compare a disk with the copies before this block, for some seconds. Returns the blocks of equal data.
+    Compare(VolumeId, Box<dyn ForeignDisk + Send + Sync>, u64, Reply<Result<u64, StepError>>),
     /// List the links in the pool.
     Links(Reply<BTreeMap<VolumeId, SourceLink>>),
 }
@@ -79,6 +89,8 @@ pub struct PoolOutlook {
     pub disks_with_spare: BTreeSet<String>,
     /// The paths that were added as spares, and are neither ready nor in a slot.
     pub lost_spares: Vec<String>,
+    /// The slots of the disks that are leaving.
+    pub leaving: Vec<u8>,
     /// What compression has achieved.
     pub compression: CompressionUsage,
     /// Whether either node is compressing data to free space.

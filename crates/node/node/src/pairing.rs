@@ -19,6 +19,8 @@ use gemel_peer::settings::{PeerAddress, PeerSettings};
 use gemel_rpc::management::FormPairRequest;
 use gemel_service::listen::listen;
 
+const UNDONE: &str = "pair.undone";
+
 /// A pair that this node can start as.
 pub struct NewPair {
     own: PeerAddress,
@@ -123,6 +125,49 @@ pub fn finish(config: &Config, records: &StateDirectory) -> Result<(), Box<dyn s
         Ok(()) | Err(QuorumError::Founded(_)) => Ok(records.remove_control()?),
         Err(error) => Err(error.into()),
     }
+}
+
+/// The state with which this node would be single again. Its secrets are open, because the pair's key goes.
+pub fn single_state(config: &Config, state: &ControlState) -> Result<ControlState, Message> {
+    let settings = config.pair.as_ref().ok_or_else(|| message!("pairing-not-undoable"))?;
+    let authority = Authority::load(&settings.tls_dir, settings.cluster_uuid).map_err(Message::plain)?;
+    let (key, mut is_open) = (authority.sealing_key().map_err(Message::plain)?, true);
+    let single = state.as_single_node(&config.node).map_err(|rejection| rejection.to_message())?;
+    let single = single
+        .with_secrets(|(place, secret)| is_open &= !secret.is_sealed() || key.open(&place, secret).is_ok());
+    is_open.then_some(single).ok_or_else(|| message!("pairing-not-undoable"))
+}
+
+/// Makes a node single again, once its member of the quorum has stopped with this state. Renaming the section decides that.
+pub fn undo(
+    config: &Config,
+    records: &StateDirectory,
+    state: &ControlState,
+) -> Result<(), Box<dyn std::error::Error>> {
+    records.save_control(&single_state(config, state).map_err(|reason| reason.to_string())?.encode())?;
+    std::fs::rename(section_path(&config.state_dir), config.state_dir.join(UNDONE))?;
+    Ok(std::fs::File::open(&config.state_dir)?.sync_all()?)
+}
+
+/// Whether the node is single again, and its pool may not say so yet.
+#[must_use]
+pub fn is_being_undone(config: &Config) -> bool {
+    config.pair.is_none() && config.state_dir.join(UNDONE).exists()
+}
+
+/// Deletes the pair's log and keys, once the pool has been opened by the single node.
+pub fn finish_undoing(config: &Config) -> std::io::Result<()> {
+    if !is_being_undone(config) {
+        return Ok(());
+    }
+    for folder in [NODE_DIRECTORY, "tls"]
+        .map(|name| config.state_dir.join(name))
+        .iter()
+        .filter(|folder| folder.exists())
+    {
+        std::fs::remove_dir_all(folder)?;
+    }
+    std::fs::remove_file(config.state_dir.join(UNDONE))
 }
 
 /// Removes the control state that a refused first start as a single node has saved. It would keep the node out of its pair.

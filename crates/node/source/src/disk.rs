@@ -93,6 +93,8 @@ impl Disk {
         {
             return Err(message!("source-not-raw"));
         }
+        description.partition_sector_bytes =
+            [512, 4096].into_iter().find(|bytes| start[*bytes as usize..].starts_with(b"EFI PART"));
         description.identity.fingerprint = Some(hex::encode(Sha256::digest(&start)));
         Ok(description)
     }

@@ -87,6 +87,7 @@ impl SourceFile {
                 modified: modified(&now),
             },
             physical_sector_bytes: if physical > 512 { 4096 } else { 512 },
+            partition_sector_bytes: None,
             other_user: self.is_locked().then(|| message!("source-locked")),
         })
     }

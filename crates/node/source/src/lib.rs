@@ -30,6 +30,7 @@ use gemel_store_api::source::{ForeignDisk, SourceError, SourceFuture};
 
 pub use address::{Address, LunAddress};
 pub use file::check_unused;
+pub use gemel_migration::Condition;
 use watcher::{Reply, Request, Watcher};
 
 gemel_message::catalog!("source");
@@ -54,23 +55,10 @@ pub struct Description {
     pub identity: SourceIdentity,
     /// Its physical sector size: 512 or 4096.
     pub physical_sector_bytes: u32,
+    /// The sector size for which its GPT was written, if it has one.
+    pub partition_sector_bytes: Option<u32>,
     /// The sign that something else uses it, if there is one.
     pub other_user: Option<Message>,
-}
-
-/// The result of the last check of a source.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Condition {
-    /// There has been none yet.
-    Opening,
-    /// It can be read.
-    Ready,
-    /// It can be read, but something else seems to use it.
-    Shared(Message),
-    /// It cannot be read.
-    Unavailable(Message),
-    /// It must not be read, because it was written.
-    Written,
 }
 
 /// An open source. It is opened again after any failure, and closed when the last clone is dropped.
@@ -96,7 +84,17 @@ impl Source {
         self.condition.borrow().clone()
     }
 
-    fn ask<T: 'static>(&self, request: impl FnOnce(Reply<T>) -> Request) -> SourceFuture<T> {
+    /// [`ForeignDisk::read`], for any thread.
+    pub fn data(&self, blocks: Range<u64>) -> Answer<Bytes> {
+        self.ask(|reply| Request::Read(blocks, reply))
+    }
+
+    /// [`ForeignDisk::zeros_until`], for any thread.
+    pub fn zeros(&self, block: u64) -> Answer<u64> {
+        self.ask(|reply| Request::Zeros(block, reply))
+    }
+
+    fn ask<T: Send + 'static>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Answer<T> {
         let (reply, answer) = oneshot::channel();
         let (requests, request) = (self.requests.clone(), request(reply));
         Box::pin(async move {
@@ -109,11 +107,11 @@ impl Source {
 
 impl ForeignDisk for Source {
     fn read(&self, blocks: Range<u64>) -> SourceFuture<Bytes> {
-        self.ask(|reply| Request::Read(blocks, reply))
+        self.data(blocks)
     }
 
     fn zeros_until(&self, block: u64) -> SourceFuture<u64> {
-        self.ask(|reply| Request::Zeros(block, reply))
+        self.zeros(block)
     }
 }
 
@@ -133,6 +131,7 @@ pub async fn describe(access: Access) -> Result<Description, Message> {
     answer.await.unwrap_or_else(|_| Err(timed_out()))
 }
 
+type Answer<T> = futures::future::BoxFuture<'static, Result<T, SourceError>>;
 /// Makes a task on the sources' thread.
 type Job = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
 

@@ -72,6 +72,7 @@ impl Lun {
         // PERSISTENT RESERVE IN, READ KEYS.
         let keys = optional(self.execute(&[0x5e, 0, 0, 0, 0, 0, 0, 0, 16, 0], 16).await)?;
         Ok(Description {
+            partition_sector_bytes: None,
             identity: SourceIdentity {
                 identifier,
                 size_bytes,

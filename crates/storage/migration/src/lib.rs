@@ -6,6 +6,7 @@
 //! Guarantee: after a step, every view of the volume has a durable entry for each block that the step has passed. The control
 //! state decides which pass is due (`gemel_cluster::state::migration`).
 
+mod inspection;
 pub mod mutant;
 
 use std::ops::Range;
@@ -13,13 +14,37 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 
+pub use crate::inspection::Survey;
 use crate::mutant::Mutant;
 use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::Message;
 use gemel_store_api::outlook::CopyTarget;
-use gemel_store_api::source::{ForeignDisk, MAX_READ_BLOCKS, read_around_errors};
+use gemel_store_api::source::{ForeignDisk, MAX_READ_BLOCKS, SourceError, read_around_errors};
 use gemel_store_api::{BlockWrite, Extent, INHERITED, LocalStore, StoreError};
+
+/// The result of the last check of a source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// There has been none yet.
+    Opening,
+    /// It can be read.
+    Ready,
+    /// It can be read, but something else seems to use it.
+    Shared(Message),
+    /// It cannot be read.
+    Unavailable(Message),
+    /// It must not be read, because it was written.
+    Written,
+}
+
+/// What one pool has of a volume.
+pub struct Copies<'a, S> {
+    /// The pool.
+    pub store: &'a S,
+    /// The volume.
+    pub volume: VolumeId,
+}
 
 /// A volume in one pool, and its source.
 pub struct Copier<'a, S> {
@@ -44,8 +69,12 @@ pub struct Step {
     pub max_blocks: u64,
     /// Whether earlier copies are compared with the source.
     pub compares: bool,
-    /// Whether to go on where more is unreadable than bad sectors explain.
-    pub accepts_bad_areas: bool,
+    /// The areas in which to go on although more is unreadable than bad sectors explain.
+    pub given_up: Vec<Range<u64>>,
+    /// Whether uncopied blocks become read errors, without the source being asked.
+    pub is_rest_given_up: bool,
+    /// Whether they become zeros instead.
+    pub is_rest_zeroed: bool,
 }
 
 /// What a step has done.
@@ -66,8 +95,8 @@ pub enum StepError {
     Source(Message),
     /// This block of the source has changed since it was copied.
     Differs(u64),
-    /// Much is unreadable from this block on.
-    BadArea(u64),
+    /// Much of this area is unreadable.
+    BadArea(Range<u64>),
     /// The pool has refused.
     Store(StoreError),
 }
@@ -103,9 +132,17 @@ impl<S: LocalStore> Copier<'_, S> {
     pub async fn run(&self) -> Result<Stepped, StepError> {
         let mut done = Stepped { next: self.step.blocks.start, ..Stepped::default() };
         let (mut pieces, mut rest) = (Vec::new(), None);
-        for (blocks, state) in self.states(self.step.blocks.clone(), RUNS_PER_STEP).await? {
+        // A step lies wholly inside or outside each area that is given up.
+        let bounds = self.step.given_up.iter().flat_map(|area| [area.start, area.end]);
+        let end = bounds.filter(|bound| *bound > done.next).fold(self.step.blocks.end, u64::min);
+        for (blocks, state) in self.copies().states(done.next..end, RUNS_PER_STEP).await? {
             let is_wanted = state == State::Uncopied || (self.step.compares && state != State::Written);
-            if !is_wanted {
+            if is_wanted && self.step.is_rest_zeroed {
+                let count = blocks.end - blocks.start;
+                self.append(vec![BlockWrite::Hole { address: BlockAddress(blocks.start), count }]).await?;
+                done.unreadable_blocks += count;
+            }
+            if !is_wanted || self.step.is_rest_zeroed {
                 done.next = blocks.end;
                 continue;
             }
@@ -120,7 +157,7 @@ impl<S: LocalStore> Copier<'_, S> {
         }
         let taking = futures::stream::iter(pieces).map(|(blocks, state)| self.take(blocks, state));
         let taken: Vec<_> = taking.buffered(PIECES_IN_FLIGHT).try_collect().await?;
-        done.unreadable_blocks = taken.iter().map(|(unreadable, _)| unreadable).sum();
+        done.unreadable_blocks += taken.iter().map(|(unreadable, _)| unreadable).sum::<u64>();
         if let (Some((blocks, state)), Some((_, true))) = (rest, taken.last()) {
             done.next = self.skip_zeros(blocks, state).await?;
         }
@@ -146,12 +183,26 @@ impl<S: LocalStore> Copier<'_, S> {
 
     /// Copies or compares a range. Returns the number of its unreadable blocks, and whether it ends in zeros.
     async fn take(&self, blocks: Range<u64>, state: State) -> Result<(u64, bool), StepError> {
-        let max_errors = if self.step.accepts_bad_areas { usize::MAX } else { BAD_AREA_BLOCKS };
+        if self.step.is_rest_given_up {
+            let lost = |block| BlockWrite::Unreadable { address: BlockAddress(block), checksum: None };
+            self.append(blocks.clone().map(lost).collect()).await?;
+            return Ok((blocks.end - blocks.start, false));
+        }
+        let is_given_up = self
+            .step
+            .given_up
+            .iter()
+            .any(|area| area.contains(&blocks.start) || mutant::is(Mutant::LaterAreaGivenUp));
+        let max_errors = if is_given_up { usize::MAX } else { BAD_AREA_BLOCKS };
         let parts = read_around_errors(self.source, blocks, max_errors).await.map_err(StepError::Source)?;
         let bad =
             Vec::from_iter(parts.iter().filter(|(_, data)| data.is_none()).map(|(blocks, _)| blocks.start));
-        if bad.len() == max_errors {
-            return Err(StepError::BadArea(bad[0]));
+        if let Some(&last) = bad.last().filter(|_| !is_given_up) {
+            // The piece may be small, or end just inside the area.
+            let end = self.end_of_area(last).await?;
+            if bad.len() as u64 + (end - last) > BAD_AREA_BLOCKS as u64 {
+                return Err(StepError::BadArea(bad[0]..end));
+            }
         }
         let (mut unreadable, mut ends_in_zeros) = (0, false);
         for (blocks, data) in parts {
@@ -170,10 +221,24 @@ impl<S: LocalStore> Copier<'_, S> {
                     .await?;
                     unreadable += 1;
                 }
-                (None, _) => unreadable += u64::from(self.read_copy(blocks).await?.is_none()),
+                (None, _) => unreadable += u64::from(self.copies().read_copy(blocks).await?.is_none()),
             }
         }
         Ok((unreadable, ends_in_zeros))
+    }
+
+    /// A readable block that follows an unreadable one, or the end. It is found by doubling the distance, and then by halving it.
+    async fn end_of_area(&self, mut bad: u64) -> Result<u64, StepError> {
+        let (mut good, mut distance) = (self.step.blocks.end, 1);
+        while bad + 1 < good {
+            let block = (bad + distance).min(bad.midpoint(good));
+            match self.source.read(block..block + 1).await {
+                Ok(_) => good = block,
+                Err(SourceError::Medium) => (bad, distance) = (block, (block - bad) * 2),
+                Err(SourceError::Unavailable(reason)) => return Err(StepError::Source(reason)),
+            }
+        }
+        Ok(good)
     }
 
     async fn copy(&self, first: u64, data: Bytes) -> Result<(), StoreError> {
@@ -187,15 +252,15 @@ impl<S: LocalStore> Copier<'_, S> {
 
     /// Also copies the blocks again that are unreadable in the pool.
     async fn compare(&self, blocks: Range<u64>, theirs: Bytes) -> Result<(), StepError> {
-        let (ours, all) = (self.read_copy(blocks.clone()).await?, theirs.clone());
+        let (ours, all) = (self.copies().read_copy(blocks.clone()).await?, theirs.clone());
         if compute(self.runtime, all.len(), move || ours.is_some_and(|ours| is_equal(&ours, &all))).await {
             return Ok(());
         }
         for (block, expected) in blocks.zip(theirs.chunks(BLOCK_SIZE)) {
-            let ours = self.read_copy(block..block + 1).await?;
+            let ours = self.copies().read_copy(block..block + 1).await?;
             // A host may have written the block since the step began.
             if ours.as_ref().is_some_and(|ours| is_equal(ours, expected))
-                || matches!(self.states(block..block + 1, 1).await?[..], [(_, State::Written)])
+                || matches!(self.copies().states(block..block + 1, 1).await?[..], [(_, State::Written)])
             {
                 continue;
             }
@@ -212,6 +277,12 @@ impl<S: LocalStore> Copier<'_, S> {
         self.store.start_append_at(self.volume, INHERITED, writes)?.await
     }
 
+    fn copies(&self) -> Copies<'_, S> {
+        Copies { store: self.store, volume: self.volume }
+    }
+}
+
+impl<S: LocalStore> Copies<'_, S> {
     /// The blocks in the oldest view; `None` if one is unreadable.
     async fn read_copy(&self, blocks: Range<u64>) -> Result<Option<Vec<Bytes>>, StoreError> {
         let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);

@@ -9,5 +9,7 @@ gemel_base::mutant::seeded_bugs! {
         BadSectorAsZeros,
         /// The comparison passes over a difference.
         DifferenceIgnored,
+        /// Giving one unreadable area up also gives up all others.
+        LaterAreaGivenUp,
     }
 }

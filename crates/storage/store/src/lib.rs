@@ -26,6 +26,7 @@ pub use base::statistics::Statistics;
 pub use gemel_array::RebuildProgress;
 pub use gemel_format::{batch, root};
 pub use gemel_map as map;
+pub use gemel_segments as segments;
 pub use policies::restripe::RestripeProgress;
 pub use policies::tiering::FastTierUsage;
 pub use pool::PoolError;
@@ -39,7 +40,7 @@ pub use services::recovery::RecoveryError;
 pub use services::recovery::RecoveryReport;
 pub use services::recovery::Salvage;
 pub use services::scrub::ScrubReport;
-pub use state::{damage, segments};
+pub use state::damage;
 
 gemel_message::catalog!("store");
 

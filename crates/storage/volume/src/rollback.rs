@@ -249,7 +249,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                     pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
                 }
                 let Some(reached) = pieces.last().map(|piece| piece.end) else { continue };
-                let count = pieces.iter().map(|piece| piece.end - piece.start).sum();
+                let count: u64 = pieces.iter().map(|piece| piece.end - piece.start).sum();
                 let pieces =
                     pieces.into_iter().step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 });
                 for rewrite in
@@ -263,6 +263,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                     }
                 }
                 shared.restored_until.update(|block| block.max(reached));
+                self.keep_rollback_limit(count * BLOCK_BYTES).await;
                 if unreadable.is_none() {
                     shared.rollback_cursor.advance(mark, reached);
                     if shared.renewal.is_due_after(count) && self.renew_marker().await? {

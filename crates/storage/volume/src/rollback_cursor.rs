@@ -26,11 +26,21 @@ pub struct RollbackStatus {
     pub error: Option<SnapshotError>,
 }
 
+impl RollbackStatus {
+    /// Tells the rollback from the volume's others.
+    #[must_use]
+    pub fn run(&self) -> u64 {
+        (u64::from(self.mark.epoch) << 44) ^ self.mark.sequence
+    }
+}
+
 /// Each cursor is a marker and a block.
 #[derive(Default)]
 pub(super) struct RollbackCursor {
     own: Cell<(Version, u64)>,
     saved: Cell<(Version, u64)>,
+    /// The limit of the rewrite; zero for none.
+    bytes_per_second: Cell<u64>,
     pub(super) error: RefCell<Option<SnapshotError>>,
 }
 
@@ -60,6 +70,11 @@ impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
         Some(RollbackStatus { epoch: shared.epoch.get(), mark, cursor, reached, error })
     }
 
+    /// Limits the rewrite of rollbacks. Zero ends the limit.
+    pub fn limit_rollback(&self, bytes_per_second: u64) {
+        self.shared.rollback_cursor.bytes_per_second.set(bytes_per_second);
+    }
+
     /// Passes the cursor that an earlier primary had reached.
     pub fn resume_rollback(&self, mark: Version, cursor: u64) {
         self.shared.rollback_cursor.saved.set((mark, cursor));
@@ -67,6 +82,21 @@ impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
+    /// Waits for as long as the limit requires after a rewrite of this size.
+    pub(super) async fn keep_rollback_limit(&self, mut bytes: u64) {
+        while let rate @ 1.. = self.shared.rollback_cursor.bytes_per_second.get()
+            && bytes > 0
+        {
+            let part = bytes.min(rate);
+            self.shared
+                .services
+                .runtime
+                .sleep(std::time::Duration::from_secs_f64(part as f64 / rate as f64))
+                .await;
+            bytes -= part;
+        }
+    }
+
     /// Whether an earlier primary has rewritten `blocks`.
     pub(super) async fn was_rewritten(&self, mark: Version, blocks: &Range<u64>) -> Result<bool, StoreError> {
         let (saved_mark, cursor) = self.shared.rollback_cursor.saved.get();

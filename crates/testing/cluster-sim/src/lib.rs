@@ -21,13 +21,13 @@
 #![recursion_limit = "256"]
 
 mod command;
-mod detach;
 mod faults;
 mod features;
 mod full_pool;
 mod growth;
 mod hosts;
 mod identity;
+mod jobs;
 mod local;
 mod map_repair;
 mod member;

@@ -1,4 +1,4 @@
-//! A volume that is migrated from a simulated disk. Nodes take their steps as the daemon's control thread does.
+//! A volume that is migrated from a simulated disk.
 //!
 //! The oracle knows the source's contents as writes that precede all others, so it checks every read and snapshot against them.
 
@@ -13,11 +13,13 @@ use super::room::{DataPlane, Incarnation, recorded_coverage};
 use super::{Cluster, SIZE_BYTES, command, micros, name};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings, Phase, Position, SourceIdentity};
+use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings, Phase, SourceIdentity};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
+use gemel_jobs::Node;
+use gemel_jobs::migration::Migrator;
 use gemel_message::Message;
-use gemel_migration::{Copier, Step, StepError, may_copy};
+use gemel_migration::{Condition, Copier, Copies, Step, StepError, Stepped, may_copy};
 use gemel_mirror::Coverage;
 use gemel_store_api::source::{ForeignDisk, SourceError, SourceFuture};
 use gemel_store_api::{BlockStore, StoreError};
@@ -36,8 +38,8 @@ pub(super) struct SourceContents {
     pause_us: Cell<u64>,
 }
 
-/// The source as one process reads it.
-struct Source(Weak<Incarnation>);
+/// The source as one process reads it, and whether the other node's copy will do while it is away.
+struct Source(Weak<Incarnation>, bool);
 
 pub(super) const SIZE_BLOCKS: u64 = SIZE_BYTES / 4096;
 /// Blocks with data that no host uses.
@@ -72,6 +74,7 @@ pub(super) fn settings(is_forced: bool) -> Box<MigrationSettings> {
         identity,
         limit_bytes_per_second: 0,
         is_forced,
+        accepted_user: None,
     })
 }
 
@@ -124,7 +127,7 @@ async fn begin_late(cluster: &Rc<Cluster>) -> Result<(), String> {
 }
 
 impl SourceContents {
-    fn read(&self, blocks: Range<u64>) -> Result<Bytes, SourceError> {
+    pub(super) fn read(&self, blocks: Range<u64>) -> Result<Bytes, SourceError> {
         if self.bad_blocks.borrow().clone().any(|bad| blocks.contains(&bad)) {
             return Err(SourceError::Medium);
         }
@@ -153,7 +156,24 @@ impl Source {
 
 impl ForeignDisk for Source {
     fn read(&self, blocks: Range<u64>) -> SourceFuture<Bytes> {
-        self.answer(|source| source.read(blocks))
+        let (wanted, own) =
+            (blocks.clone(), self.0.upgrade().filter(|_| self.1).map(|own| (own.cluster.clone(), own.index)));
+        let read = self.answer(|source| source.read(wanted));
+        Box::pin(async move {
+            let read = read.await;
+            let copy = async {
+                let (cluster, node) = own.filter(|_| matches!(read, Err(SourceError::Unavailable(_))))?;
+                let other = cluster
+                    .incarnation(1 - node)
+                    .filter(|other| other.member.is_linked_to(node) && !other.world.is_paused())?;
+                let (store, volume) = (other.data()?.store.clone(), cluster.source.volume.get()?);
+                drop(other);
+                cluster
+                    .on_node(1 - node, async move { Copies { store: &*store, volume }.read(blocks).await })
+                    .await?
+            };
+            copy.await.unwrap_or(read)
+        })
     }
 
     fn zeros_until(&self, block: u64) -> SourceFuture<u64> {
@@ -168,7 +188,7 @@ impl ForeignDisk for Source {
 impl DataPlane {
     pub(super) fn attach_source(&self, state: &ControlState, id: VolumeId) {
         if let Some(own) = state.migrations().get(&id) {
-            self.store.attach_source(id, own.is_active().then(|| Rc::new(self.source()) as _));
+            self.store.attach_source(id, own.is_active().then(|| Rc::new(self.disk(true)) as _));
         }
     }
 
@@ -197,67 +217,57 @@ impl DataPlane {
         Ok(())
     }
 
-    /// Runs until the incarnation ends.
-    pub(super) async fn migrate(self: Rc<Self>) {
-        let (incarnation, source) = (self.incarnation(), &self.cluster.source);
-        loop {
-            incarnation.world.sleep(micros(500 + self.cluster.random.below(source.pause_us.get() + 1))).await;
-            let (Some(volume), node) = (source.volume.get(), name(incarnation.index)) else { continue };
-            let due = incarnation.member.state().migration_step(volume, &node);
-            let Some((phase, from)) =
-                due.filter(|(phase, _)| source.held_from.get().is_none_or(|held| *phase < held))
-            else {
-                continue;
-            };
-            let command = match self.migration_step(volume, phase, from).await {
-                Ok(Some(position)) => MigrationCommand::Advance { volume, node, phase, position },
-                Err(StepError::Differs(block)) => MigrationCommand::Differs { volume, block },
-                Ok(None) | Err(_) => continue,
-            };
-            incarnation.clone().propose(command.into()).await;
-        }
+    fn disk(&self, accepts_copy: bool) -> Source {
+        Source(Rc::downgrade(&self.incarnation()), accepts_copy)
     }
 
-    async fn migration_step(
-        &self,
-        volume: VolumeId,
-        phase: Phase,
-        from: Position,
-    ) -> Result<Option<Position>, StepError> {
-        let (store, is_whole) = (&*self.store, self.is_whole(volume));
-        let Some(unit) = self.unit(volume).filter(|_| is_whole) else { return Ok(None) };
-        if !store.newest(volume).is_some_and(may_copy) {
-            unit.device().inspect(|device| drop(device.volume().append_mark()));
-            return Ok(None);
-        }
-        if phase == Phase::Unlinking {
-            store.unlink_source(volume).await?;
-        }
-        if phase == Phase::Unlinking || from.block >= SIZE_BLOCKS {
-            return Ok(Some(Position { block: SIZE_BLOCKS, ..from }));
-        }
-        if store.source_link(volume).is_none() {
-            return Ok(None);
-        }
-        let max_blocks = 1 << self.cluster.random.below(10);
-        let step = Step {
-            blocks: from.block..SIZE_BLOCKS,
-            max_blocks,
-            compares: phase == Phase::Comparing,
-            accepts_bad_areas: false,
+    /// Pauses, and returns whether the replica takes a step now.
+    async fn is_ready(&self, volume: VolumeId) -> bool {
+        let source = &self.cluster.source;
+        self.incarnation()
+            .world
+            .sleep(micros(500 + self.cluster.random.below(source.pause_us.get() + 1)))
+            .await;
+        let is_held = self
+            .state()
+            .migrations()
+            .get(&volume)
+            .is_none_or(|own| source.held_from.get().is_some_and(|held| own.phase >= held));
+        let Some(unit) = self.unit(volume).filter(|_| !is_held && self.is_whole(volume)) else {
+            return false;
         };
-        let done =
-            Copier { store, runtime: &*self.incarnation().world, volume, source: &self.source(), step }
-                .run()
-                .await?;
-        Ok(Some(Position {
-            block: done.next,
-            unreadable_blocks: from.unreadable_blocks + done.unreadable_blocks,
-            ..from
-        }))
+        let is_ready = self.store.newest(volume).is_some_and(may_copy);
+        unit.device().filter(|_| !is_ready).inspect(|device| drop(device.volume().append_mark()));
+        is_ready
+    }
+}
+
+impl Migrator for DataPlane {
+    fn source(&self, _: VolumeId) -> Condition {
+        if self.cluster.source.is_away.get() {
+            Condition::Unavailable(Message::plain("the source is away"))
+        } else {
+            Condition::Ready
+        }
     }
 
-    fn source(&self) -> Source {
-        Source(Rc::downgrade(&self.incarnation()))
+    async fn copy(&self, volume: VolumeId, step: Step) -> Result<Option<Stepped>, StepError> {
+        if !self.is_ready(volume).await || self.store.source_link(volume).is_none() {
+            return Ok(None);
+        }
+        let (source, max_blocks) =
+            (&self.disk(!step.compares), step.max_blocks.min(1 << self.cluster.random.below(10)));
+        let world = self.incarnation().world.clone();
+        Copier { store: &*self.store, runtime: &*world, volume, source, step: Step { max_blocks, ..step } }
+            .run()
+            .await
+            .map(Some)
+    }
+
+    async fn unlink_source(&self, volume: VolumeId) -> Result<bool, Message> {
+        if !self.is_ready(volume).await {
+            return Ok(false);
+        }
+        self.store.unlink_source(volume).await.map(|()| true).map_err(Message::plain)
     }
 }

@@ -3,9 +3,8 @@
 use std::rc::Rc;
 
 use super::room::DataPlane;
-use super::{Cluster, VOLUMES, member_named, micros, name};
+use super::{Cluster, VOLUMES, member_named, micros};
 use gemel_base::runtime::Runtime;
-use gemel_cluster::state::Command;
 use gemel_cluster::state::redundancy::RedundancyCommand;
 use gemel_cluster::state::volume::Redundancy;
 
@@ -46,32 +45,4 @@ pub(super) async fn set(cluster: &Rc<Cluster>, redundancy: Redundancy) -> Result
         cluster.clock.sleep(micros(10_000)).await;
     }
     Err(format!("the volume never becomes {redundancy:?}"))
-}
-
-impl DataPlane {
-    /// Runs until the incarnation ends.
-    pub(super) async fn free_former_replicas(self: Rc<Self>) {
-        let incarnation = self.incarnation();
-        let last = || {
-            let all = incarnation.member.state().former_replicas().clone();
-            all.into_iter().rfind(|(_, (node, _))| *node == name(incarnation.index))
-        };
-        loop {
-            incarnation.world.sleep(micros(5000)).await;
-            if last().is_none() || incarnation.clone().propose(Command::Batch(Vec::new())).await.is_none() {
-                continue;
-            }
-            let Some((volume, (_, epoch))) = last().filter(|(volume, _)| !self.node.has_replica(*volume))
-            else {
-                continue;
-            };
-            self.luns.borrow_mut().remove(&volume);
-            let is_dropped =
-                self.store.newest(volume).is_none() || self.store.drop_volume(volume).await.is_ok();
-            if is_dropped && self.store.release_id(volume).await.is_ok() {
-                self.cluster.count_event("former replicas freed");
-                incarnation.clone().propose(RedundancyCommand::Freed { volume, epoch }.into()).await;
-            }
-        }
-    }
 }

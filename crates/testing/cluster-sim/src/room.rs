@@ -79,6 +79,8 @@ pub(super) struct Incarnation {
 pub(super) struct DataPlane {
     pub cluster: Rc<Cluster>,
     incarnation: Weak<Incarnation>,
+    pub name: gemel_cluster::name::NodeName,
+    pub progress: gemel_jobs::Progress,
     pub store: Rc<Store>,
     pub node: Node<Store>,
     pub cut_clock: Rc<CutClock>,
@@ -290,6 +292,8 @@ impl DataPlane {
         let data = Rc::new(Self {
             cluster: cluster.clone(),
             incarnation: Rc::downgrade(incarnation),
+            name: name(index),
+            progress: Default::default(),
             store,
             node,
             cut_clock: CutClock::new(index > 0),
@@ -306,20 +310,9 @@ impl DataPlane {
         *incarnation.data.borrow_mut() = Some(data.clone());
         incarnation.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
         incarnation.world.spawn(Box::pin(data.clone().report_pool()));
-        if cluster.has(Feature::Clones) {
-            incarnation.world.spawn(Box::pin(data.clone().detach_clones()));
-        }
-        if cluster.has(Feature::Migration) {
-            incarnation.world.spawn(Box::pin(data.clone().migrate()));
-        }
+        incarnation.world.spawn(Box::pin(data.clone().run_jobs()));
         if cluster.has(Feature::MirrorChanges) || cluster.has(Feature::Pairing) {
             incarnation.world.spawn(Box::pin(data.clone().open_local_volumes()));
-        }
-        if cluster.has(Feature::MirrorChanges) {
-            incarnation.world.spawn(Box::pin(data.clone().free_former_replicas()));
-        }
-        if cluster.has(Feature::GroupRollbacks) {
-            incarnation.world.spawn(Box::pin(data.clone().advance_group_rollbacks()));
         }
         if cluster.has(Feature::FullPool) {
             incarnation.world.spawn(Box::pin(data.clone().report_space()));

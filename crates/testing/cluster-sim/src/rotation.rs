@@ -9,10 +9,12 @@ use std::rc::Rc;
 
 use gemel_base::runtime::Runtime;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::authority::{AuthorityCommand, AuthorityState, Issued, Progress, Step};
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::authority::{AuthorityCommand, AuthorityState, Grant, Issued, Offer, Rotation};
+use gemel_jobs::rotation::{self, KeyDirectory};
 
 use super::room::Incarnation;
-use super::{Cluster, NAMES, WITNESS, member_named, micros, name};
+use super::{Cluster, NAMES, member_named, micros, name};
 
 /// A member's key directory.
 #[derive(Default)]
@@ -24,8 +26,55 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    fn switch(&self, generation: u32) {
+    fn present(&self, generation: u32) {
         self.trusted.borrow_mut().insert(self.own.replace(generation));
+    }
+}
+
+/// A certificate is its generation, as text.
+impl KeyDirectory for Keys {
+    fn generation(&self) -> rotation::Result<u32> {
+        Ok(self.own.get())
+    }
+
+    fn offer(&self) -> rotation::Result<Offer> {
+        Ok(Offer { key: Vec::new(), exchange_key: Vec::new() })
+    }
+
+    fn issue(&self, state: &ControlState, rotation: &Rotation) -> rotation::Result<Issued> {
+        let next = state.authority().generation + 1;
+        let grant = Grant {
+            certificate: next.to_string(),
+            key: gemel_cluster::state::node::KeyFingerprint(vec![next as u8; 32]),
+            authority_key: None,
+        };
+        Ok(Issued {
+            grants: rotation.members.keys().map(|name| (name.clone(), grant.clone())).collect(),
+            ..Issued::default()
+        })
+    }
+
+    fn trust(&self, _: &Issued, grant: &Grant) -> rotation::Result<()> {
+        self.trusted.borrow_mut().insert(grant.certificate.parse()?);
+        Ok(())
+    }
+
+    fn switch(&self, grant: Option<&Grant>) -> rotation::Result<()> {
+        Ok(grant
+            .map_or(Ok(()), |grant| grant.certificate.parse().map(|generation| self.present(generation)))?)
+    }
+
+    fn reseal(&self, _: &ControlState) -> rotation::Result<AuthorityCommand> {
+        Ok(AuthorityCommand::Finish)
+    }
+
+    fn has_former(&self) -> bool {
+        self.trusted.borrow().iter().any(|generation| *generation < self.own.get())
+    }
+
+    fn forget_former(&self) -> rotation::Result<()> {
+        self.trusted.borrow_mut().retain(|generation| *generation > self.own.get());
+        Ok(())
     }
 }
 
@@ -45,46 +94,22 @@ impl Incarnation {
     pub(super) async fn follow_rotations(self: Rc<Self>) {
         let mut generation = self.member.state().authority().generation;
         loop {
-            let known = self.member.state().authority().clone();
+            let state = self.member.state();
+            let known = state.authority();
             if std::mem::replace(&mut generation, known.generation) < known.generation {
                 self.cluster.network.close_connections_of(&self);
             }
             self.world.sleep(micros(500 + self.cluster.random.below(10_000))).await;
-            if let Some(command) = self.take_step(&known) {
-                let proposal = self.clone().propose(command.toward(known.generation + 1));
+            if let Some(command) = rotation::act(self.keys(), &name(self.index), &state).unwrap() {
+                let proposal = self.clone().propose(command);
                 self.world.spawn(Box::pin(async move { drop(proposal.await) }));
             }
             check_members_accept_each_other(&self.cluster);
         }
     }
 
-    fn take_step(&self, known: &AuthorityState) -> Option<AuthorityCommand> {
-        let (keys, own, next) = (self.keys(), name(self.index), known.generation + 1);
-        let Some(rotation) = &known.rotation else {
-            if keys.own.get() == known.generation {
-                keys.trusted.borrow_mut().retain(|generation| *generation >= next);
-            }
-            return None;
-        };
-        let step = match known.due(&own, keys.own.get())?.step {
-            Step::Offer => Step::Trust,
-            Step::Trust if rotation.issued.is_some() => {
-                keys.trusted.borrow_mut().insert(next);
-                Step::Switch
-            }
-            Step::Switch => {
-                keys.switch(next);
-                Step::Finish
-            }
-            _ if self.index == WITNESS => return None,
-            Step::Trust => return Some(AuthorityCommand::Issue(Issued::default())),
-            Step::Finish => return Some(AuthorityCommand::Finish),
-        };
-        Some(AuthorityCommand::Report(own, Progress { step, ..Progress::default() }))
-    }
-
     /// The command with `--force`: it leaves out the members that are not connected.
-    fn rotation_command(&self) -> Command {
+    pub(super) fn rotation_command(&self) -> Command {
         let present = (0..3).filter(|other| *other == self.index || self.member.is_linked_to(*other));
         AuthorityCommand::Rotate(present.map(name).collect())
             .toward(self.member.state().authority().generation + 1)
@@ -145,7 +170,7 @@ fn rejoin(cluster: &Rc<Cluster>) -> Result<(), String> {
     let known = authority(cluster);
     for member in (0..3).filter(|member| known.rotation.is_none() && is_left_out(cluster, *member)) {
         cluster.count_event("members that rejoined");
-        cluster.rooms[member].keys.switch(known.generation);
+        cluster.rooms[member].keys.present(known.generation);
         cluster.kill(member);
         cluster.start(member)?;
     }

@@ -171,7 +171,11 @@ impl Cluster {
     }
 
     /// Runs `work` on a node. Returns `None` if it times out or the node is down.
-    async fn on_node<T: 'static>(&self, node: usize, work: impl Future<Output = T> + 'static) -> Option<T> {
+    pub(super) async fn on_node<T: 'static>(
+        &self,
+        node: usize,
+        work: impl Future<Output = T> + 'static,
+    ) -> Option<T> {
         let incarnation = self.incarnation(node)?;
         let (sender, done) = oneshot::channel();
         let world = incarnation.world.clone();

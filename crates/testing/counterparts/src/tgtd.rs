@@ -52,6 +52,12 @@ impl Tgtd {
         self.administer("bind", "account", &["--tid", "1", "--user", user])
     }
 
+    /// Refuses all other initiators.
+    pub fn admit_only(&self, initiator: &str) -> io::Result<()> {
+        self.administer("unbind", "target", &["--tid", "1", "-I", "ALL"])?;
+        self.administer("bind", "target", &["--tid", "1", "-Q", initiator])
+    }
+
     fn administer(&self, operation: &str, mode: &str, arguments: &[&str]) -> io::Result<()> {
         let mut command = Command::new(program("tgtadm"));
         command

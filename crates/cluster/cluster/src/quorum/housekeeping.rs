@@ -17,10 +17,15 @@ impl<M: Medium> Quorum<M> {
             return;
         }
         let voters = self.member.voters();
-        let vacant = self.peers.iter().find(|(name, peer)| {
-            let has_no_seat = voters.values().all(|seat| seat != name.as_str());
-            self.supports_format(peer) && !voters.contains_key(&peer.member) && has_no_seat
-        });
+        // Two voters need each other. A node that has volumes must not depend on the witness before that has any use.
+        let is_single =
+            voters.len() == 1 && self.state.nodes().count() == 1 && self.state.volumes().next().is_some();
+        let vacant = self.peers.iter().filter(|(_, peer)| !is_single || peer.kind == SeatKind::Node).find(
+            |(name, peer)| {
+                let has_no_seat = voters.values().all(|seat| seat != name.as_str());
+                self.supports_format(peer) && !voters.contains_key(&peer.member) && has_no_seat
+            },
+        );
         let own_is_known = self.is_in_state(&self.setup.name, self.setup.kind);
         if let Some((name, peer)) = vacant.filter(|_| own_is_known) {
             let seat = (peer.member, name.to_string());

@@ -156,6 +156,8 @@ impl ControlState {
             Command::Authority(generation, command) => {
                 self.change_authority(generation, *command).map(Outcome::of)
             }
+            Command::SetPace(job, pace) => Ok(self.set_pace(job, pace)),
+            Command::DiscardRemoteIdentity {} => Ok(self.discard_remote_identity()),
             Command::Policies(command) => self.change_policies(command),
             Command::Scopes(command) => self.change_scopes(command),
             Command::SetSecondFactor { user, secret } => self.set_second_factor(user, secret),

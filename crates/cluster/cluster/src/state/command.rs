@@ -581,6 +581,10 @@ pub enum Command {
     Redundancy(RedundancyCommand),
     /// A step toward a generation of the certificate authority. Since format 22.
     Authority(u32, Box<AuthorityCommand>),
+    /// Pauses, resumes or limits a job. Since format 23.
+    SetPace(super::job::JobId, super::job::Pace),
+    /// Discards the key that remotes know, and the tokens that name it. Since format 23.
+    DiscardRemoteIdentity {},
     /// Changes protection policies. Since format 21.
     Policies(PolicyCommand),
     /// Changes the scopes of tokens. Since format 21.

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::clone::Origin;
+use super::job::{JobKind, Pace};
 use super::volume::{Redundancy, VolumeRecord};
 use super::{ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
@@ -101,6 +102,8 @@ impl ControlState {
             (Some(Detach::Copying { .. }), false) => record.detach = None,
             _ => return Ok(Outcome::Unchanged),
         }
+        let job = JobKind::Detach.of(record.id, 0);
+        self.set_pace(job, Pace::default());
         // The clone may be older than the format that lists it from the start.
         self.list_clones_of_compressed();
         Ok(Outcome::Changed)

@@ -8,6 +8,7 @@
 use super::access::AllowedInitiator;
 use super::alert::AlertTarget;
 use super::host::HostCommand;
+use super::migration::MigrationCommand;
 use super::node::ROOMS_FORMAT;
 use super::portals::PORTALS_FORMAT;
 use super::recovery::IDENTITY_FORMAT;
@@ -18,7 +19,7 @@ use super::secret::{SEALING_FORMAT, Secret, URL_SEALING_FORMAT};
 use super::{Command, ControlState, Outcome, Rejection};
 
 /// The newest format that this release supports.
-pub const NEWEST_FORMAT: u32 = 22;
+pub const NEWEST_FORMAT: u32 = 23;
 
 /// The first format in which pools may share blocks. It adds nothing to the state; it only proves that every member can
 /// open such a pool.
@@ -47,6 +48,10 @@ pub const SITE_FORMAT: u32 = 21;
 /// The first format that proves that every member can open a pool with keyed checksums, and compares copies by a
 /// cryptographic hash. It also has former CHAP credentials, migrations and changes of redundancy.
 pub const INTEGRITY_FORMAT: u32 = 22;
+
+/// The first format in which jobs can be paused and limited, a migration can end without its source, and the key for remotes can be
+/// replaced.
+pub const JOBS_FORMAT: u32 = 23;
 
 /// The oldest format that this release writes. Fields missing from older formats are filled in on reading.
 const OLDEST_WRITTEN: u32 = 8;
@@ -105,6 +110,17 @@ impl Command {
     pub fn format(&self) -> u32 {
         match self {
             Self::RaiseFormat { format } => *format,
+            Self::SetPace(..)
+            | Self::DiscardRemoteIdentity {}
+            | Self::Migration(
+                MigrationCommand::BadArea { .. }
+                | MigrationCommand::Decide(..)
+                | MigrationCommand::Repaired(_),
+            ) => JOBS_FORMAT,
+            Self::Migration(MigrationCommand::Set { settings, .. }) if settings.accepted_user.is_some() => {
+                JOBS_FORMAT
+            }
+            Self::Batch(commands) if commands.iter().any(|own| own.format() == JOBS_FORMAT) => JOBS_FORMAT,
             Self::Group(_) => INTEGRITY_FORMAT,
             _ if self.names_nvme_host() => SITE_FORMAT,
             Self::RetainVolume { .. }

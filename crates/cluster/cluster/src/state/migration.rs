@@ -8,12 +8,13 @@
 //!   resync transfers only a volume's own blocks, so its target would lack them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use super::secret::{Secret, SecretContext, SecretWithContext};
 use super::volume::{Redundancy, VolumeRecord};
-use super::{Category, Command, ControlState, Rejection};
+use super::{Category, Command, ControlState, Rejection, is_zero};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -32,10 +33,25 @@ pub struct Migration {
     pub positions: BTreeMap<NodeName, Position>,
     /// A block of the source that has changed since it was copied. The migration is then stopped.
     pub differs_at: Option<u64>,
-    /// Whether the administrator has accepted a changed source. Nothing is compared then.
+    /// Whether the administrator has accepted a changed source, or an end without it. Nothing is compared then.
     pub accepts_changes: bool,
     /// The blocks that the last complete pass could not read.
     pub unreadable_blocks: u64,
+    /// The unreadable area that stops a node. Since format 23, like the following fields.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub bad_area: Option<(NodeName, Range<u64>)>,
+    /// The areas in which the administrator has given up what is unreadable.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub given_up: Vec<Range<u64>>,
+    /// Whether the administrator has given up all uncopied blocks.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_rest_given_up: bool,
+    /// Whether those become zeros, and not read errors.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_rest_zeroed: bool,
+    /// Whether a verification has found the volume readable since the migration has ended.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_repaired: bool,
 }
 
 /// A source, and how to copy it.
@@ -50,8 +66,11 @@ pub struct MigrationSettings {
     pub identity: SourceIdentity,
     /// The most that each node reads in the background; zero for no limit.
     pub limit_bytes_per_second: u64,
-    /// Whether signs of another user and unreadable areas are passed over.
+    /// Whether a change of the source so far is accepted. Without `accepted_user`, any sign of another user is too.
     pub is_forced: bool,
+    /// The sign of another user that is accepted; empty for none. Since format 23.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub accepted_user: Option<String>,
 }
 
 /// What tells a source from other disks, and from its own later states.
@@ -127,6 +146,35 @@ pub enum MigrationCommand {
         /// The first block that was found to differ.
         block: u64,
     },
+    /// Records the unreadable area that stops a node. Since format 23.
+    BadArea {
+        /// The volume.
+        volume: VolumeId,
+        /// The node.
+        node: NodeName,
+        /// The area.
+        blocks: Range<u64>,
+    },
+    /// An administrator's way out of one trouble. Since format 23.
+    Decide(VolumeId, Decision),
+    /// Hosts have overwritten what the source could not read. Since format 23.
+    Repaired(VolumeId),
+}
+
+/// What an administrator has confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Decision {
+    /// What is unreadable in this area is given up.
+    GiveUp(Range<u64>),
+    /// This disk is the source under a new identifier. A comparison that has begun starts again.
+    Identify(SourceIdentity),
+    /// The migration ends without its comparison.
+    SkipComparison,
+    /// It ends without its source, and uncopied blocks become read errors.
+    GiveUpRest,
+    /// The same with zeros, which take no space.
+    ZeroRest,
 }
 
 impl From<MigrationCommand> for Command {
@@ -139,6 +187,27 @@ impl ControlState {
     /// All migrations, also those that have ended.
     pub fn migrations(&self) -> &BTreeMap<VolumeId, Migration> {
         &self.work.migrations
+    }
+
+    /// Whether a volume depends on no source.
+    pub fn has_all_data(&self, record: &VolumeRecord) -> bool {
+        self.migrations().is_empty()
+            || self.migrations().get(&self.root_of(record).id).is_none_or(|own| !own.is_active())
+    }
+
+    /// Whether a volume takes part in the cuts of its replication group. One that cannot be sent yet would hold up the others.
+    pub fn joins_cuts(&self, record: &VolumeRecord) -> bool {
+        let has_errors = || {
+            self.format >= super::format::JOBS_FORMAT
+                && self.migrations().get(&record.id).is_some_and(Migration::has_left_errors)
+        };
+        let is_new_member = || {
+            self.replication(record.id).is_some_and(|own| {
+                own.source().is_some_and(|source| source.last.is_none())
+                    && self.replication_group(own).len() > 1
+            })
+        };
+        self.has_all_data(record) && !(has_errors() && is_new_member())
     }
 
     /// The origin that stands for the source, if a new replica must be linked to it.
@@ -184,6 +253,12 @@ impl Migration {
         saved.copied().unwrap_or(Position { epoch, ..Position::default() })
     }
 
+    /// Whether it has ended, and may have left blocks that cannot be read.
+    #[must_use]
+    pub fn has_left_errors(&self) -> bool {
+        !self.is_active() && self.unreadable_blocks > 0 && !self.is_repaired
+    }
+
     /// Whether a node has met bad sectors in the source.
     #[must_use]
     pub fn has_unreadable_blocks(&self) -> bool {
@@ -208,11 +283,18 @@ impl Migration {
             Phase::Checking => Phase::Unlinking,
             Phase::Unlinking | Phase::Done => Phase::Done,
         };
+        self.bad_area = None;
         self.settings.chap.take_if(|_| self.phase == Phase::Done);
     }
 }
 
 impl MigrationSettings {
+    /// Whether the copy goes on despite this sign of another user.
+    #[must_use]
+    pub fn accepts_user(&self, sign: &Message) -> bool {
+        self.accepted_user.as_ref().map_or(self.is_forced, |accepted| accepted == sign.id())
+    }
+
     /// Its secret, which opens only for this address and user.
     pub fn secret_mut(&mut self) -> Option<SecretWithContext<'_>> {
         let (user, secret) = self.chap.as_mut()?;
@@ -299,18 +381,73 @@ impl ControlState {
                 });
                 let known = self.work.migrations.get_mut(&volume).zip(self.volumes.get(&volume));
                 let Some((own, record)) = known.filter(|_| is_due) else { return Ok(false) };
+                own.bad_area.take_if(|(stopped, area)| *stopped == node && area.start < position.block);
                 own.positions.insert(node, position);
                 if own.is_phase_complete(record) {
                     own.next_phase();
                 }
                 Ok(true)
             }
+            MigrationCommand::BadArea { volume, node, blocks } => {
+                let is_due = self.migration_step(volume, &node).is_some();
+                let own = self
+                    .work
+                    .migrations
+                    .get_mut(&volume)
+                    .filter(|own| is_due && !own.given_up.contains(&blocks));
+                Ok(own.map(|own| own.bad_area = Some((node, blocks))).is_some())
+            }
+            MigrationCommand::Repaired(volume) => {
+                Ok(self.work.migrations.get_mut(&volume).map(|own| own.is_repaired = true).is_some())
+            }
+            MigrationCommand::Decide(volume, decision) => self.decide(volume, decision),
             MigrationCommand::Differs { volume, block } => {
                 let comparing =
                     self.work.migrations.get_mut(&volume).filter(|own| own.phase == Phase::Comparing);
                 Ok(comparing.is_some_and(|own| own.differs_at.replace(block) != Some(block)))
             }
         }
+    }
+
+    fn decide(&mut self, id: VolumeId, decision: Decision) -> Result<bool, Rejection> {
+        let record = self.volumes.get(&id).ok_or(Rejection::NoSuchVolumeId(id))?;
+        let (volume, refused) = (&record.name, |reason| Err(Category::Conflict.because(reason)));
+        let Some(own) = self.work.migrations.get_mut(&id).filter(|own| own.phase < Phase::Unlinking) else {
+            return Ok(false);
+        };
+        let is_ending =
+            matches!(decision, Decision::SkipComparison | Decision::GiveUpRest | Decision::ZeroRest);
+        match decision {
+            Decision::GiveUp(_) if own.given_up.len() >= MAX_BAD_AREAS => {
+                return refused(message!("migration-too-many-bad-areas", volume));
+            }
+            Decision::GiveUp(blocks) => own.given_up.push(blocks),
+            Decision::Identify(found) if found.size_bytes != own.settings.identity.size_bytes => {
+                return refused(message!("migration-other-disk", volume));
+            }
+            Decision::Identify(found) => {
+                own.settings.identity = found;
+                own.positions.retain(|_, _| own.phase != Phase::Comparing);
+            }
+            Decision::SkipComparison | Decision::GiveUpRest | Decision::ZeroRest => {
+                let gives_up = decision != Decision::SkipComparison;
+                // Each node would give up other blocks, or keep another state of the source.
+                if record.redundancy == Redundancy::Mirrored && (gives_up || own.differs_at.is_some()) {
+                    return refused(message!("migration-needs-local-volume", volume));
+                }
+                (own.differs_at, own.accepts_changes) = (None, true);
+                own.is_rest_given_up |= gives_up;
+                own.is_rest_zeroed |= decision == Decision::ZeroRest;
+                if own.phase == Phase::Comparing {
+                    (own.phase, own.positions) = (Phase::Checking, BTreeMap::new());
+                }
+            }
+        }
+        own.bad_area = None;
+        if is_ending {
+            self.work.paces.retain(|(job, _)| *job != super::job::JobKind::Migration.of(id, 0));
+        }
+        Ok(true)
     }
 
     fn set_migration(&mut self, volume: VolumeName, settings: MigrationSettings) -> Result<bool, Rejection> {
@@ -353,6 +490,11 @@ impl ControlState {
             differs_at,
             accepts_changes,
             unreadable_blocks,
+            bad_area: None,
+            given_up: Vec::new(),
+            is_rest_given_up: false,
+            is_rest_zeroed: false,
+            is_repaired: false,
         };
         self.work.migrations.insert(id, begun);
         Ok(true)
@@ -362,17 +504,14 @@ impl ControlState {
 /// Why work that reads the whole volume has to wait, if it does.
 #[must_use]
 pub fn waits_for_migration(state: &ControlState, record: &VolumeRecord) -> Option<Message> {
-    let root = state.root_of(record);
-    state
-        .migrations()
-        .get(&root.id)?
-        .is_active()
-        .then(|| message!("migration-not-finished", volume = root.name))
+    (!state.has_all_data(record))
+        .then(|| message!("migration-not-finished", volume = state.root_of(record).name))
 }
 
 fn is_redundant(record: &VolumeRecord) -> bool {
     record.redundancy == Redundancy::Local || record.in_sync.len() == 2
 }
 
+const MAX_BAD_AREAS: usize = 1024;
 /// Each has a connection from each node.
 const MAX_MIGRATIONS: usize = 256;

@@ -29,6 +29,7 @@ pub mod history;
 pub mod host;
 pub mod host_group;
 pub mod import;
+pub mod job;
 pub mod limits;
 pub mod lun;
 pub mod migration;

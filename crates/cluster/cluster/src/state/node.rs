@@ -230,6 +230,28 @@ impl ControlState {
         Ok(Outcome::Changed)
     }
 
+    /// The state of `node` as a single node, without the other members and the pair's keys.
+    ///
+    /// # Errors
+    /// If another node stores a volume.
+    pub fn as_single_node(&self, node: &NodeName) -> Result<Self, Rejection> {
+        let mut single = self.clone();
+        for other in self.nodes.keys().filter(|other| *other != node) {
+            let mut volumes = self.volumes();
+            if let Some(record) = volumes
+                .find(|own| own.primary == *other || own.redundancy == super::volume::Redundancy::Mirrored)
+            {
+                return Err(Rejection::NodeInUse { node: other.clone(), volume: record.name.clone() });
+            }
+            single.remove_node(other)?;
+        }
+        for own in single.nodes.values_mut() {
+            (own.description, own.is_in_maintenance) = Default::default();
+        }
+        (single.witness, single.work.authority) = Default::default();
+        Ok(single)
+    }
+
     pub(super) fn remove_witness(&mut self) -> Outcome {
         let Some(witness) = self.witness.take() else { return Outcome::Unchanged };
         self.revoke_key(witness.key);

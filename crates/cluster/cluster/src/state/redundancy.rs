@@ -98,7 +98,9 @@ impl ControlState {
             }
             // Two nodes could copy different states of the source, and nothing would compare them.
             let migration = self.work.migrations.get(&record.id);
-            if migration.is_some_and(|own| own.is_active() && own.accepts_changes) {
+            if wanted == Redundancy::Mirrored
+                && migration.is_some_and(|own| own.is_active() && own.accepts_changes)
+            {
                 return Err(Category::Conflict.because(message!("migration-not-finished", volume)));
             }
             if record.primary != first.primary {

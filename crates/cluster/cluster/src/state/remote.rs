@@ -69,6 +69,9 @@ pub(super) struct Remotes {
     pub(super) identity: Option<Secret>,
     known: BTreeMap<RemoteName, Remote>,
     invitations: Vec<RemoteInvitation>,
+    /// The generation of the certificate authority when the key was made. Since format 23.
+    #[serde(default, skip_serializing_if = "super::is_zero")]
+    identity_generation: u32,
 }
 
 impl RemotePolicy {
@@ -139,7 +142,21 @@ impl ControlState {
             return Outcome::Unchanged;
         }
         self.remotes.identity = Some(key);
+        if self.format >= super::format::JOBS_FORMAT {
+            self.remotes.identity_generation = self.authority().generation;
+        }
         Outcome::Changed
+    }
+
+    /// Whether the key for remotes is older than the certificate authority, so that it may have leaked with the former one.
+    #[must_use]
+    pub fn is_remote_identity_outdated(&self) -> bool {
+        self.remotes.identity.is_some() && self.remotes.identity_generation < self.authority().generation
+    }
+
+    pub(super) fn discard_remote_identity(&mut self) -> Outcome {
+        self.remotes.invitations.clear();
+        Outcome::of(self.remotes.identity.take().is_some())
     }
 
     pub(super) fn invite_remote(&mut self, invitation: RemoteInvitation) -> Result<Outcome, Rejection> {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::authority::AuthorityState;
 use super::deferred::Retained;
 use super::group::Groups;
+use super::job::{JobId, Pace};
 use super::migration::Migration;
 use super::volume::Watermark;
 use super::{ControlState, Outcome, Rejection, is_zero};
@@ -42,6 +43,9 @@ pub(super) struct Work {
     /// Since format 22.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) authority: AuthorityState,
+    /// At most one for each kind and subject. Since format 23.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) paces: Vec<(JobId, Pace)>,
 }
 
 impl ControlState {

@@ -224,7 +224,6 @@ delegate! {
     async fn deleted_volumes(&self) -> Result<Vec<Volume>, Refusal>;
     async fn expire_deleted_volumes(self: Arc<Self>);
     async fn detach_clone(&self, request: DetachCloneRequest) -> Result<Volume, Refusal>;
-    async fn detach_clones(self: Arc<Self>);
     async fn set_volume_home(&self, request: SetVolumeHomeRequest) -> Result<Volume, Refusal>;
     async fn force_primary(&self, request: ForcePrimaryRequest) -> Result<Volume, Refusal>;
     async fn set_volume(&self, request: SetVolumeRequest, peer: Option<Pool>) -> Result<Volume, Refusal>;
@@ -247,9 +246,29 @@ delegate! {
 }
 
 delegate! {
-    imports:
-    async fn read_volume(&self, request: ReadVolumeRequest) -> Result<ResponseStream<VolumePiece>, Refusal>;
-    async fn finish_abandoned_imports(self: Arc<Self>);
+imports:
+async fn read_volume(&self, request: ReadVolumeRequest) -> Result<ResponseStream<VolumePiece>, Refusal>;
+}
+
+impl Control {
+    /// Detaches clones, until the task is cancelled.
+    pub async fn detach_clones(self: Arc<Self>) {
+        // The runner stays on one thread, and callers may move this future to another.
+        let ((_running, cancelled), runtime) =
+            (tokio::sync::oneshot::channel::<()>(), tokio::runtime::Handle::current());
+        let work = move || {
+            drop(runtime.block_on(futures::future::select(cancelled, Box::pin(self.0.run_volume_work()))))
+        };
+        _ = tokio::task::spawn_blocking(work).await;
+    }
+
+    /// Undoes abandoned imports, until the task is cancelled.
+    pub async fn finish_abandoned_imports(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+            _ = self.0.imports.finish_abandoned_imports().await;
+        }
+    }
 }
 
 delegate! {

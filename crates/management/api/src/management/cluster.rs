@@ -275,6 +275,10 @@ impl Call for messages::RotateCaRequest {
             .filter(|_| !self.dry_run)
     }
 
+    fn job(&self) -> Option<(JobKind, &str)> {
+        Some((JobKind::Rotation, ""))
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.operation.rotate_ca(&service.control.config, request.into_inner()).await)
     }
@@ -288,6 +292,10 @@ impl Call for messages::FormPairRequest {
     fn audit(&self) -> Option<String> {
         audited(format!("cluster pair --peer {} --witness {}", self.peer, self.witness))
             .filter(|_| !self.dry_run)
+    }
+
+    fn job(&self) -> Option<(JobKind, &str)> {
+        Some((JobKind::Pairing, ""))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {

@@ -109,6 +109,10 @@ impl Call for messages::ControlScrubRequest {
         (self.action != "status").then(|| format!("pool scrub {}{}", self.action, on(&self.node)))
     }
 
+    fn job(&self) -> Option<(JobKind, &str)> {
+        (self.action == "start").then_some((JobKind::Scrub, &self.node))
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let other = service.named(&request, &request.get_ref().node).await?;
         forward_or(other, request.into_inner(), |message| service.control.disks.control_scrub(message)).await
@@ -130,6 +134,10 @@ impl Call for messages::ExpandPoolRequest {
         let parity = self.parity.map_or_else(String::new, |parity| format!(" --parity {parity}"));
         (!self.dry_run)
             .then(|| format!("pool expand{paths}{}{fast}{parity}{}", on(&self.node), forced(self.force)))
+    }
+
+    fn job(&self) -> Option<(JobKind, &str)> {
+        Some((JobKind::Restripe, &self.node))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
@@ -168,6 +176,10 @@ impl Call for messages::ShrinkPoolRequest {
     fn audit(&self) -> Option<String> {
         let node = if self.node.is_empty() { String::new() } else { format!(" --node {}", self.node) };
         audited(format!("pool shrink {}{node}", self.disks.join(" "))).filter(|_| !self.dry_run)
+    }
+
+    fn job(&self) -> Option<(JobKind, &str)> {
+        Some((JobKind::Shrink, &self.node))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {

@@ -340,7 +340,8 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
         theirs.attention.iter().any(|item| item.node == node && item.severity() == messages::Severity::Error);
     if [NextLoss::StopsNothing.name(), NextLoss::NodeStopsHosts(Vec::new()).name()]
         .contains(&status.next_loss.as_str())
-        && (theirs.next_loss == NextLoss::NodeStopsService.name()
+        && ([NextLoss::NodeStopsService.name(), NextLoss::OneHasAll.name()]
+            .contains(&theirs.next_loss.as_str())
             || has_own_error && theirs.next_loss != NextLoss::StopsNothing.name())
     {
         status.next_loss = theirs.next_loss;

@@ -18,38 +18,130 @@ impl Call for messages::MigrateVolumeRequest {
             &self.source
         };
         let limit = self.limit_bytes_per_second.map(|limit| format!(" --limit {limit}")).unwrap_or_default();
-        let flags = [flag(self.local, "local"), flag(self.force, "force"), flag(self.dry_run, "dry-run")];
+        let flags = [
+            flag(self.local, "local"),
+            flag(self.force, "force"),
+            flag(self.finish, "finish"),
+            flag(self.zeros, "zeros"),
+            flag(self.abandon, "abandon"),
+            flag(self.dry_run, "dry-run"),
+        ];
         audited(format!("volume migrate {source} {}{limit}{}", self.name, flags.concat()))
     }
 
+    fn job(&self) -> Option<(JobKind, &str)> {
+        (!self.source.is_empty() && !self.dry_run).then_some((JobKind::Migration, &self.name))
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let (control, was_forwarded, request) =
+        let (control, was_forwarded, mut request) =
             (&service.control, is_forwarded(&request), request.into_inner());
+        // A node of an older release would ignore these fields.
+        let is_upgraded = control.core.check_format(gemel_cluster::state::format::JOBS_FORMAT);
+        let relays = is_upgraded.is_ok();
+        if request.finish || request.abandon || request.sector_bytes > 0 {
+            is_upgraded.map_err(status)?;
+        }
+        if request.finish || request.abandon {
+            return service.end_migration(request, was_forwarded).await;
+        }
         let node = control
             .core
             .primary_of(&request.name)
             .or_else(|| request.primary.parse().ok().filter(|_| request.local));
+        let is_local = control.core.look(|state| {
+            let record = request.name.parse().ok().and_then(|name| state.volume(&name));
+            record.map_or(request.local, |own| {
+                own.redundancy == gemel_cluster::state::volume::Redundancy::Local
+            })
+        });
+        let is_unreachable =
+            |refusal: &Status| relays && !is_local && error::code(refusal) == "migration-source-unusable";
+        let mut untried = service.reachable_others().next();
         if let Some(other) = service.forwarding_client(node, was_forwarded).await? {
-            return request.forward(other).await;
+            match request.clone().forward(other).await {
+                Err(refusal) if is_unreachable(&refusal) => untried = None,
+                answered => return answered,
+            }
         }
-        let mut planned = control.migrations.plan(&request).await.map_err(status)?;
+        let mut planned = match (control.migrations.plan(&request).await.map_err(status), untried) {
+            (Err(refusal), Some(other)) if is_unreachable(&refusal) && !was_forwarded => {
+                return match service.send(&other, request).await {
+                    Err(theirs) if is_unreachable(&theirs) => Err(refusal),
+                    answered => answered?.ok_or(refusal),
+                };
+            }
+            (planned, _) => planned?,
+        };
         match service.names_of_others().next().filter(|_| planned.is_mirrored) {
             Some(node) if !control.core.is_reachable(&node) => {
                 planned.lines.push(message!("migration-plan-node-down", node))
             }
-            node => {
-                if let Some(other) = service.forwarding_client(node, false).await? {
-                    messages::CheckSourceRequest { settings: planned.encoded_settings() }
-                        .forward(other)
-                        .await?;
+            Some(node) => match service
+                .send(&node, messages::CheckSourceRequest { settings: planned.encoded_settings() })
+                .await
+            {
+                Err(refusal) if is_unreachable(&refusal) => {
+                    if request.primary.is_empty() {
+                        request.primary = control.core.node().to_string();
+                        planned = control.migrations.plan(&request).await.map_err(status)?;
+                    }
+                    planned.lines.push(message!(
+                        "migration-plan-relayed",
+                        reason = error::message(&refusal),
+                        node = control.core.node()
+                    ));
                 }
-            }
+                checked => drop(checked?),
+            },
+            None => {}
         }
         if !request.dry_run {
             control.migrations.start(&planned).await.map_err(status)?;
             service.when_usable(answer(control.volumes.volume(&request.name).await)?).await?;
         }
         Ok(Response::new(plan(planned.lines, !request.dry_run)))
+    }
+}
+
+impl ManagementService {
+    /// Finishes or abandons a migration, on the node that serves its volume.
+    async fn end_migration(
+        &self,
+        request: messages::MigrateVolumeRequest,
+        was_forwarded: bool,
+    ) -> Answer<messages::Plan> {
+        let state = self.control.core.state();
+        let found =
+            gemel_jobs::migration::running(&state).find(|(record, _)| record.name.as_str() == request.name);
+        if let Some(other) =
+            self.forwarding_client(found.map(|(record, _)| record.primary.clone()), was_forwarded).await?
+        {
+            return request.forward(other).await;
+        }
+        if request.abandon {
+            self.check_unused(&request.name).await?;
+        }
+        let lines = self.control.migrations.end(&request).await.map_err(status)?;
+        if request.abandon && !request.dry_run {
+            self.delete_volume(Request::new(messages::DeleteVolumeRequest {
+                name: request.name,
+                ..Default::default()
+            }))
+            .await?;
+        }
+        Ok(Response::new(plan(lines, !request.dry_run)))
+    }
+}
+
+impl Call for messages::GetSourceDataRequest {
+    const ROLE: Role = Role::Administrator;
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        if !is_forwarded(&request) {
+            return Err(error::status(Code::PermissionDenied, message!("call-reserved-for-nodes")));
+        }
+        answer(service.control.migrations.source_data(request.into_inner()).await)
     }
 }
 

@@ -181,6 +181,20 @@ impl Call for messages::ListReplicationsRequest {
     }
 }
 
+impl Call for messages::ReplaceRemoteKeyRequest {
+    const ROUTES: &[Route] = &[post("/cluster/replace-remote-key")];
+    const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
+
+    fn audit(&self) -> Option<String> {
+        audited("remote replace-key".to_owned()).filter(|_| !self.dry_run)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        answer(service.control.remotes.replace_key(request.get_ref().dry_run).await)
+    }
+}
+
 impl Call for messages::SetReplicationRequest {
     const ROUTES: &[Route] =
         &[patch("/replications/{volume}"), put("/replications/{volume}").named("put_replication")];
@@ -222,6 +236,10 @@ impl Call for messages::RunReplicationRequest {
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication run {}{}", self.volume, flag(self.verify, "verify")))
+    }
+
+    fn job(&self) -> Option<(JobKind, &str)> {
+        Some((JobKind::Replication, &self.volume))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
@@ -274,6 +292,21 @@ impl Call for messages::PromoteReplicaRequest {
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication promote {}", self.volume))
+    }
+
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        let own = self.volume.parse().ok().and_then(|name| state.replication(state.volume(&name)?.id));
+        let Some((own, promoted)) = own.and_then(|own| Some((own, state.catalog_entry(own)?))) else {
+            return Vec::new();
+        };
+        let machine = state
+            .catalog(&own.remote)
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.machine == promoted.machine && entry.departure.is_none());
+        let missing =
+            machine.filter(|(id, _)| state.all_replications().all(|(_, other)| other.id != Some(**id)));
+        missing.map(|(_, entry)| message!("promotion-lacks-member", volume = entry.name)).collect()
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {

@@ -180,6 +180,10 @@ impl Call for messages::RollBackSnapshotRequest {
         tenant.own(&self.volume).map(|_| (!self.discard).then_some(Need::Room))
     }
 
+    fn job(&self) -> Option<(JobKind, &str)> {
+        Some((JobKind::Rollback, &self.volume))
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.require_site_format(request.get_ref().discard)?;
         let sessions = service.sessions_of(&request.get_ref().volume).await?;

@@ -16,6 +16,10 @@ impl Call for messages::VerifyVolumeRequest {
         tenant.own(&self.name)
     }
 
+    fn job(&self) -> Option<(JobKind, &str)> {
+        (!self.cancel).then_some((JobKind::Verification, &self.name))
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (verifications, was_forwarded, request) =
             (&service.control.verifications, is_forwarded(&request), request.into_inner());

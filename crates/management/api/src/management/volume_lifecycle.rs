@@ -185,6 +185,10 @@ impl Call for messages::DetachCloneRequest {
         if self.cancel { tenant.own(&self.name) } else { tenant.in_use(&self.name) }
     }
 
+    fn job(&self) -> Option<(JobKind, &str)> {
+        (!self.cancel).then_some((JobKind::Detach, &self.name))
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.volumes.detach_clone(request.into_inner()).await)
     }

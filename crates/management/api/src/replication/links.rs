@@ -46,6 +46,10 @@ pub(super) struct Links {
     control: Arc<Control>,
     listen: Vec<SocketAddr>,
     jobs: tokio::sync::mpsc::WeakSender<Job>,
+    /// The key with which the listeners and the channels were opened, as it is stored.
+    key: RefCell<Option<gemel_cluster::state::secret::Secret>>,
+    /// The standby streams have yet to be opened with it.
+    is_key_new: std::cell::Cell<bool>,
     listeners: RefCell<Vec<JoinHandle<()>>>,
     channels: RefCell<BTreeMap<Target, ReplicationClient<Channel>>>,
     /// The targets that have an open standby stream from this node.
@@ -60,8 +64,22 @@ impl Links {
         listen: Vec<SocketAddr>,
         jobs: tokio::sync::mpsc::WeakSender<Job>,
     ) -> Self {
-        let (listeners, channels, reached, standby) = Default::default();
-        Self { control, listen, jobs, listeners, channels, reached, standby }
+        let (key, is_key_new, listeners, channels, reached, standby) = Default::default();
+        Self { control, listen, jobs, key, is_key_new, listeners, channels, reached, standby }
+    }
+
+    /// Closes what was opened with a key that has been replaced.
+    async fn forget_former_key(&self) {
+        let key = self.control.core.state().remote_identity().cloned();
+        if self.key.replace(key.clone()).is_some_and(|former| Some(former) != key) {
+            self.is_key_new.set(true);
+            drop((self.channels.take(), self.reached.take(), self.standby.take()));
+            for listener in self.listeners.take() {
+                listener.abort();
+                // Its port is free once it has ended.
+                let _ = listener.await;
+            }
+        }
     }
 
     /// Keeps the listener and the standby streams in line with the control state.
@@ -70,6 +88,10 @@ impl Links {
         let mut tasks: BTreeMap<Target, JoinHandle<()>> = BTreeMap::new();
         let mut reported = None;
         loop {
+            links.forget_former_key().await;
+            if links.is_key_new.take() {
+                std::mem::take(&mut tasks).values().for_each(JoinHandle::abort);
+            }
             let (targets, is_called) = links.control.core.look(|state| {
                 let targets = state.remotes().flat_map(|(name, remote)| {
                     remote.addresses.iter().map(|address| (name.clone(), remote.key.clone(), address.clone()))
@@ -113,8 +135,10 @@ impl Links {
 
     /// Opens the replication port, unless it is open. Returns its addresses.
     pub(super) async fn start_listening(&self) -> Result<Vec<SocketAddr>, Refusal> {
+        self.forget_former_key().await;
         if self.listeners.borrow().is_empty() {
             let identity = self.control.remotes.remote_identity().await?;
+            self.forget_former_key().await;
             let mut listeners = self.listeners.borrow_mut();
             let unavailable = Refusal::Impossible;
             let open = |address: &SocketAddr| {
@@ -130,9 +154,11 @@ impl Links {
                 });
                 let routes = Service { control: self.control.clone(), jobs: self.jobs.clone() }.into_routes();
                 listeners.push(spawn_local(async move {
-                    if let Err(error) =
-                        remote::server().add_routes(routes).serve_with_incoming(incoming).await
-                    {
+                    // With a signal, even one that never comes, its connections close when the task is aborted.
+                    let serving = remote::server()
+                        .add_routes(routes)
+                        .serve_with_incoming_shutdown(incoming, std::future::pending());
+                    if let Err(error) = serving.await {
                         tracing::error!(%error, "the replication port has closed");
                     }
                 }));

@@ -16,7 +16,6 @@ use tonic::{Request, Status};
 use self::links::Links;
 use crate::management::ManagementService;
 use gemel_base::clocks::Clocks;
-use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::replication::ReplicationCommand;
@@ -60,7 +59,7 @@ async fn work(
     let control = service.control.clone();
     let activities = control.remotes.replication_activities();
     let site = NodeSite { links: Links::new(control.clone(), listen, jobs), control, service };
-    let runtime = Rc::new(ThreadRuntime(std::time::Instant::now()));
+    let runtime = Rc::new(gemel_node::runtime::ThreadRuntime);
     let replicator = Replicator::new(site, runtime, Duration::from_secs(1), activities);
     spawn_local(replicator.clone().run());
     spawn_local(Links::run(replicator.clone()));
@@ -266,27 +265,6 @@ impl Site for NodeSite {
 /// These calls fail during a failover or a rollback. If that lasts, the recovery point's age raises the alert.
 fn failure(error: &Status) -> Failure {
     FailureKind::Elsewhere.because(gemel_rpc::error::message(error))
-}
-
-/// Time since the thread started, and tasks on its `LocalSet`.
-struct ThreadRuntime(std::time::Instant);
-
-impl Runtime for ThreadRuntime {
-    fn now(&self) -> Instant {
-        Instant(self.0.elapsed().as_nanos() as u64)
-    }
-
-    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
-        Box::pin(tokio::time::sleep(duration))
-    }
-
-    fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
-        spawn_local(task);
-    }
-
-    fn random(&self) -> u64 {
-        getrandom::u64().unwrap_or_else(|_| self.now().0)
-    }
 }
 
 /// With less room than this for the frames in flight, a transfer waits for compression before it is refused.

@@ -141,6 +141,9 @@ pub enum Noun {
     ///
     /// On a terminal, the page refreshes until Ctrl-C.
     Top(TopArguments),
+    /// List, follow, pause, limit and cancel long work.
+    #[command(subcommand)]
+    Job(crate::job::JobVerb),
     /// Show the event log.
     #[command(subcommand)]
     Event(EventVerb),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::client::Client;
 use crate::commands::Output;
 use crate::error::CliError;
-use crate::plan::{PlanOptions, show_progress};
+use crate::plan::PlanOptions;
 use gemel_rpc::management::{CreateJoinTokenRequest, FormPairRequest};
 
 /// The command's arguments.
@@ -40,7 +40,8 @@ pub(crate) async fn run(
     {
         return Ok(());
     }
-    let (began, mut reported) = (Instant::now(), String::new());
+    let began = Instant::now();
+    gemel_service::terminal::notice("the service restarts");
     for name in [&request.witness, &request.peer]
         .into_iter()
         .filter_map(|member| Some(member.split_once('=')?.0.trim()))
@@ -49,7 +50,7 @@ pub(crate) async fn run(
         let token = loop {
             match async { Ok::<_, CliError>(connect().await?.create_join_token(wanted()).await?) }.await {
                 Err(_) if began.elapsed() < RESTART_TIMEOUT => {
-                    show_progress(&mut reported, "the service restarts".to_owned()).await
+                    tokio::time::sleep(Duration::from_millis(250)).await
                 }
                 answer => break answer?,
             }

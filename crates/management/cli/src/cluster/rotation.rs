@@ -6,7 +6,7 @@ use super::join::{failed, token};
 use crate::client::Client;
 use crate::commands::Output;
 use crate::error::CliError;
-use crate::plan::{PlanOptions, show_progress};
+use crate::plan::PlanOptions;
 use gemel_peer::authority::MemberKeyPair;
 use gemel_peer::key_files;
 use gemel_peer::tls::{KEY_NAME, check_own_certificate};
@@ -46,7 +46,7 @@ pub(crate) async fn rotate(
     else {
         return Ok(());
     };
-    let mut reported = String::new();
+    let mut bar = crate::job::Bar::default();
     let result = loop {
         let alerts = match client.get_status(GetStatusRequest::default()).await {
             _ if no_wait => break "the rotation has begun",
@@ -55,11 +55,13 @@ pub(crate) async fn rotate(
             }
             status => status?.into_inner().attention,
         };
-        match alerts.into_iter().find(|alert| alert.kind == "ca-rotation") {
-            Some(alert) => show_progress(&mut reported, alert.message).await,
-            None => break "the certificate authority is replaced, and the old one is refused",
+        if alerts.iter().all(|alert| alert.kind != "ca-rotation")
+            || bar.follow(&mut client, "rotation".to_owned()).await? == "done"
+        {
+            break "the certificate authority is replaced, and the old one is refused";
         }
     };
+    drop(bar);
     output.one(&plan, |_| format!("{result}\n"))
 }
 

@@ -23,7 +23,7 @@ macro_rules! catalogs {
 }
 
 /// Any of these messages can be the cause of an error, although many occur only in events.
-const CATALOGS: [&str; 22] = catalogs![
+const CATALOGS: [&str; 23] = catalogs![
     "alerts",
     "api",
     "array",
@@ -40,6 +40,7 @@ const CATALOGS: [&str; 22] = catalogs![
     "pair",
     "peer",
     "replication",
+    "jobs",
     "rpc",
     "services",
     "source",

@@ -90,6 +90,11 @@ impl DataPlane {
         *self.outlook.lock() = outlook;
         self.hide_deleted(&mut report);
         self.disk_errors.add_earlier(&mut report.pool.disks);
+        if let Some(disk) =
+            report.pool.disks.iter().find(|disk| disk.state == gemel_node::engine::DiskState::Rebuilding)
+        {
+            self.core.set_ending(gemel_jobs::JobKind::Rebuild, self.core.node.as_str(), &disk.id);
+        }
         *self.pool.lock() = report.pool.clone();
         Ok(report)
     }

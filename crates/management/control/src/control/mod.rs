@@ -7,15 +7,16 @@
 //!
 //! A service's plain mutexes exist because calls are tasks that may move between threads. None is held across a wait.
 
+mod background;
 mod core;
 mod data_plane;
 pub(crate) mod disks;
 mod follow;
-pub mod gate;
 pub mod groups;
 mod hosts;
 mod imports;
 mod inventory;
+mod jobs;
 mod machine;
 mod members;
 mod migrations;
@@ -39,8 +40,10 @@ mod volumes;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use self::core::gate;
 pub use self::data_plane::CATCH_UP_TIMEOUT;
 pub use self::hosts::access::lun_choice;
+pub use self::hosts::luns::identity;
 pub use self::hosts::portals::{host_and_port, usable_portals};
 pub use self::imports::streams as images;
 pub use self::machine::{check_cluster, check_names};
@@ -56,7 +59,6 @@ pub use self::remotes::replicas::ServedVolume;
 pub use self::volumes::mirroring::OtherCopy;
 pub use self::volumes::properties::properties_of;
 pub use self::volumes::retained::retained_name;
-pub use self::volumes::status::identity;
 pub use gemel_model::conditions::next_loss::NextLoss;
 pub use gemel_model::conditions::quotas;
 pub use gemel_node::volume_spec::volume_spec;
@@ -69,6 +71,7 @@ use self::groups::Groups;
 use self::hosts::Hosts;
 use self::imports::Imports;
 use self::inventory::PoolInventory;
+use self::jobs::Jobs;
 use self::machine::{LocalMachine, Machine};
 use self::members::Members;
 use self::migrations::Migrations;
@@ -115,6 +118,7 @@ pub struct Control {
     pub remotes: Arc<Remotes>,
     pub recipients: Arc<Recipients>,
     pub users: Arc<Users>,
+    pub jobs: Arc<Jobs>,
     pub monitor: Arc<Monitor>,
     pub operation: Arc<Operation>,
     /// The configuration that the node was started with.
@@ -161,17 +165,32 @@ impl Control {
         let snapshots = Arc::new(Snapshots::new(&core, &data_plane, clock, commands));
         let volumes =
             Arc::new(Volumes::new(&core, &data_plane, &hosts, &inventory, &snapshots, activities.clone()));
-        let groups = Arc::new(Groups::new(&core, &data_plane, &snapshots, &volumes));
-        let imports = Arc::new(Imports::new(&core, &data_plane, &snapshots, &volumes));
-        let retention = Arc::new(Retention::new(&core, &data_plane, &snapshots, &volumes, &imports));
-        let migrations = Arc::new(Migrations {
+        let groups = Arc::new(Groups {
             core: core.clone(),
             data_plane: data_plane.clone(),
-            secrets: secrets.clone(),
-            inventory: inventory.clone(),
+            snapshots: snapshots.clone(),
             volumes: volumes.clone(),
-            own_paths: migrations::own_paths(config),
-            observed: Default::default(),
+        });
+        let imports = Arc::new(Imports::new(&core, &data_plane, &snapshots, &volumes));
+        let retention = Arc::new(Retention::new(&core, &data_plane, &snapshots, &volumes, &imports));
+        let migrations = Arc::new(Migrations::new(
+            core.clone(),
+            data_plane.clone(),
+            secrets.clone(),
+            inventory.clone(),
+            volumes.clone(),
+            verifications.clone(),
+            config,
+        ));
+        let jobs = Arc::new(Jobs {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            imports: imports.clone(),
+            migrations: migrations.clone(),
+            verifications: verifications.clone(),
+            activities: activities.clone(),
+            board: Default::default(),
+            resyncs: Default::default(),
         });
         let policies = Arc::new(Policies::new(&core, &snapshots));
         let scopes = Scopes { core: core.clone(), data_plane: data_plane.clone() };
@@ -191,7 +210,7 @@ impl Control {
             inventory: inventory.clone(),
             snapshots: snapshots.clone(),
             volumes: volumes.clone(),
-            groups: groups.clone(),
+            jobs: jobs.clone(),
             imports: imports.clone(),
             migrations: migrations.clone(),
             hosts: hosts.clone(),
@@ -228,6 +247,7 @@ impl Control {
             remotes,
             recipients,
             users,
+            jobs,
             monitor,
             operation,
             config: config.clone(),

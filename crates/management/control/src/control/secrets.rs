@@ -74,18 +74,18 @@ impl Secrets {
     /// Applies a command that sets secrets, and seals them if the cluster supports it. The command is not checked
     /// against one that the other node receives at the same time.
     pub(super) async fn apply_secret(&self, command: Command) -> Result<Vec<Outcome>, Refusal> {
-        self.apply_secret_after(None, command).await
+        self.apply_secret_after(Vec::new(), command).await
     }
 
     /// Like [`Self::apply_secret`], in one batch with `first`, which has no secret.
     pub(super) async fn apply_secret_after(
         &self,
-        first: Option<Command>,
+        first: Vec<Command>,
         mut command: Command,
     ) -> Result<Vec<Outcome>, Refusal> {
-        let batch = |command| match first.clone() {
-            Some(first) => Command::Batch(vec![first, command]),
-            None => command,
+        let batch = |command| match first.is_empty() {
+            true => command,
+            false => Command::Batch([first.clone(), vec![command]].concat()),
         };
         let format = self.core.state().format();
         if self.core.quorum().is_some() && format >= SEALING_FORMAT {

@@ -17,7 +17,7 @@ impl NodeView<'_> {
                 Some(old) => describe_replacement(node, old, disk),
                 None => describe_disk_problem(node, disk, &self.outlook.next_failure)?,
             };
-            let action = if self.observed.stalls.rebuild.is_some() {
+            let action = if self.is_stalled(gemel_jobs::JobKind::Rebuild) {
                 message!("action-see-stalled-rebuild")
             } else {
                 action

@@ -95,8 +95,8 @@ pub struct Observations {
     pub divergences: BTreeMap<VolumeId, Failure>,
     /// Where the copies of volumes differ.
     pub differences: Vec<(VolumeId, AffectedData)>,
-    /// The recoveries that make no progress.
-    pub stalls: work::Stalls,
+    /// The other node is reachable, and the mirror connection to it stays down.
+    pub is_mirror_down: bool,
     /// Everything else that is wrong.
     pub troubles: Vec<Trouble>,
 }
@@ -110,7 +110,7 @@ impl NodeView<'_> {
             self.member_alerts(),
             self.node_alerts(),
             self.volume_alerts(),
-            own(self.stall_alerts()),
+            own(Vec::from_iter(self.mirror_alert())),
             own(self.replication_alerts()),
             own(self.quota_alerts()),
             own(self.fault_alerts()),
@@ -180,7 +180,7 @@ pub fn is_notice(condition: &Attention) -> bool {
             Some(Kind::NodesDiffer) => {
                 nodes::severity(&condition.about, Duration::MAX) == Some(Severity::Info)
             }
-            kind => matches!(kind, Some(Kind::ReplicasOrphaned | Kind::StartBlocked)),
+            kind => matches!(kind, Some(Kind::ReplicasOrphaned | Kind::StartBlocked | Kind::JobPaused)),
         }
 }
 

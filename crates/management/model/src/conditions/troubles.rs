@@ -9,12 +9,11 @@ use gemel_message::{Message, message};
 use gemel_node::sessions::Validity;
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{Attention, Severity};
-use gemel_rpc::time::show_duration;
 
 use super::NodeView;
 use super::nodes::{difference_alert, remote_alert};
-use super::work::Work;
 use crate::attention::Kind;
+use gemel_jobs::{Job, Remedy, Wait, group_rollback};
 
 /// Something that is wrong now. A [`Message`] in it is the cause, and `lasted` says for how long it has been so.
 #[expect(missing_docs, reason = "the fields are described with their variants")]
@@ -29,18 +28,20 @@ pub enum Trouble {
     DiskFailing(String, Message),
     /// The spare at this path is missing, or cannot be used.
     SpareLost(String),
-    /// Long work makes no progress.
-    WorkStalled { work: Work, lasted: Duration, cause: Message },
-    /// Hosts wait for the rollback of a group, which is known by its `first` volume.
-    GroupRollback { first: String, volumes: String, snapshot: String, cause: Message, lasted: Duration },
+    /// A job makes no progress.
+    JobStalled { job: Box<Job>, lasted: Duration, wait: Wait },
+    /// The job with this name is paused.
+    JobPaused(String),
+    /// Hosts have waited this long for the rollback of a group.
+    GroupRollback(Box<Job>, Duration),
     /// A volume is closed because its import cannot be undone.
     ImportNotUndone(VolumeName, Message),
     /// A volume is closed because its import waits for the client.
     ImportUnfinished(VolumeName, Message),
     /// A volume depends on this source.
     Migrating(VolumeName, String),
-    /// A migration cannot go on, perhaps because its source `is_written`.
-    MigrationStopped { volume: VolumeName, cause: Message, is_written: bool },
+    /// A migration cannot go on.
+    MigrationStopped(Box<Job>),
     /// A volume needs a source that the control state does not name.
     SourceUnknown(VolumeName),
     /// A policy is not carried out.
@@ -72,9 +73,9 @@ impl NodeView<'_> {
         let own = |kind: Kind, severity, about: &str, message: &Message, action| {
             Some(self.own(kind.item(severity, about, message.clone(), action)))
         };
-        let stopped = |volume: &VolumeName, cause: &Message, action| {
+        let stopped = |volume: &str, cause: &Message, action| {
             let message = message!("status-migration-stopped", volume, node, cause);
-            own(Kind::MigrationStopped, Error, volume.as_str(), &message, action)
+            own(Kind::MigrationStopped, Error, volume, &message, action)
         };
         match trouble {
             Trouble::StateUnwritable(reason) => {
@@ -98,21 +99,22 @@ impl NodeView<'_> {
                 let action = message!("action-replace-failing-spare", path, node);
                 own(Kind::SpareUnusable, Warning, path, &message!("status-spare-lost", path, node), action)
             }
-            Trouble::WorkStalled { work, lasted, cause } => {
-                let ((about, work, action), duration) =
-                    (work.describe(node), show_duration(lasted.as_secs()));
-                own(
-                    Kind::WorkStalled,
-                    Warning,
-                    &about,
-                    &message!("status-work-stalled", work, duration, cause),
-                    action,
-                )
-            }
-            Trouble::GroupRollback { first, volumes, snapshot, cause, lasted } => {
+            Trouble::JobStalled { job, lasted, wait } => Some(self.own(self.stall_alert(job, *lasted, wait))),
+            Trouble::JobPaused(job) => own(
+                Kind::JobPaused,
+                Info,
+                job,
+                &message!("status-job-paused", job, node),
+                message!("action-resume-job", job),
+            ),
+            Trouble::GroupRollback(job, lasted) => {
+                let (plan, cause) =
+                    (&self.state.group_rollbacks().get(&job.id.subject)?.plan, &job.wait.as_ref()?.reason);
+                let (volumes, snapshot) =
+                    (group_rollback::names(self.state, plan.targets.keys()), &plan.target_name);
                 let severity = if *lasted > MAX_ROLLBACK_WAIT { Error } else { Info };
                 let message = message!("status-group-rollback", volumes, snapshot, cause);
-                Some(Kind::GroupRollback.item(severity, first, message, message!("action-group-rollback")))
+                Some(Kind::GroupRollback.item(severity, &job.subject, message, job.advice(Remedy::Abandon)))
             }
             Trouble::ImportNotUndone(volume, reason) => {
                 let message = message!("status-import-undo-failed", volume, reason);
@@ -128,15 +130,15 @@ impl NodeView<'_> {
                 let action = message!("action-follow-migration", volume);
                 Some(Kind::Migrating.item(Warning, volume.as_str(), migrating(volume, source), action))
             }
-            Trouble::MigrationStopped { volume, cause, is_written: true } => {
-                stopped(volume, cause, message!("action-decide-migration", volume))
+            Trouble::MigrationStopped(job) => {
+                let wait = job.wait.as_ref()?;
+                stopped(&job.subject, &wait.reason, job.advice(wait.remedy))
             }
-            Trouble::MigrationStopped { volume, cause, .. } => {
-                stopped(volume, cause, message!("action-unblock-migration", volume))
-            }
-            Trouble::SourceUnknown(volume) => {
-                stopped(volume, &message!("migration-source-unknown"), message!("action-name-source", volume))
-            }
+            Trouble::SourceUnknown(volume) => stopped(
+                volume.as_str(),
+                &message!("migration-source-unknown"),
+                message!("action-name-source", volume),
+            ),
             Trouble::PolicyFailed(policy, message) => own(
                 Kind::PolicyFailed,
                 Warning,

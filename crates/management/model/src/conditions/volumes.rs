@@ -160,7 +160,7 @@ impl NodeView<'_> {
                 let progress = served.and_then(|served| served.part.as_ref()?.resync.as_ref()).map(resync);
                 let refused = refused_mirror(report, primary, self.node);
                 let is_stuck = primary == self.node
-                    && (self.observed.stalls.resync.is_some() || self.mirror_failure().is_some());
+                    && (self.is_stalled(gemel_jobs::JobKind::Resync) || self.mirror_failure().is_some());
                 let trouble = served.and_then(|served| served.part.as_ref()?.replica_trouble.as_ref());
                 let (problem, action) = match (progress, refused) {
                     // The witness reports that the primary is up.

@@ -1,12 +1,13 @@
 //! Volume data for the management service: reads from snapshots, and writes, in chunks of bounded size.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::DataThread;
 use super::pool::Pool;
-use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{BlockRun, BlockStore, SnapshotStore};
@@ -35,12 +36,24 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// The snapshot's data in the blocks that have changed since.
-    pub(super) async fn rollback_bytes(&self, id: VolumeId, to: Version) -> Result<u64, SnapshotError> {
-        let (store, mut next, mut blocks) = (self.pool.store(), Some(Default::default()), 0);
-        while let Some(from) = next {
+    pub(super) async fn rollback_bytes(
+        &self,
+        id: VolumeId,
+        to: Option<Version>,
+    ) -> Result<u64, SnapshotError> {
+        let running = || {
+            let volume = self.device(id).ok()?;
+            Some((volume.rollback().ok()??.to, volume.rollback_progress()?.0, COUNTING_TIME))
+        };
+        let Some((to, first, limit)) = to.map(|to| (to, 0, Duration::MAX)).or_else(running) else {
+            return Ok(0);
+        };
+        let (store, mut next, mut blocks, began) =
+            (self.pool.store(), Some(BlockAddress(first)), 0, self.runtime.now());
+        while let Some(from) = next.filter(|_| self.runtime.now().since(began) < limit) {
             let changes = store.changed_between(id, to, Version::GREATEST, from, RUNS_AT_A_TIME).await?;
             for changed in &changes.runs {
-                let mut first = changed.address;
+                let mut first = changed.address.max(from);
                 while first < changed.end() {
                     let runs =
                         store.allocation_at(id, to, first, changed.end().0 - first.0, RUNS_AT_A_TIME).await?;
@@ -84,4 +97,6 @@ impl<P: Pool> DataThread<P> {
     }
 }
 
+/// The other node waits for this one's facts only a little longer.
+const COUNTING_TIME: Duration = Duration::from_secs(1);
 const RUNS_AT_A_TIME: usize = 256;

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use super::pool::Pool;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
+use gemel_cluster::state::job::JobKind;
 use gemel_message::ToMessage;
 use gemel_message::message;
 use gemel_node::engine::EngineError;
@@ -82,6 +83,8 @@ impl<P: Pool> DataThread<P> {
                         VolumeControl(&volume).resume_rollback(mark.into(), cursor);
                     }
                     let status = VolumeControl(&volume).rollback_status()?;
+                    VolumeControl(&volume)
+                        .limit_rollback(state.pace(JobKind::Rollback.of(id, status.run())).bytes_per_second);
                     // The rollback may have begun on the other node, or before a restart.
                     self.follower.prepare_snapshot(&volume);
                     Some((id, status))
@@ -90,6 +93,10 @@ impl<P: Pool> DataThread<P> {
             }
             Request::RollbackBytes(id, to, reply) => {
                 self.spawn_on(reply, async move |thread| Ok(thread.rollback_bytes(id, to).await?))
+            }
+            Request::SetPaces(paces, reply) => {
+                self.pool.set_paces(paces);
+                answer(reply, Ok(()));
             }
             Request::Group(request) => self.handle_group(request),
             Request::Migration(request) => self.handle_migration(request),

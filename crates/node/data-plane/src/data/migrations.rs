@@ -7,7 +7,7 @@ use super::replica_records::recorded_coverage;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
 use gemel_message::{ToMessage, message};
-use gemel_migration::{Copier, may_copy};
+use gemel_migration::{Copier, Copies, may_copy};
 use gemel_mirror::Coverage;
 use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::MigrationRequest;
@@ -27,11 +27,8 @@ impl<P: Pool> DataThread<P> {
                     if !thread.is_ready_for_copies(volume) || store.source_link(volume).is_none() {
                         return Ok(None);
                     }
-                    Ok(Some(
-                        Copier { store, runtime: &*thread.runtime, volume, source: &*source, step }
-                            .run()
-                            .await,
-                    ))
+                    let copier = Copier { store, runtime: &*thread.runtime, volume, source: &*source, step };
+                    Ok(Some(store.in_background(1.0, copier.run()).await))
                 })
             }
             MigrationRequest::Unlink(id, reply) => self.spawn_on(reply, async move |thread| {
@@ -41,6 +38,25 @@ impl<P: Pool> DataThread<P> {
                 let unlinked = thread.disk_store()?.unlink_source(id).await;
                 unlinked.map(|()| true).map_err(|error| EngineError::Failed(error.to_message()))
             }),
+            MigrationRequest::Survey(volume, reply) => self.spawn_on(reply, async move |thread| {
+                let (store, _) = (thread.disk_store()?, thread.device(volume)?);
+                let end = store.source_link(volume).map_or(0, |link| link.blocks);
+                Copies { store, volume }
+                    .survey(&*thread.runtime, end)
+                    .await
+                    .map_err(|error| EngineError::Failed(error.to_message()))
+            }),
+            MigrationRequest::ReadCopy(volume, blocks, reply) => self.spawn_on(reply, async move |thread| {
+                Ok(Copies { store: thread.disk_store()?, volume }.read(blocks).await)
+            }),
+            MigrationRequest::Compare(volume, disk, end, reply) => {
+                self.spawn_on(reply, async move |thread| {
+                    let deadline = thread.runtime.now().after(COMPARING_TIME);
+                    Ok(Copies { store: thread.disk_store()?, volume }
+                        .compare_with(&*disk, end, &*thread.runtime, deadline)
+                        .await)
+                })
+            }
             MigrationRequest::Links(reply) => {
                 let link = |id| Some((id, self.pool.disk_store()?.source_link(id)?));
                 answer(reply, Ok(self.volumes.all().iter().filter_map(|served| link(served.id)).collect()));
@@ -61,3 +77,6 @@ impl<P: Pool> DataThread<P> {
             || (self.volumes.get(id).is_some() && recorded_coverage(&*self.pool, id) == Coverage::Whole)
     }
 }
+
+/// A call waits for it.
+const COMPARING_TIME: std::time::Duration = std::time::Duration::from_secs(10);

@@ -573,6 +573,9 @@ impl<P: Pool> DataThread<P> {
                         self.pool.expand_with_parity(request, parity).await.map_err(EngineError::from),
                     );
                 }
+                Request::CancelShrink(reply) => {
+                    answer(reply, self.pool.cancel_shrink().await.map_err(EngineError::from))
+                }
                 Request::ShrinkPool(slots, is_dry_run, reply) => {
                     answer(reply, self.pool.shrink(&slots, is_dry_run).await.map_err(EngineError::from));
                 }

@@ -71,7 +71,11 @@ pub(super) fn compare(
             )));
         }
     };
-    if array.is_paired() && config.pair.is_none() && !pages.accepts_older_pool {
+    if array.is_paired()
+        && config.pair.is_none()
+        && !pages.accepts_older_pool
+        && !gemel_node::pairing::is_being_undone(config)
+    {
         return Err(needs_pair(config));
     }
     if let Some(reason) = &staleness

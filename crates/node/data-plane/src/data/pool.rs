@@ -203,6 +203,13 @@ pub trait Pool: 'static {
         Err(gemel_node::expansion::unsupported().into())
     }
 
+    /// Makes the leaving disks ordinary members again.
+    async fn cancel_shrink(&self) -> Result<(), PoolError> {
+        Err(gemel_node::expansion::unsupported().into())
+    }
+    /// Pauses or limits the scrub, and restriping.
+    fn set_paces(&self, _: [gemel_cluster::state::job::Pace; 2]) {}
+
     /// Closes the pool cleanly, so that the next start needs no recovery.
     async fn close(&self) -> Result<(), PoolError>;
 }

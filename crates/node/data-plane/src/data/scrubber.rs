@@ -3,7 +3,7 @@
 //! The store verifies each segment and sets the pace. The pair repairs the blocks that parity cannot.
 
 use std::borrow::Borrow;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ pub struct Scrubber {
     /// The interval between scheduled scrubs; `None` disables them.
     interval: Option<Duration>,
     wake: Notify,
+    pub(super) pace: Cell<gemel_cluster::state::job::Pace>,
+    /// The bytes for which the limit still asks for a rest.
+    unpaid_bytes: Cell<u64>,
     /// Has the keys of the disks, if any are encrypted.
     pub(super) encryption: OnceCell<Rc<Encryption>>,
 }
@@ -39,7 +42,16 @@ impl Scrubber {
         events: EventReporter,
         interval: Option<Duration>,
     ) -> Rc<Self> {
-        Rc::new(Self { store, registry, events, interval, wake: Notify::new(), encryption: OnceCell::new() })
+        Rc::new(Self {
+            store,
+            registry,
+            events,
+            interval,
+            wake: Notify::new(),
+            pace: Cell::default(),
+            unpaid_bytes: Cell::default(),
+            encryption: OnceCell::new(),
+        })
     }
 
     fn registry(&self) -> &DiskRegistry {
@@ -113,13 +125,23 @@ impl Scrubber {
         let (mut report, began, is_last) =
             (ScrubReport::default(), tokio::time::Instant::now(), next >= count);
         // A scrub may take days, and a restart may come at any time.
-        if next == 0 || is_last {
+        if next == 0 && !self.pace.get().is_paused || is_last {
             let encryption = self.encryption.get().map(Rc::as_ref);
             report = labels::scrub(self.store.array(), self.registry(), encryption).await?;
         }
         while next < count && began.elapsed() < SAVE_AFTER && self.registry().pages().scrub.is_running {
+            let pace = self.pace.get();
+            if pace.is_paused
+                || pace.bytes_per_second > 0 && self.unpaid_bytes.get() >= pace.bytes_per_second / 10
+            {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                self.unpaid_bytes.update(|bytes| bytes.saturating_sub(pace.bytes_per_second / 10));
+                continue;
+            }
             let found =
                 self.store.scrub_in_turn(SegmentIndex(next)).await.map_err(|error| error.to_message())?;
+            let bytes = found.checked_blocks * gemel_base::units::BLOCK_SIZE as u64;
+            self.unpaid_bytes.update(|unpaid| if pace.bytes_per_second > 0 { unpaid + bytes } else { 0 });
             report.add(found);
             next += 1;
         }

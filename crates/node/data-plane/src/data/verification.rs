@@ -1,4 +1,4 @@
-//! Verifies a part of a volume that this node serves. The control thread keeps the progress, and paces the parts.
+//! Verifies a part of a volume that this node serves. The control thread keeps the progress.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -39,11 +39,15 @@ impl<P: Pool> DataThread<P> {
         let (slow, asked_at) = (self.slow_parts.clone(), Instant::now());
         slow.borrow_mut().retain(|_, part| part.asked_at.elapsed() < MAX_UNCLAIMED);
         let begun = slow.borrow_mut().remove(&volume).filter(|part| part.from == from);
-        let mut part = begun.unwrap_or_else(|| SlowPart {
-            from,
-            asked_at,
-            task: gemel_threads::spawn_local(self.verify_part(volume, from)),
-        });
+        let (pool, work) = (self.pool.clone(), self.verify_part(volume, from));
+        let paced = async move {
+            match pool.disk_store() {
+                Some(store) => store.in_background(SHARE, work).await,
+                None => work.await,
+            }
+        };
+        let mut part =
+            begun.unwrap_or_else(|| SlowPart { from, asked_at, task: gemel_threads::spawn_local(paced) });
         part.asked_at = asked_at;
         async move {
             if let Ok(done) = tokio::time::timeout(MAX_WAIT, &mut part.task).await {
@@ -83,6 +87,8 @@ impl<P: Pool> DataThread<P> {
     }
 }
 
+/// The budget does not see the other node's hosts, whose disks a verification also reads.
+const SHARE: f64 = 0.5;
 const PART_DURATION: Duration = Duration::from_millis(250);
 const MAX_WAIT: Duration = Duration::from_secs(5);
 const MAX_UNCLAIMED: Duration = Duration::from_secs(120);

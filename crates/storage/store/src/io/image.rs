@@ -23,7 +23,7 @@ use gemel_format::mac::Authenticator;
 use gemel_format::pack;
 
 use crate::base::env::Env;
-use crate::state::segments::{Segment, SegmentState};
+use gemel_segments::{Segment, SegmentState};
 
 /// The columns of one segment.
 pub(crate) struct SegmentImage {

@@ -31,7 +31,7 @@ use crate::services::checkpoint::Checkpoints;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
 use crate::state::contents::Contents;
-use crate::state::segments::{Segment, SegmentState, SegmentTable, Segments};
+use gemel_segments::{Segment, SegmentState, SegmentTable, Segments};
 
 part! {
     /// The state of the change to keyed checksums.

@@ -28,9 +28,9 @@ use crate::policies::pace::Pace;
 use crate::services::checkpoint::Checkpoints;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
-use crate::state::segments::{Segment, SegmentState, Segments};
 use crate::state::tiers::Tiers;
 use gemel_budget::Share;
+use gemel_segments::{Segment, SegmentState, Segments};
 
 /// The progress of restriping, since it began or the pool was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,8 +18,8 @@ use gemel_map::lsm::{ALL_KEYS, Key, TreeOptions};
 use crate::state::codec::{CapturedTable, Decoder, PageEncoder, encode_end, encode_volumes};
 use crate::state::contents::Contents;
 use crate::state::map::StoreMap;
-use crate::state::segments::SegmentTable;
 use crate::state::tables::PoolTables;
+use gemel_segments::SegmentTable;
 
 /// Fuzzes a batch header, padded with zeros to whole blocks, and replays its entries twice. The first byte selects
 /// whether the checksum is corrected.

@@ -5,7 +5,7 @@ use gemel_map::MapEntry;
 use gemel_map::lsm::{LsmMap, TableStorage};
 
 use super::Store;
-use crate::state::segments::Segment;
+use gemel_segments::Segment;
 
 impl Store {
     /// The current state of every segment.

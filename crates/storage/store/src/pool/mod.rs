@@ -64,9 +64,9 @@ use crate::services::sharing::Sharing;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
 use crate::state::holes::HoleRetention;
-use crate::state::segments::Segments;
 use crate::state::space::Space;
 use append::blocks_with_data;
+use gemel_segments::Segments;
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
 #[derive(Clone)]

@@ -40,9 +40,9 @@ use crate::services::sharing::Sharing;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
 use crate::state::holes::HoleRetention;
-use crate::state::segments::{Segment, SegmentState, SegmentTable, Segments};
 use crate::state::space::{OpenPool, Space};
 use crate::state::tiers::Tiers;
+use gemel_segments::{Segment, SegmentState, SegmentTable, Segments};
 
 impl Store {
     /// Recovers the pool on an open array and starts its tasks. On a read-only array it starts none and writes nothing,

@@ -9,8 +9,8 @@ use gemel_array::SegmentIndex;
 use crate::base::env::Env;
 use crate::base::part;
 use crate::state::contents::Contents;
-use crate::state::segments::{Scan, SegmentState, Segments, Tracked};
 use crate::state::space::Space;
+use gemel_segments::{Scan, SegmentState, Segments, Tracked};
 
 part! {
     /// The upkeep of the bitmaps.

@@ -21,8 +21,8 @@ use crate::services::compaction::Compaction;
 use crate::services::map_repair::MapRepair;
 use crate::state::codec::SEGMENT_BYTES;
 use crate::state::contents::Contents;
-use crate::state::segments::Segments;
 use crate::state::space::Space;
+use gemel_segments::Segments;
 
 part! {
     /// The task that writes checkpoints.

@@ -31,7 +31,7 @@ use crate::base::part;
 use crate::io::log::Log;
 use crate::services::checkpoint::Checkpoints;
 use crate::state::contents::Contents;
-use crate::state::segments::{SegmentState, Segments};
+use gemel_segments::{SegmentState, Segments};
 
 part! {
     /// The unreadable rows, and their replacement.

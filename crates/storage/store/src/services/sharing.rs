@@ -37,8 +37,8 @@ use crate::io::read::BlockReader;
 use crate::state::contents::{self, Contents};
 use crate::state::copies::PinnedBlocks;
 use crate::state::damage::KnownDamage;
-use crate::state::segments::{Segments, SharedRange};
 use crate::state::space::Space;
+use gemel_segments::{Segments, SharedRange};
 
 part! {
     /// The copies in flight.

@@ -3,7 +3,7 @@
 use gemel_format::runs::Run;
 use gemel_store_api::SharedBlocks;
 
-use crate::state::segments::CopyPin;
+use gemel_segments::CopyPin;
 
 /// The locations of blocks that are to be shared. Their segments are pinned until this is dropped.
 pub(crate) struct PinnedBlocks {

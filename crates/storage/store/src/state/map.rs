@@ -17,8 +17,8 @@ use gemel_store_api::StoreError;
 use gemel_store_api::source::SourceLink;
 
 use crate::base::options::StoreOptions;
-use crate::state::segments::{SegmentGenerations, SegmentState, SegmentTable};
 use crate::state::tables::PoolTables;
+use gemel_segments::{SegmentGenerations, SegmentState, SegmentTable};
 
 /// The map, with physical locations. Methods without a description are those of [`LsmMap`]. All clones refer to the same map.
 #[derive(Clone)]

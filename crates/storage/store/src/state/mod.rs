@@ -1,4 +1,4 @@
-//! What an open pool knows: its segments, its map and volumes, its space, and its damage.
+//! What an open pool knows: its map and volumes, its space, and its damage.
 
 pub(crate) mod codec;
 pub(crate) mod contents;
@@ -6,7 +6,6 @@ pub(crate) mod copies;
 pub mod damage;
 pub(crate) mod holes;
 pub(crate) mod map;
-pub mod segments;
 pub(crate) mod space;
 pub(crate) mod tables;
 pub(crate) mod tiers;

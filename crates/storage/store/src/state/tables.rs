@@ -27,7 +27,7 @@ use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
 use crate::base::statistics::add;
-use crate::state::segments::{SegmentState, SegmentTable};
+use gemel_segments::{SegmentState, SegmentTable};
 
 /// The SSTables of a pool. Cheap to clone; all clones share the same state.
 /// The default has no disks.

@@ -22,7 +22,7 @@ use super::pool::{Features, OTHER, Pool, VOLUME, options_with_tree};
 use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::pool::PoolError;
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 #[test]
 fn any_two_disks_are_lost_and_rebuilt_in_one_pass() {

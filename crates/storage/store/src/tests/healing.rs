@@ -26,7 +26,7 @@ use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::pool::PoolError;
 use crate::services::recovery::RecoveryError;
-use crate::state::segments::{Segment, SegmentState};
+use gemel_segments::{Segment, SegmentState};
 
 const VOLUME: VolumeId = VolumeId(1);
 pub(super) const ROWS: u64 = 32;

@@ -27,7 +27,7 @@ use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::io::image::SegmentImage;
 use crate::pool::Store;
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 pub(super) const VICTIM: VolumeId = VolumeId(1);
 pub(super) const ATTACKER: VolumeId = VolumeId(2);

@@ -15,7 +15,7 @@ use gemel_testkit::fault::{Effect, Fault};
 use super::pool::{Pool, SCATTERED, options_with_tree};
 use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 const BLOCK: u64 = BLOCK_SIZE as u64;

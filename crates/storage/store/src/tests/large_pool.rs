@@ -9,7 +9,7 @@ use gemel_store_api::{BlockWrite, LocalStore};
 use super::audit::Audit;
 use super::dense::headers;
 use super::pool::{OTHER, Pool, SCATTERED, VOLUME, options_with_tree};
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 #[test]
 pub(super) fn a_checkpoint_writes_only_what_has_changed() {

@@ -17,7 +17,7 @@ use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::pool::damage::{abandon_lost_rows, merges_blocked_for};
 use crate::services::relocation::Round;
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 #[test]
 fn lost_rows_are_replaced_by_range() {

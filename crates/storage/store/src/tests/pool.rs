@@ -23,7 +23,7 @@ use gemel_testkit::medium::SimulatedMedium;
 
 use crate::base::options::StoreOptions;
 use crate::pool::{PoolError, Store};
-use crate::state::segments::{Segment, SegmentState};
+use gemel_segments::{Segment, SegmentState};
 
 pub(super) const VOLUME: VolumeId = VolumeId(1);
 pub(super) const OTHER: VolumeId = VolumeId(2);

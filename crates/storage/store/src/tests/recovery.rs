@@ -15,7 +15,7 @@ use super::pool::Pool;
 use crate::base::options::StoreOptions;
 use crate::pool::PoolError;
 use crate::services::recovery::RecoveryError;
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 

@@ -17,7 +17,7 @@ use super::pool::{Features, Pool, SECRET, VOLUME};
 use crate::base::options::StoreOptions;
 use crate::services::relocation::{self, LookupTime};
 use crate::services::{checkpoint, recovery};
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 /// The cleaner of an earlier release leaves two free segments, and needs a third to move anything.
 #[test]

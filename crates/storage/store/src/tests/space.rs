@@ -19,7 +19,7 @@ use gemel_testkit::medium::SimulatedMedium;
 
 use super::pool::{OTHER, Pool, SCATTERED, VOLUME, block, options_with_tree};
 use crate::base::options::{IdleThreshold, StoreOptions};
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 #[test]
 fn the_cleaner_comes_to_rest_in_a_small_pool_that_is_full() {

@@ -16,7 +16,7 @@ use gemel_testkit::disk::SimulatedDisk;
 use super::pool::{Pool, options_with_tree};
 use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 const DISKS: u8 = 4;

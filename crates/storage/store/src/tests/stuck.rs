@@ -8,7 +8,7 @@ use gemel_store_api::BlockStore;
 
 use super::pool::{Pool, block, options_with_tree};
 use crate::base::options::StoreOptions;
-use crate::state::segments::SegmentState;
+use gemel_segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 

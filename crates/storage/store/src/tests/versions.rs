@@ -21,8 +21,8 @@ use gemel_testkit::random::Random;
 use crate::state::codec::{CapturedTable, Decoder, PageEncoder, encode_end, encode_volumes};
 use crate::state::contents::Contents;
 use crate::state::map::StoreMap;
-use crate::state::segments::{SegmentState, SegmentTable};
 use crate::state::tables::PoolTables;
+use gemel_segments::{SegmentState, SegmentTable};
 
 const VOLUME: VolumeId = VolumeId(3);
 const GEOMETRY: Geometry = Geometry { disk_count: 4, rows: 256, segment_count: 64 };

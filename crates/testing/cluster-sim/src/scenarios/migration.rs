@@ -66,8 +66,11 @@ fn a_bad_sector_is_an_error_for_its_block_alone() {
 fn an_unreadable_area_is_not_given_up() {
     migrating(Phase::Done, |cluster| async move {
         cluster.source.bad_blocks.replace(UNTOUCHED.start..SIZE_BLOCKS);
+        let earlier = gemel_cluster::state::migration::Decision::GiveUp(600..650);
+        cluster.incarnation(P).unwrap().propose(MigrationCommand::Decide(VOLUME, earlier).into()).await;
         pass(&cluster, 1500).await;
         assert_eq!(migration(&cluster).phase, Phase::Copying);
+        assert_eq!(migration(&cluster).bad_area.unwrap().1, UNTOUCHED.start..SIZE_BLOCKS);
         cluster.source.bad_blocks.take();
         finish(&cluster).await.unwrap();
     });
@@ -135,6 +138,7 @@ fn the_mutants_of_migrations_are_found() {
             Mutant::DifferenceIgnored => {
                 fails(a_written_source_stops_the_migration_until_one_copy_is_accepted)
             }
+            Mutant::LaterAreaGivenUp => fails(an_unreadable_area_is_not_given_up),
             Mutant::SnapshotsNotCopied => (1..30).any(|seed| !mutant::with(bug, || run(seed)) && run(seed)),
         };
         assert!(is_found, "{bug:?}");

@@ -2,6 +2,7 @@
 //! project's list of scenarios; docs/internals/simulator.md says where the others are tested. The volume's home is the first
 //! node.
 
+mod dead_ends;
 mod disks;
 mod failover;
 mod groups;

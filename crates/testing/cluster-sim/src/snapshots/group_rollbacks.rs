@@ -1,4 +1,4 @@
-//! Rolls both volumes back together during faults, and stands in for the control threads that report each phase.
+//! Rolls both volumes back together during faults.
 //!
 //! A rollback that ends as done counts as a write to every sector of both volumes, and any other as none. So the sectors'
 //! histories show a group that is half rolled back, or rolled back again after its hosts have resumed.
@@ -17,6 +17,8 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::{Ending, GroupCommand, Phase, RollbackPlan};
+use gemel_jobs::Wait;
+use gemel_jobs::group_rollback::{GroupMember, PhaseResults};
 use gemel_message::Message;
 use gemel_pair::group_rollback::carry_out_phase;
 use gemel_scsi::suspension::Suspend;
@@ -125,36 +127,37 @@ impl DataPlane {
         }
     }
 
-    /// Runs until the incarnation ends. It does not wait for its reports, so steps are repeated while those are on their way.
-    pub(crate) async fn advance_group_rollbacks(self: Rc<Self>) {
-        let incarnation = self.incarnation();
-        loop {
-            incarnation.world.sleep(micros(1000 + self.cluster.random.below(3000))).await;
-            for volume in VOLUMES {
-                let (step, timeout) = (self.advance_member(volume), incarnation.world.sleep(REQUEST_TIMEOUT));
-                if let Either::Left((Some(command), _)) = select(Box::pin(step), timeout).await {
-                    let proposal = incarnation.clone().propose(command.into_command());
-                    incarnation.world.spawn(Box::pin(async move { drop(proposal.await) }));
-                }
-            }
-        }
-    }
-
-    /// Returns what to report.
-    async fn advance_member(&self, volume: VolumeId) -> Option<GroupCommand> {
+    async fn advance_member(&self, volume: VolumeId, due: (u64, Phase)) -> Option<Result<u32, Wait>> {
         let state = self.suspending.borrow().clone()?;
-        let (id, node) = (state.group_rollback_of(volume)?, self.incarnation().index);
-        let rollback = &state.group_rollbacks()[&id];
+        let (rollback, node) =
+            (state.group_rollbacks().get(&due.0).filter(|own| own.phase == due.1)?, self.incarnation().index);
         rollback.due_on(&state, &name(node)).any(|record| record.id == volume).then_some(())?;
         let (unit, served) =
             (self.unit(volume)?, self.cluster.served(volume).filter(|own| own.node == node)?);
         let step = carry_out_phase(&state, &served.volume, self.cluster.unix_ms(node));
-        match unit.while_suspended(step).await? {
-            Ok(epoch) => Some(GroupCommand::Report(id, rollback.phase, [(volume, epoch)].into())),
-            Err(SnapshotError::Closed | SnapshotError::Store(StoreError::Offline)) => None,
-            Err(error) => Some(GroupCommand::Cancel(id, Message::plain(error))),
-        }
+        Some(unit.while_suspended(step).await?.map_err(|error| match error {
+            SnapshotError::Closed | SnapshotError::Store(StoreError::Offline) => Wait::default(),
+            error => Message::plain(error).into(),
+        }))
     }
+}
+
+impl GroupMember for DataPlane {
+    async fn carry_out(&self, id: u64) -> Result<Option<PhaseResults>, Message> {
+        let phase =
+            self.suspending.borrow().as_ref().and_then(|state| Some(state.group_rollbacks().get(&id)?.phase));
+        let (Some(phase), mut results) = (phase, Vec::new()) else { return Ok(None) };
+        for volume in VOLUMES {
+            let (step, timeout) =
+                (self.advance_member(volume, (id, phase)), self.incarnation().world.sleep(REQUEST_TIMEOUT));
+            if let Either::Left((Some(result), _)) = select(Box::pin(step), timeout).await {
+                results.push((volume, result));
+            }
+        }
+        Ok(Some((phase, results)))
+    }
+
+    fn rolled_back(&self, _: &RollbackPlan, _: String) {}
 }
 
 fn undo_name(id: u64) -> String {

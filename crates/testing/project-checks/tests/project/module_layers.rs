@@ -9,7 +9,8 @@ use gemel_test_support::sources;
 
 /// The package, the folder under `src` that has the layers (such as `control/`, or empty), and the layers from the lowest.
 ///
-/// That folder's `lib.rs` or `mod.rs` is above all layers. Its tests, and all that is outside it, are not checked.
+/// That folder's `lib.rs` or `mod.rs` is above all layers, except for a type that the list names. What a `mod.rs` exports counts
+/// where it is defined. The folder's tests, and all that is outside it, are not checked.
 const LAYERS: &[(&str, &str, &[&str])] = &[
     ("store", "", &["base/", "state/", "io/", "services/", "policies/", "pool"]),
     (
@@ -18,6 +19,40 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         &[
             "mutant", "coverage", "views", "hashes", "message", "wire", "throttle", "replica/", "primary/",
             "resync",
+        ],
+    ),
+    (
+        "control",
+        "control/",
+        &[
+            "refusal",
+            "machine",
+            "core",
+            "secrets",
+            "data_plane",
+            "members",
+            "users",
+            "recipients",
+            "hosts",
+            "disks",
+            "verification",
+            "inventory",
+            "snapshots",
+            "volumes",
+            "groups",
+            "imports",
+            "retention",
+            "migrations",
+            "jobs",
+            "policies",
+            "scopes",
+            "remotes",
+            "monitor",
+            "operation",
+            "Control",
+            "requests",
+            "follow",
+            "background",
         ],
     ),
 ];
@@ -79,9 +114,21 @@ fn violations(root: &str, layers: &[&str], files: &[(&str, &str)]) -> Vec<String
         let is_folder = layer(path).is_some_and(|index| layers[index].ends_with('/'));
         path.get(..2).filter(|path| is_folder && exists(path)).unwrap_or(&path[..1]).join("::")
     };
-    let missing = layers.iter().filter(|layer| !exists(&[layer.trim_end_matches('/')]));
+    let missing = layers
+        .iter()
+        .filter(|layer| layer.starts_with(char::is_lowercase) && !exists(&[layer.trim_end_matches('/')]));
     let mut found = Vec::from_iter(missing.map(|layer| format!("{layer} has no file")));
     let mut uses = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut exported = Vec::new();
+    for ((_, code), _) in files.iter().zip(&all).filter(|(_, own)| **own == root) {
+        for tree in code.lines().filter_map(|line| line.strip_prefix("pub use ")) {
+            read_tree(
+                tree,
+                if tree.starts_with("self::") { root.clone() } else { Vec::new() },
+                &mut exported,
+            );
+        }
+    }
     for ((name, code), full) in files.iter().zip(&all) {
         let own = full.strip_prefix(&root[..]).unwrap_or_default();
         if matches!(own, [] | ["lib"] | ["tests", ..]) {
@@ -91,6 +138,7 @@ fn violations(root: &str, layers: &[&str], files: &[(&str, &str)]) -> Vec<String
             found.push(format!("{name} is in no layer"));
         }
         for path in paths(full, code) {
+            let path = exported.iter().find(|own| own.last() == path.get(root.len())).unwrap_or(&path);
             let Some(path @ [first, ..]) = path.strip_prefix(&root[..]) else { continue };
             if layer(path).is_none() || layer(path) > layer(own) {
                 found.push(format!("{name} names {first}"));

@@ -15,6 +15,7 @@ const WITHOUT_GENERATOR: &[(&str, &str)] = &[
         "AdoptVolumes",
         "it needs the loss of the records on all members, and a walk has one accident at a time",
     ),
+    ("ReplaceRemoteKey", "it ends every pairing, which a walk makes only during the installation"),
     ("FormPair", "it is part of the installation, in walks `with single-first`"),
     ("StopVolumes", "only a node calls it, for ShutdownCluster"),
     ("JoinSnapshotGroup", "only a node calls it, for CreateSnapshotGroup"),

@@ -167,6 +167,16 @@ const MOVING_IN: Subject = Subject {
             "MigrateVolume",
             "gemel volume migrate OLD-DISK $new_name --limit (256K|1M|0) (||--local); (|write $new_name $range $pattern); read $new_name",
         ),
+        (
+            2,
+            "ControlJob",
+            "gemel volume migrate OLD-DISK $new_name --limit 256K (|--local); gemel job pause migration:$new_name; write $new_name $range $pattern; gemel job resume migration:$new_name; gemel job limit migration:$new_name 0; read $new_name",
+        ),
+        (
+            2,
+            "ControlJob",
+            "gemel pool expand NEW-DISK --node $node; gemel pool shrink LAST-DISK --node $node; gemel job cancel shrink:$node",
+        ),
         (2, "RotateCa", "gemel cluster rotate-ca --no-wait; settle"),
         (
             2,

@@ -11,8 +11,8 @@ fn damaged_and_newer_states_are_refused() {
     let text = String::from_utf8(machine.state.encode()).unwrap();
     let decode = |text: &str| ControlState::decode(text.as_bytes());
     assert_eq!(decode(&text).unwrap(), machine.state);
-    let newer = text.replace("\"format\":22", "\"format\":23");
-    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 23 })));
+    let newer = text.replace("\"format\":23", "\"format\":24");
+    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 24 })));
     assert!(matches!(decode(&text[..text.len() - 1]), Err(DecodeError::Malformed { .. })));
     for (good, bad) in
         [("\"name\":\"x\"", "\"name\":\"X\""), ("\"sector\":512", "\"sector\":520"), ("07070707", "0707070")]
@@ -217,6 +217,12 @@ fn format_22_is_still_read() {
         state.apply(state.applied_index() + 1, command).unwrap();
     }
     check_read(include_bytes!("../fixtures/state-22-upgraded.json"), &state);
+}
+
+#[test]
+fn format_23_is_still_read() {
+    let state = made_from(ControlState::in_format(22), include_str!("../fixtures/commands-23.json"), 1 << 60);
+    check_read(include_bytes!("../fixtures/state-23.json"), &state);
 }
 
 /// Members of earlier releases read the log that this one writes.

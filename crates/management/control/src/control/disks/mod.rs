@@ -276,7 +276,14 @@ impl Disks {
             DiskState::Spare => messages::DiskState::Spare,
         };
         let [read_errors, write_errors, checksum_errors] = disk.errors;
-        let (reason, reason_text) = encode(&disk.reason);
+        let is_leaving = disk.slot.is_some_and(|slot| self.data_plane.outlook().leaving.contains(&slot));
+        let reasons =
+            is_leaving.then(|| message!("disk-is-leaving")).into_iter().chain([disk.reason.clone()]);
+        let (reason, reason_text) = encode(&if is_leaving {
+            Message::clauses(reasons.filter(|own| !own.is_empty()))
+        } else {
+            disk.reason.clone()
+        });
         let (health_detail, health_detail_text) =
             encode(&health.as_ref().map(Health::detail).unwrap_or_default());
         messages::Disk {

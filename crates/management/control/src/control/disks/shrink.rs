@@ -30,6 +30,7 @@ impl Disks {
         let paths = Vec::from_iter(disks.iter().map(|disk| disk.path.as_str())).join(", ");
         if !request.dry_run {
             self.data_plane.ask(|reply| Request::ShrinkPool(slots(), false, reply)).await?;
+            self.core.set_ending(gemel_jobs::JobKind::Shrink, node.as_str(), "done");
             self.core.events.log_info("pool-shrinking", message!("shrink-started", node, paths), &[]);
         }
         let lines = [

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::sources::peer_refusal;
 use super::{Groups, abridged, new_number};
 use crate::control::snapshots::for_clones::MARK;
+pub use crate::control::volumes::batch::Prelude;
 use crate::control::volumes::clones::MAX_SHARED_DEPTH;
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
@@ -42,9 +43,6 @@ pub enum Moment {
     /// A new group snapshot, which is deleted with the clones. This node must be the one to lead it.
     Now,
 }
-
-/// Gives the commands that free the clones' names, in the batch that creates them. It is called again if they turn out to be stale.
-pub type Prelude = dyn Fn(&ControlState) -> Result<Vec<Command>, Refusal> + Send + Sync;
 
 impl Groups {
     /// Creates all clones or none, and waits until they are online. It goes on if the caller is dropped.

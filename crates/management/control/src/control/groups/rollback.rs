@@ -63,7 +63,6 @@ impl Groups {
             self.snapshots.approve_rewriting(&records, &targets).await?;
         }
         self.core.change(begin).await?;
-        self.changed.notify_one();
         self.wait_for_end(id).await?;
         self.data_plane.catch_up().await?;
         Ok(RollBackGroupResponse { volumes, taken_ms, undo_snapshot })

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::Hosts;
 use super::names::{host_name, no_such_host};
 use super::portals::{own_portals, usable_portals};
+use crate::control::Refusal;
 use crate::control::core::{clamp, has_copy};
-use crate::control::{Refusal, identity};
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::VolumeRecord;
@@ -98,4 +98,12 @@ impl Hosts {
         }
         Ok(portals)
     }
+}
+
+/// The fields of a volume's message by which hosts know it.
+pub fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
+    let digits = hex::encode(gemel_scsi::identity::naa(state.volume_uuid(record).0));
+    // Multipath prefixes the designator's type, which is 3 for NAA.
+    let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));
+    messages::Volume { target: state.target_of(record), wwid, naa, ..messages::Volume::default() }
 }

@@ -8,7 +8,7 @@ pub(super) mod access;
 pub(super) mod duplicates;
 mod key_change;
 mod load;
-mod luns;
+pub(super) mod luns;
 mod names;
 pub(super) mod portals;
 mod reach;

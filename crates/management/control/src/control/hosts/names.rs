@@ -166,7 +166,7 @@ impl Hosts {
             }
         };
         let keep = self.keep_credentials(&command)?;
-        if changed(&self.secrets.apply_secret_after(keep, command).await?) {
+        if changed(&self.secrets.apply_secret_after(Vec::from_iter(keep), command).await?) {
             self.data_plane.catch_up().await?;
             self.core.events.log_info("chap-set", message!("chap-secrets-set", initiator), &[]);
         }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::Imports;
 use crate::control::Refusal;
@@ -57,22 +57,19 @@ impl Leases {
 }
 
 impl Imports {
-    /// Deletes the temporary snapshots whose lease has expired, until the task is cancelled.
-    pub async fn expire_export_snapshots(&self) {
-        for round in (0..SEARCH_ROUNDS).cycle() {
-            tokio::time::sleep(PERIOD).await;
-            let served: BTreeMap<VolumeId, VolumeName> = self.core.look(|state| {
-                let own = state.live_volumes().filter(|record| record.primary == self.core.node);
-                own.map(|record| (record.id, record.name.clone())).collect()
-            });
-            self.leases.0.lock().retain(|(id, _), _| served.contains_key(id));
-            let leased: BTreeSet<VolumeId> = self.leases.0.lock().keys().map(|(id, _)| *id).collect();
-            for (id, volume) in served.iter().filter(|(id, _)| round == 0 || leased.contains(id)) {
-                if let Err(error) = self.drop_expired(*id, volume).await {
-                    tracing::debug!(%volume, %error, "cannot delete the snapshots of abandoned exports");
-                }
-            }
+    /// Deletes the temporary snapshots whose lease has expired. `round` counts the calls.
+    pub(crate) async fn expire_export_snapshots(&self, round: &mut u32) -> Result<(), Refusal> {
+        let (round, mut outcome) = (std::mem::replace(round, (*round + 1) % SEARCH_ROUNDS), Ok(()));
+        let served: BTreeMap<VolumeId, VolumeName> = self.core.look(|state| {
+            let own = state.live_volumes().filter(|record| record.primary == self.core.node);
+            own.map(|record| (record.id, record.name.clone())).collect()
+        });
+        self.leases.0.lock().retain(|(id, _), _| served.contains_key(id));
+        let leased: BTreeSet<VolumeId> = self.leases.0.lock().keys().map(|(id, _)| *id).collect();
+        for (id, volume) in served.iter().filter(|(id, _)| round == 0 || leased.contains(id)) {
+            outcome = outcome.and(self.drop_expired(*id, volume).await);
         }
+        outcome
     }
 
     async fn drop_expired(&self, id: VolumeId, volume: &VolumeName) -> Result<(), Refusal> {
@@ -92,7 +89,6 @@ impl Imports {
     }
 }
 
-const PERIOD: Duration = Duration::from_secs(10);
 /// Volumes without a known lease are searched once in this many rounds.
 const SEARCH_ROUNDS: u32 = 30;
 

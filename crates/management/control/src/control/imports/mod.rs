@@ -24,6 +24,7 @@ use gemel_cluster::state::import::{Import, ImportPhase};
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
+use gemel_jobs::{Job, JobKind};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::{FillData, RangeQuery, Request};
@@ -48,8 +49,10 @@ pub struct Imports {
 struct Progress {
     /// The imports that a call is working on.
     running: BTreeSet<u32>,
-    /// The pieces that each open stream has written.
-    pieces: BTreeMap<VolumeId, u64>,
+    /// The job of each open stream.
+    streams: BTreeMap<VolumeId, Job>,
+    /// The volumes whose last import an administrator has cancelled.
+    cancelled: BTreeSet<VolumeId>,
     /// Since when each interrupted import has waited to be resumed.
     waiting: BTreeMap<(VolumeId, u32), Instant>,
     /// Why an abandoned import could not be undone.
@@ -108,6 +111,9 @@ impl Transaction {
         }
         match self.imports.import_of(self.volume) == Some(self.import) {
             true => Ok(()),
+            false if self.imports.progress.lock().cancelled.contains(&self.volume) => {
+                Err(Refusal::Impossible(message!("import-cancelled")))
+            }
             false => Err(Refusal::Impossible(message!("import-interrupted-by-failover"))),
         }
     }
@@ -156,25 +162,23 @@ impl Imports {
     }
 
     /// Undoes and cleans up recorded imports that no call is working on, for the volumes that this node serves.
-    pub async fn finish_abandoned_imports(&self) {
-        loop {
-            tokio::time::sleep(PERIOD).await;
-            let on_record: Vec<(VolumeId, u32)> = self.core.look(|state| {
-                let own = state.live_volumes().filter(|record| record.primary == self.core.node);
-                own.filter_map(|record| Some((record.id, record.import?.id))).collect()
-            });
-            let mut failures = BTreeMap::new();
-            self.progress.lock().waiting.retain(|import, _| on_record.contains(import));
-            for (volume, id) in on_record {
-                if self.claim_abandoned(volume, id) {
-                    if let Err(refusal) = self.finish_import(volume, id).await {
-                        failures.insert(volume, refusal.to_message());
-                    }
-                    self.progress.lock().running.remove(&id);
+    pub async fn finish_abandoned_imports(&self) -> Result<(), Refusal> {
+        let on_record: Vec<(VolumeId, u32)> = self.core.look(|state| {
+            let own = state.live_volumes().filter(|record| record.primary == self.core.node);
+            own.filter_map(|record| Some((record.id, record.import?.id))).collect()
+        });
+        let mut failures = BTreeMap::new();
+        self.progress.lock().waiting.retain(|import, _| on_record.contains(import));
+        for (volume, id) in on_record {
+            if self.claim_abandoned(volume, id) {
+                if let Err(refusal) = self.finish_import(volume, id).await {
+                    failures.insert(volume, refusal.to_message());
                 }
+                self.progress.lock().running.remove(&id);
             }
-            self.progress.lock().failures = failures;
         }
+        self.progress.lock().failures = failures;
+        Ok(())
     }
 
     /// Takes an import that has stopped writing through its remaining phases.
@@ -185,6 +189,9 @@ impl Imports {
                 Some((record.name.clone(), record.import.filter(|import| import.id == id)?))
             });
             let Some((name, import)) = found else { return Ok(()) };
+            if import.phase == ImportPhase::Aborted {
+                self.core.set_ending(JobKind::Import, name.as_str(), "cancelled");
+            }
             let next = match import.phase {
                 ImportPhase::Writing => Some(ImportPhase::Aborted),
                 ImportPhase::Aborted if import.is_new_volume => {
@@ -288,7 +295,16 @@ impl Imports {
         let (needed, free) =
             if plain > in_quota { (plain, in_quota.min(in_pool)) } else { (stored, in_pool) };
         if needed <= free {
-            return Ok(());
+            let is_local = self
+                .core
+                .state()
+                .volume_by_id(volume)
+                .is_some_and(|own| own.redundancy == gemel_cluster::state::volume::Redundancy::Local);
+            let allowed =
+                self.core.allowance(is_local.then(|| self.core.node.clone()), stored..=stored).await;
+            return allowed.map(drop).map_err(|losses| {
+                Refusal::Impossible(message!("import-undo-would-lose", volume = name, losses))
+            });
         }
         let (needed, free) = (show_size(needed), show_size(free));
         Err(Refusal::Impossible(message!("import-undo-needs-space", volume = name, needed, free)))
@@ -317,9 +333,37 @@ impl Imports {
         }
     }
 
-    /// The volumes that are being imported into, each with the number of pieces written.
-    pub(super) fn written_pieces(&self) -> BTreeMap<VolumeId, u64> {
-        self.progress.lock().pieces.clone()
+    /// The import into a volume that this node serves.
+    pub(super) fn job(&self, record: &VolumeRecord) -> Option<Job> {
+        let progress = self.progress.lock();
+        progress.streams.get(&record.id).cloned().or_else(|| {
+            let import = record.import?;
+            let (id, is_committed) =
+                (JobKind::Import.of(record.id, import.id.into()), import.phase != ImportPhase::Writing);
+            let waits = progress.waiting.contains_key(&(record.id, import.id)) && !is_committed;
+            let reason = progress
+                .failures
+                .get(&record.id)
+                .cloned()
+                .or_else(|| waits.then(|| unfinished(&record.name)));
+            Some(Job {
+                wait: reason.map(Into::into),
+                is_committed,
+                ..Job::new(id, &record.name, if is_committed { "finishing" } else { "copying" })
+            })
+        })
+    }
+
+    /// Ends an import, which is then undone.
+    pub(super) async fn cancel(&self, volume: VolumeId) -> Result<(), Refusal> {
+        let import = self.import_of(volume).filter(|own| own.phase == ImportPhase::Writing);
+        let import = import.ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?;
+        gemel_rpc::intent::before_change().await;
+        self.progress.lock().cancelled.insert(volume);
+        let aborted = self
+            .set_import(volume, Some(import), Some(Import { phase: ImportPhase::Aborted, ..import }))
+            .await;
+        aborted.inspect_err(|_| _ = self.progress.lock().cancelled.remove(&volume))
     }
 
     /// The volumes that stay closed to hosts because an import waits or can't be undone.

@@ -23,6 +23,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::Redundancy;
+use gemel_jobs::{Job, JobId, JobKind, STALL};
 use gemel_message::{Message, message};
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
@@ -88,7 +89,7 @@ impl Imports {
             ranges_only: request.ranges_only,
             sender,
         };
-        let cache = self.digests.clone();
+        let (cache, core) = (self.digests.clone(), self.core.clone());
         tokio::spawn(async move {
             let _lease = lease;
             let from = request.from / BLOCK_BYTES;
@@ -98,7 +99,7 @@ impl Imports {
                 None => reading.run(from).await,
             };
             if let Err(StreamError::Refused(refusal)) = sent {
-                let _ = reading.sender.send(Err(status(refusal))).await;
+                let _ = reading.sender.send(Err(status(with_source(&core.state(), id, refusal)))).await;
             }
         });
         Ok(receiver)
@@ -163,7 +164,16 @@ impl Imports {
             }
             transaction = Transaction::begin(self, (id, &name), &first).await?;
         }
-        let writing = WriteStream { imports: self.clone(), volume: id, size_bytes, transaction, sender };
+        let job = JobKind::Import
+            .of(id, transaction.as_ref().map_or(gemel_service::now_ms(), |own| own.import.id.into()));
+        // A client sends nothing while it reads zeros.
+        let timeout = Some((STALL * 5, message!("stall-client-silent").into()));
+        let listed = Job {
+            timeout,
+            is_committed: transaction.is_none(),
+            ..Job::new(job, &name, "copying").at(0, size_bytes)
+        };
+        let writing = WriteStream { imports: self.clone(), volume: id, job, size_bytes, transaction, sender };
         let message = match first.clear {
             true => message!("import-replacing-volume", volume = name),
             false => message!("import-updating-volume", volume = name),
@@ -171,9 +181,13 @@ impl Imports {
         self.core.events.log_info("volume-import", message, &[("volume", name.to_string())]);
         let call = Delegation::current();
         tokio::spawn(async move {
-            writing.imports.progress.lock().pieces.insert(id, 0);
+            writing.imports.progress.lock().cancelled.remove(&id);
+            let end_as = |ending| writing.imports.core.set_ending(JobKind::Import, name.as_str(), ending);
+            end_as("cancelled");
+            writing.imports.progress.lock().streams.insert(id, listed);
             let written = call.around(writing.run(&first, pieces)).await;
-            writing.imports.progress.lock().pieces.remove(&id);
+            end_as(if written.is_ok() { "done" } else { "cancelled" });
+            writing.imports.progress.lock().streams.remove(&id);
             let is_kept = match &written {
                 Err(StreamError::Refused(Refusal::Elsewhere(_))) if first.offset == OUTLASTS_NODE => true,
                 Err(
@@ -229,6 +243,18 @@ pub(super) fn refusal(error: EngineError) -> Refusal {
             Refusal::NotFound(message!("stream-snapshot-deleted"))
         }
         error => error.into(),
+    }
+}
+
+/// A pool gives the same error without a migration's source as when it is offline.
+fn with_source(state: &gemel_cluster::state::ControlState, id: VolumeId, failure: Refusal) -> Refusal {
+    use gemel_message::ToMessage;
+    let is_offline =
+        [StoreError::Offline.to_message(), gemel_volume::device::DeviceError::Offline.to_message()]
+            .contains(&failure.to_message());
+    match state.volume_by_id(id).filter(|record| is_offline && !state.has_all_data(record)) {
+        Some(record) => Refusal::Broken(message!("stream-source-unavailable", volume = record.name)),
+        None => failure,
     }
 }
 
@@ -375,6 +401,7 @@ struct WriteStream {
     imports: Arc<Imports>,
     volume: VolumeId,
     size_bytes: u64,
+    job: JobId,
     transaction: Option<Transaction>,
     sender: mpsc::Sender<Result<WriteVolumeResponse, Status>>,
 }
@@ -391,11 +418,27 @@ impl WriteStream {
         }
         let mut writing = FuturesOrdered::new();
         let (mut through, mut is_committed, mut keeps_previous) = (0, false, false);
-        let mut allowed_bytes = 0;
+        let (mut allowed_bytes, mut last) = (0, (tokio::time::Instant::now(), 0));
         let received = async {
             loop {
                 // Even an idle stream must end once another one could take over.
                 self.transaction.as_ref().map_or(Ok(()), Transaction::check)?;
+                let pace = self.imports.core.state().pace(self.job);
+                let share = Duration::from_micros(
+                    (last.1 * 1_000_000_u64).checked_div(pace.bytes_per_second).unwrap_or(0),
+                );
+                let rest = if pace.is_paused { PERIOD } else { share.saturating_sub(last.0.elapsed()) };
+                if !rest.is_zero() {
+                    let (_, written) =
+                        tokio::join!(tokio::time::sleep(rest.min(PERIOD)), self.wait_for_one(&mut writing));
+                    written?;
+                    if self.sender.is_closed() {
+                        return Err(StreamError::Disconnected);
+                    }
+                    // The pool may fill meanwhile.
+                    allowed_bytes *= u64::from(!pace.is_paused);
+                    continue;
+                }
                 let Ok(next) = tokio::time::timeout(PERIOD, pieces.next()).await else { continue };
                 let Some(piece) = next else { break };
                 let piece = piece.map_err(|_| StreamError::Disconnected)?;
@@ -410,6 +453,7 @@ impl WriteStream {
                     allowed_bytes = self.allowance().await?;
                 }
                 allowed_bytes -= data_bytes;
+                last = (tokio::time::Instant::now(), data_bytes);
                 if clears {
                     self.clear_from(block).await?;
                 }
@@ -508,7 +552,9 @@ impl WriteStream {
             let filled =
                 self.imports.data_plane.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
             tries += 1;
-            self.imports.progress.lock().pieces.entry(volume).and_modify(|pieces| *pieces += 1);
+            let advance =
+                |job: &mut Job| (job.done_bytes, job.activity) = (block * BLOCK_BYTES, job.activity + 1);
+            self.imports.progress.lock().streams.entry(volume).and_modify(advance);
             match filled.map_err(refusal) {
                 Err(Refusal::Elsewhere(_)) if tries < MAX_TRIES => tokio::time::sleep(RETRY_DELAY).await,
                 filled => return filled,
@@ -517,7 +563,7 @@ impl WriteStream {
     }
 }
 
-pub(crate) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
+pub(super) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
 /// Maximum data in one piece.
 const PIECE_BYTES: u64 = 1 << 20;
 pub(super) const PIECE_BLOCKS: u64 = PIECE_BYTES / BLOCK_BYTES;

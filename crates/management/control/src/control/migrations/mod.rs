@@ -1,7 +1,8 @@
-//! Takes over foreign disks: checks a source and creates its volume. `worker` copies it, and `report` describes the progress.
+//! Takes over foreign disks: checks a source and creates its volume. [`gemel_jobs::migration`] copies it.
 
+mod decisions;
 mod report;
-mod worker;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,12 +12,13 @@ use super::core::Core;
 use super::data_plane::DataPlane;
 use super::inventory::PoolInventory;
 use super::secrets::Secrets;
+use super::verification::Verifications;
 use super::volumes::Volumes;
 use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::format::{INTEGRITY_FORMAT, JOBS_FORMAT};
 use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings};
 use gemel_cluster::state::secret::Secret;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
@@ -32,27 +34,24 @@ use gemel_store_api::source::SourceLink;
 
 /// The migrations of the cluster's volumes, and this node's part in them.
 pub struct Migrations {
-    pub(super) core: Arc<Core>,
-    pub(super) data_plane: Arc<DataPlane>,
-    pub(super) secrets: Arc<Secrets>,
-    pub(super) inventory: Arc<PoolInventory>,
-    pub(super) volumes: Arc<Volumes>,
-    pub(super) own_paths: Vec<PathBuf>,
-    pub(super) observed: Mutex<Observed>,
-}
-
-/// What the worker has found.
-#[derive(Default)]
-pub(super) struct Observed {
-    running: BTreeMap<VolumeId, worker::Running>,
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    secrets: Arc<Secrets>,
+    inventory: Arc<PoolInventory>,
+    volumes: Arc<Volumes>,
+    verifications: Arc<Verifications>,
+    own_paths: Vec<PathBuf>,
+    sources: Mutex<BTreeMap<VolumeId, sources::Attached>>,
+    relay: sources::Relay,
     /// Volumes that the pool has linked to a source of which the control state knows nothing.
-    orphans: Vec<VolumeId>,
+    orphans: Mutex<Vec<VolumeId>>,
 }
 
 /// A request that this node has checked.
 pub struct MigrationPlan {
     volume: VolumeName,
     create: Option<Command>,
+    decisions: Vec<Command>,
     settings: MigrationSettings,
     /// Whether both nodes read the source.
     pub is_mirrored: bool,
@@ -69,6 +68,30 @@ impl MigrationPlan {
 }
 
 impl Migrations {
+    pub(super) fn new(
+        core: Arc<Core>,
+        data_plane: Arc<DataPlane>,
+        secrets: Arc<Secrets>,
+        inventory: Arc<PoolInventory>,
+        volumes: Arc<Volumes>,
+        verifications: Arc<Verifications>,
+        config: &Config,
+    ) -> Self {
+        let (own_paths, (sources, relay, orphans)) = (own_paths(config), Default::default());
+        Self {
+            core,
+            data_plane,
+            secrets,
+            inventory,
+            volumes,
+            verifications,
+            own_paths,
+            sources,
+            relay,
+            orphans,
+        }
+    }
+
     /// Looks at the source, and checks the request. Changes nothing.
     pub async fn plan(&self, request: &MigrateVolumeRequest) -> Result<MigrationPlan, Refusal> {
         self.core.check_format(INTEGRITY_FORMAT)?;
@@ -86,24 +109,37 @@ impl Migrations {
             None => None,
         };
         let mut settings = settings_of(request, known.map(|own| self.opened(&own.settings)).transpose()?)?;
-        let found = self.describe(&settings).await?;
-        if link.is_some_and(|link| link != found.identity.link()) {
-            return Err(Refusal::Impossible(message!("migration-not-its-source", volume)));
+        let (found, mut lines) = (self.describe(&settings).await?, Vec::new());
+        let sign = found.other_user.as_ref();
+        match sign.filter(|sign| !settings.accepts_user(sign)) {
+            Some(sign) if !request.force => {
+                return Err(Refusal::Impossible(message!("migration-source-in-use", sign)));
+            }
+            sign => lines.extend(sign.map(|sign| message!("migration-plan-accepts-user", sign))),
         }
-        // An earlier --force does not accept a later change.
-        let has_changed = known.is_some_and(|own| {
-            own.differs_at.is_some() || own.settings.identity.was_written(&found.identity)
-        });
-        settings.is_forced &= request.force || !has_changed;
+        settings.accepted_user =
+            (state.format() >= JOBS_FORMAT).then(|| sign.map_or("", Message::id).to_owned());
+        settings.is_forced = settings.accepted_user.is_none() && sign.is_some();
         settings.identity = found.identity.clone();
         let is_mirrored = record.map_or(self.core.quorum().is_some() && !request.local, |own| {
             own.redundancy == Redundancy::Mirrored
         });
         let create = record.is_none().then(|| self.creation(request, &found, is_mirrored)).transpose()?;
-        let mut plan = MigrationPlan { volume, create, settings, is_mirrored, lines: Vec::new() };
-        self.core.check_all(plan.create.iter().cloned().chain([set_command(&plan)]).collect())?;
-        plan.lines = self.plan_lines(&plan).await?;
-        plan.lines.extend(has_changed.then(|| message!("migration-plan-accepts-changes")));
+        let mut plan = MigrationPlan { volume, create, decisions: Vec::new(), settings, is_mirrored, lines };
+        match (record, known, link.filter(|link| *link != found.identity.link())) {
+            (Some(record), Some(own), _) => self.confirm(&mut plan, (record.id, own), request.force).await?,
+            (Some(record), _, Some(link)) if link.blocks == found.identity.link().blocks => {
+                self.recognize(&mut plan, record.id, request.force, false).await?
+            }
+            (.., Some(_)) => {
+                return Err(Refusal::Impossible(message!("migration-not-its-source", volume = plan.volume)));
+            }
+            _ => {}
+        }
+        self.core.check_all(
+            plan.create.iter().chain(&plan.decisions).cloned().chain([set_command(&plan)]).collect(),
+        )?;
+        plan.lines = [self.plan_lines(&plan).await?, plan.lines].concat();
         Ok(plan)
     }
 
@@ -131,10 +167,15 @@ impl Migrations {
             if !self.links().await?.contains_key(&id) {
                 return Err(Rejection::VolumeExists(volume.clone()).into());
             }
-            return self.secrets.apply_secret(set_command(plan)).await.map(drop);
+            return self
+                .secrets
+                .apply_secret_after(plan.decisions.clone(), set_command(plan))
+                .await
+                .map(drop);
         }
         self.inventory.reconcile().await?;
-        let creating = self.secrets.apply_secret_after(plan.create.clone(), set_command(plan));
+        let creating =
+            self.secrets.apply_secret_after(Vec::from_iter(plan.create.clone()), set_command(plan));
         self.volumes.create_with(volume, plan.is_mirrored, creating).await?;
         let message = message!("migration-started", volume, source = plan.settings.address);
         self.core.events.log_info("migration-started", message, &[("volume", volume.to_string())]);
@@ -147,7 +188,13 @@ impl Migrations {
         found: &Description,
         is_mirrored: bool,
     ) -> Result<Command, Refusal> {
-        let sector = SectorSize::new(found.identity.sector_bytes, found.physical_sector_bytes);
+        // A file has no sector size of its own.
+        let of_file = found.partition_sector_bytes.filter(|_| found.identity.modified.is_some());
+        let bytes = Some(request.sector_bytes)
+            .filter(|bytes| *bytes > 0)
+            .or(of_file)
+            .unwrap_or(found.identity.sector_bytes);
+        let sector = SectorSize::new(bytes, found.physical_sector_bytes.max(bytes));
         Ok(Command::CreateVolume {
             name: request.name.parse()?,
             size_bytes: found.identity.size_bytes.next_multiple_of(BLOCK_SIZE as u64),
@@ -161,7 +208,11 @@ impl Migrations {
     async fn plan_lines(&self, plan: &MigrationPlan) -> Result<Vec<Message>, Refusal> {
         let (volume, MigrationSettings { address, identity, limit_bytes_per_second: limit, .. }) =
             (&plan.volume, &plan.settings);
-        let (size, sector) = (show(identity.size_bytes), identity.sector_bytes);
+        let size = show(identity.size_bytes);
+        let sector = match &plan.create {
+            Some(Command::CreateVolume { sector, .. }) => sector.bytes(),
+            _ => identity.sector_bytes,
+        };
         let mut lines =
             vec![message!("migration-plan-source", address, identifier = identity.identifier, size, sector)];
         lines.push(match limit {
@@ -192,13 +243,7 @@ impl Migrations {
         let unusable = |reason| {
             Refusal::Impossible(message!("migration-source-unusable", node = self.core.node, reason))
         };
-        let found = gemel_source::describe(self.access(settings).await?).await.map_err(unusable)?;
-        match &found.other_user {
-            Some(sign) if !settings.is_forced => {
-                Err(Refusal::Impossible(message!("migration-source-in-use", sign)))
-            }
-            _ => Ok(found),
-        }
+        gemel_source::describe(self.access(settings).await?).await.map_err(unusable)
     }
 
     async fn access(&self, settings: &MigrationSettings) -> Result<Access, Refusal> {
@@ -231,7 +276,7 @@ impl Migrations {
 }
 
 /// What no source may be, beside the pool's present disks.
-pub(super) fn own_paths(config: &Config) -> Vec<PathBuf> {
+fn own_paths(config: &Config) -> Vec<PathBuf> {
     let (pool, keys) = (&config.pool, config.pair.iter().map(|pair| &pair.tls_dir));
     pool.disks
         .iter()
@@ -262,13 +307,14 @@ fn settings_of(
     if limit.is_some_and(|limit| (1..BLOCK_SIZE as u64).contains(&limit)) {
         return Err(Refusal::Invalid(message!("migration-limit-invalid")));
     }
-    let is_forced = request.force || known.is_some_and(|own| own.is_forced);
+    let (is_forced, accepted_user) = known.map(|own| (own.is_forced, own.accepted_user)).unwrap_or_default();
     Ok(MigrationSettings {
         address,
         chap,
         identity: Default::default(),
         limit_bytes_per_second: limit.unwrap_or(DEFAULT_LIMIT),
         is_forced,
+        accepted_user,
     })
 }
 

@@ -8,8 +8,9 @@ use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::{Migration, Phase};
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_message::{Message, message};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_jobs::{Job, Remedy};
+use gemel_message::message;
 use gemel_model::conditions::troubles::{Trouble, migrating};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show;
@@ -35,12 +36,14 @@ impl Migrations {
         for (record, own) in in_use(state).filter(|(_, own)| own.is_active()) {
             let volume = || record.name.clone();
             troubles.push(Trouble::Migrating(volume(), own.settings.address.clone()));
-            let stopped =
-                |(cause, is_written)| Trouble::MigrationStopped { volume: volume(), cause, is_written };
-            troubles.extend(self.problem(record.id, own).map(stopped));
+            let job = self.job(record, own);
+            // A missing copy has its own alert.
+            if job.wait.as_ref().is_some_and(|wait| wait.remedy != Remedy::RestoreMirror) {
+                troubles.push(Trouble::MigrationStopped(Box::new(job)));
+            }
         }
-        let orphans = self.observed.lock().orphans.clone();
-        let unknown = orphans.into_iter().filter(|id| self.wanted(state, *id).is_none());
+        let (orphans, wanted) = (self.orphans.lock().clone(), self.wanted(state));
+        let unknown = orphans.into_iter().filter(|id| !wanted.contains_key(id));
         troubles.extend(
             unknown.filter_map(|id| Some(Trouble::SourceUnknown(used_record(state, id)?.name.clone()))),
         );
@@ -49,21 +52,25 @@ impl Migrations {
 
     /// The volumes that still read a source which is unavailable to this node.
     pub(crate) fn without_source(&self) -> BTreeSet<VolumeId> {
-        let (state, observed) = (self.core.state(), self.observed.lock());
+        let (state, sources) = (self.core.state(), self.sources.lock());
         let lacks = |id: &VolumeId| {
             let Some((record, migration)) = state.volume_by_id(*id).zip(state.migrations().get(id)) else {
                 return false;
             };
-            let source = observed.running.get(id).and_then(|own| own.source.as_ref()).map(Source::condition);
+            let source = sources.get(id).and_then(|own| own.source.as_ref().ok()).map(Source::condition);
             migration.phase == Phase::Copying
                 && migration.position(record, &self.core.node).block < migration.blocks()
                 && matches!(source, None | Some(Condition::Unavailable(_)))
         };
-        observed.running.keys().copied().filter(lacks).collect()
+        sources.keys().copied().filter(lacks).collect()
     }
 
     pub(super) fn report_end(&self, id: VolumeId) {
         let state = self.core.state();
+        if state.migrations().get(&id).is_some_and(|own| own.accepts_changes && !own.is_active()) {
+            // Nothing has shown yet that both nodes have copied the same.
+            self.verifications.queue(&state, id);
+        }
         let has_ended = |(record, own): &(&VolumeRecord, &Migration)| {
             record.id == id && record.primary == self.core.node && !own.is_active()
         };
@@ -84,25 +91,12 @@ impl Migrations {
 
     fn message(&self, state: &ControlState, record: &VolumeRecord, own: &Migration) -> messages::Migration {
         let positions = || record.in_sync.iter().map(|node| own.position(record, node));
-        let percent =
-            (positions().map(|own| own.block).min().unwrap_or(0) * 100 / own.blocks().max(1)).min(99) as u32;
-        let lacks_replica =
-            own.is_active() && record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2;
-        let resync = || lacks_replica.then(|| (message!("detach-waits-for-resync"), false));
-        let other_reader = || {
-            let volume = remaining_reader(state, own)?;
-            Some((migrating(volume, &own.settings.address), false))
-        };
-        let (waiting, stopped) =
-            self.problem(record.id, own).or_else(resync).or_else(other_reader).unwrap_or_default();
-        let (waiting, waiting_text) = encode(&waiting);
-        let (phase, percent) = match own.phase {
-            Phase::Copying => ("copying", percent),
-            Phase::Comparing => ("comparing", percent),
-            Phase::Checking => ("finishing", percent),
-            Phase::Unlinking => ("finishing", 99),
-            Phase::Done => ("done", 100),
-        };
+        let job = own.is_active().then(|| self.job(record, own));
+        let other_reader = || Some(migrating(remaining_reader(state, own)?, &own.settings.address));
+        let (waiting, waiting_text) =
+            encode(&job.as_ref().map(|job| job.waiting(state)).or_else(other_reader).unwrap_or_default());
+        let (phase, percent) = job.as_ref().map_or(("done", 100), |job| (job.phase, job.percent()));
+        let stopped = job.and_then(|job| job.wait).is_some_and(|wait| wait.remedy == Remedy::AcceptChanges);
         messages::Migration {
             volume: record.name.to_string(),
             source: own.settings.address.clone(),
@@ -122,23 +116,9 @@ impl Migrations {
         }
     }
 
-    /// What keeps this node from going on, and whether that is a change of the source's contents.
-    fn problem(&self, volume: VolumeId, own: &Migration) -> Option<(Message, bool)> {
-        let observed = self.observed.lock();
-        let running = observed.running.get(&volume).filter(|_| own.is_active())?;
-        match (own.differs_at, running.source.as_ref().map(Source::condition)) {
-            (Some(block), _) => {
-                Some((message!("migration-source-differs", offset = block * BLOCK_SIZE as u64), true))
-            }
-            (_, Some(Condition::Written)) if own.phase < Phase::Checking => {
-                Some((message!("migration-source-written"), true))
-            }
-            (_, Some(Condition::Unavailable(reason))) => Some((reason, false)),
-            (_, Some(Condition::Shared(sign))) if !own.settings.is_forced => {
-                Some((message!("migration-source-in-use", sign), false))
-            }
-            _ => running.failure.clone().map(|failure| (failure, false)),
-        }
+    /// A running migration, as this node sees it.
+    pub(crate) fn job(&self, record: &VolumeRecord, own: &Migration) -> Job {
+        gemel_jobs::migration::job(record, own, self.core.worker(), &self.condition(record.id))
     }
 }
 
@@ -154,8 +134,13 @@ fn remaining_reader<'a>(state: &'a ControlState, ended: &Migration) -> Option<&'
     if ended.is_active() {
         return None;
     }
-    let reads_it =
-        |own: &Migration| own.is_active() && own.settings.identity.is_same_disk(&ended.settings.identity);
+    // Some targets give different disks one identifier.
+    let reads_it = |own: &Migration| {
+        let (own, ended, is_active) = (&own.settings, &ended.settings, own.is_active());
+        is_active
+            && own.identity.is_same_disk(&ended.identity)
+            && (own.address == ended.address || !own.identity.was_written(&ended.identity))
+    };
     in_use(state).find(|(_, own)| reads_it(own)).map(|(record, _)| &record.name)
 }
 

@@ -22,7 +22,20 @@ impl Monitor {
         // In this order, a change that is being made shows in the claims or in what follows.
         let (claims, applied_index) = (self.core.claims(), self.core.state().applied_index());
         let report = self.data_plane.current_report().await.ok();
+        let rolled_back =
+            report.iter().flat_map(|report| &report.volumes).filter(|own| own.rollback.is_some());
+        let left = Vec::from_iter(rolled_back.map(|own| own.id)).into_iter().map(|id| async move {
+            (
+                id,
+                self.data_plane
+                    .ask(|reply| gemel_node::engine::Request::RollbackBytes(id, None, reply))
+                    .await
+                    .unwrap_or(0),
+            )
+        });
+        let left = tokio::time::timeout(REPORT_TIMEOUT, futures::future::join_all(left)).await;
         NodeFacts {
+            promised_bytes: left.unwrap_or_default().into_iter().collect(),
             claims,
             applied_index,
             pool: report.map(|report| PoolFacts::of(&report, &self.data_plane.outlook())),
@@ -58,8 +71,8 @@ impl Monitor {
             action,
         });
         let mut troubles = Vec::from_iter(self.inventory.trouble(state));
-        let stalls = self.stalls(&mut troubles);
-        troubles.extend(self.groups.troubles(state));
+        let is_mirror_down = self.findings(&mut troubles);
+        troubles.extend(self.jobs.troubles(state));
         troubles.extend(self.imports.troubles(state));
         troubles.extend(self.policies.troubles(state));
         troubles.extend(self.retention.trouble());
@@ -90,7 +103,7 @@ impl Monitor {
             replication: self.remotes.replication_activities(),
             divergences: self.divergences(state),
             differences: self.verifications.differences(),
-            stalls,
+            is_mirror_down,
             troubles,
         }
     }

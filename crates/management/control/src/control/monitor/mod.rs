@@ -4,7 +4,6 @@ pub(super) mod checks;
 mod differences;
 mod divergences;
 mod facts;
-mod long_work;
 mod measurements;
 mod remote_links;
 mod watchdog;
@@ -17,10 +16,10 @@ use super::core::{Core, clamp};
 use super::data_plane::DataPlane;
 use super::disks::Disks;
 use super::disks::pool::pool_state;
-use super::groups::Groups;
 use super::hosts::Hosts;
 use super::imports::Imports;
 use super::inventory::PoolInventory;
+use super::jobs::Jobs;
 use super::members::{Members, room};
 use super::migrations::Migrations;
 use super::policies::Policies;
@@ -54,7 +53,7 @@ pub struct Monitor {
     pub(super) inventory: Arc<PoolInventory>,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) volumes: Arc<Volumes>,
-    pub(super) groups: Arc<Groups>,
+    pub(super) jobs: Arc<Jobs>,
     pub(super) imports: Arc<Imports>,
     pub(super) migrations: Arc<Migrations>,
     pub(super) hosts: Arc<Hosts>,

@@ -1,18 +1,15 @@
 //! Detects problems that do not resolve themselves: an unwritable state directory, a mirror connection that stays down,
-//! and a resync, a rebuild or other work (`long_work`) that makes no progress.
+//! and lost spares. It also has the jobs looked at.
 
 use std::time::{Duration, Instant};
 
 use super::Monitor;
-use super::long_work::{LongWork, ResyncRuns};
-use crate::control::core::mirrored;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_message::{Message, message};
 use gemel_model::conditions::faults::fault_message;
 use gemel_model::conditions::troubles::{Trouble, unwritable};
-use gemel_model::conditions::work::{STALL, Stalls};
-use gemel_node::engine::{DiskState, EngineReport};
+use gemel_node::engine::EngineReport;
 use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::{FaultKind, FaultsBySubject};
 
@@ -24,12 +21,6 @@ pub(super) struct Findings {
     damaged_files: Vec<std::path::PathBuf>,
     /// The other node is reachable, and the mirror connection to it is down.
     mirror_down: Unchanged<()>,
-    /// Volumes that the other node lacks, and how often any of their resyncs has advanced.
-    resync: Unchanged<(usize, u64)>,
-    resync_runs: ResyncRuns,
-    long_work: LongWork,
-    /// Bytes rebuilt.
-    rebuild: Unchanged<u64>,
     lost_spares: Unchanged<Vec<String>>,
 }
 
@@ -76,6 +67,8 @@ impl Monitor {
             was_unwritable = !is_writable || (was_unwritable && failed.is_some());
             if let Ok(report) = self.data_plane.current_report().await {
                 self.core.look(|state| self.note_progress(state, &report, Instant::now()));
+                // A data plane that does not respond has its own alert.
+                let _ = self.jobs.observe(&report).await;
             }
             tokio::time::sleep(PERIOD).await;
         }
@@ -99,43 +92,27 @@ impl Monitor {
 
     fn note_progress(&self, state: &ControlState, report: &EngineReport, now: Instant) {
         let has_peer = self.reachable_peer(state).is_some();
-        let alone = mirrored(state).filter(|record| has_peer && record.in_sync.iter().eq([&self.core.node]));
-        let run = |id| report.volume(id)?.part.as_ref()?.resync.map(|run| [run.cursor.0, run.copied_blocks]);
-        let resyncs: Vec<_> = alone.map(|record| (record.id, run(record.id))).collect();
-        let work = self.work_in_progress(state, report);
         let is_mirror_down =
             has_peer && report.mirror.as_ref().is_some_and(|mirror| mirror.address.is_none());
-        let rebuilding = report.pool.disks.iter().find(|disk| disk.state == DiskState::Rebuilding);
         let mut findings = self.observed.findings.lock();
         findings.mirror_down.observe(is_mirror_down.then_some(()), now);
-        let advances = findings.resync_runs.observe(&resyncs);
-        findings.resync.observe((!resyncs.is_empty()).then_some((resyncs.len(), advances)), now);
-        findings.long_work.observe(work, now);
         findings.lost_spares.observe(Some(self.data_plane.outlook().lost_spares.clone()), now);
-        findings
-            .rebuild
-            .observe(rebuilding.map(|disk| disk.rebuild.map_or(0, |rebuild| rebuild.done_bytes)), now);
     }
 
-    /// What the watchdog has found.
-    pub(super) fn stalls(&self, troubles: &mut Vec<Trouble>) -> Stalls {
+    /// Adds what the watchdog has found. Returns whether the mirror connection stays down.
+    pub(super) fn findings(&self, troubles: &mut Vec<Trouble>) -> bool {
         let findings = self.observed.findings.lock();
         troubles.extend(findings.state_trouble.clone().map(Trouble::StateUnwritable));
         troubles.extend(
             findings.damaged_files.iter().map(|path| Trouble::RecordsLost(path.display().to_string())),
         );
-        troubles.extend(findings.long_work.troubles(Instant::now()));
         if findings.lost_spares.for_at_least(SPARE_GRACE).is_some() {
             let (seen, now) =
                 (findings.lost_spares.0.iter().flat_map(|(paths, _)| paths), self.data_plane.outlook());
             troubles
                 .extend(seen.filter(|path| now.lost_spares.contains(path)).cloned().map(Trouble::SpareLost));
         }
-        Stalls {
-            is_mirror_down: findings.mirror_down.for_at_least(MIRROR_GRACE).is_some(),
-            resync: findings.resync.for_at_least(STALL),
-            rebuild: findings.rebuild.for_at_least(STALL),
-        }
+        findings.mirror_down.for_at_least(MIRROR_GRACE).is_some()
     }
 
     /// Logs the faults that are not among those `logged` by the last call.

@@ -35,6 +35,7 @@ pub struct Operation {
     stop_wanted: Notify,
     restart_wanted: Notify,
     is_stop_for_power: AtomicBool,
+    is_undoing_pair: AtomicBool,
 }
 
 impl Operation {
@@ -54,6 +55,7 @@ impl Operation {
             stop_wanted: Notify::new(),
             restart_wanted: Notify::new(),
             is_stop_for_power: AtomicBool::new(false),
+            is_undoing_pair: AtomicBool::new(false),
         }
     }
 

@@ -1,5 +1,7 @@
 //! The request that makes a single node a pair ([`gemel_node::pairing`]).
 
+use std::sync::atomic::Ordering;
+
 use super::Operation;
 use crate::control::Refusal;
 use gemel_cluster::state::Rejection;
@@ -30,11 +32,28 @@ impl Operation {
         let callers = all_paired(&state).filter(|(_, remote)| remote.addresses.is_empty());
         let remotes = callers.map(|(remote, _)| message!("pairing-plan-remote", remote, peer));
         if !request.dry_run {
+            self.core.set_ending(gemel_jobs::JobKind::Pairing, "", "cancelled");
             pair.save(config).map_err(Refusal::Broken)?;
             self.core.events.log_info("pair-formed", message!("pairing-started", node = config.node), &[]);
             self.restart_wanted.notify_one();
         }
         Ok(plan(lines.into_iter().chain(remotes), !request.dry_run))
+    }
+
+    /// Has the service restart as a single node. That needs no majority: while fewer than three vote, the others have none either.
+    pub async fn undo_pairing(&self, config: &Config) -> Result<(), Refusal> {
+        gemel_node::pairing::single_state(config, &self.core.state()).map_err(Refusal::Impossible)?;
+        crate::control::gate::note(message!("pairing-plan-undo", node = config.node));
+        crate::control::gate::note(message!("pairing-plan-restart"));
+        gemel_rpc::intent::before_change().await;
+        self.is_undoing_pair.store(true, Ordering::Relaxed);
+        self.restart_wanted.notify_one();
+        Ok(())
+    }
+
+    /// Whether the service is to restart as a single node.
+    pub fn is_undoing_pair(&self) -> bool {
+        self.is_undoing_pair.load(Ordering::Relaxed)
     }
 
     /// Completes when the service has to start again with other settings.

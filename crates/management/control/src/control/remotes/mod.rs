@@ -61,6 +61,33 @@ impl Remotes {
         Identity::load(key.clear().unwrap_or_default()).map_err(broken)
     }
 
+    /// Replaces that key. The remotes refuse this cluster until they are paired again.
+    pub async fn replace_key(&self, is_dry_run: bool) -> Result<messages::Plan, Refusal> {
+        let (state, command) = (self.core.state(), Command::DiscardRemoteIdentity {});
+        self.core.check(command.clone())?;
+        let steps = pairing::all_paired(&state).map(|(remote, own)| match own.addresses.is_empty() {
+            true => message!("remote-key-plan-caller", remote),
+            false => message!("remote-key-plan-called", remote),
+        });
+        let plan = gemel_rpc::text::plan([message!("remote-key-plan")].into_iter().chain(steps), !is_dry_run);
+        if !is_dry_run {
+            self.core.change(command).await?;
+            self.remote_identity().await?;
+        }
+        Ok(plan)
+    }
+
+    /// The key for a new pairing. One that may have leaked is replaced first, if nothing depends on it.
+    async fn identity_for_pairing(&self) -> Result<Identity, Refusal> {
+        let (state, command) = (self.core.state(), Command::DiscardRemoteIdentity {});
+        let is_used = pairing::all_paired(&state).next().is_some()
+            || state.remote_invitations(now_ms()).next().is_some();
+        if state.is_remote_identity_outdated() && !is_used && state.format() >= command.format() {
+            self.core.change(command).await?;
+        }
+        self.remote_identity().await
+    }
+
     /// Records a pairing token for a cluster that will connect to `addresses`.
     pub async fn create_remote_token(
         &self,
@@ -75,7 +102,7 @@ impl Remotes {
         let until_ms = now_ms() + TOKEN_MS;
         let invitation =
             RemoteInvitation { secret: digest(&secret.0), until_unix_ms: until_ms, name, policy };
-        let key = self.remote_identity().await?.fingerprint().clone();
+        let key = self.identity_for_pairing().await?.fingerprint().clone();
         self.apply_replication(ReplicationCommand::Invite(invitation)).await?;
         let token = PairingToken { key, secret, addresses: addresses.clone() }.to_string();
         Ok(messages::RemoteToken { token, addresses, until_ms })
@@ -130,7 +157,7 @@ impl Remotes {
         let new = Remote { key: token.key.clone(), addresses: token.addresses.clone(), policy };
         let set = ReplicationCommand::SetRemote(remote.clone(), new);
         self.core.check(Command::Replicate(set.clone()))?;
-        let identity = self.remote_identity().await?;
+        let identity = self.identity_for_pairing().await?;
         if *identity.fingerprint() == token.key {
             return Err(Refusal::Invalid(message!("remote-token-own")));
         }

@@ -26,6 +26,7 @@ use super::imports::Imports;
 use super::retention::window::{Due, MAX_RESYNC_POINTS, Progress, WindowUsage};
 use super::snapshots::{Snapshots, refusal};
 use super::volumes::Volumes;
+use super::volumes::properties::describe_window;
 use gemel_base::clocks::Clocks;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
@@ -39,7 +40,7 @@ use gemel_model::space::SHEDDING_QUOTA_PERCENT;
 use gemel_node::engine::{EngineReport, Request};
 use gemel_node::remembered::Remembered;
 use gemel_rpc::management as messages;
-use gemel_rpc::time::{show_duration, show_seconds};
+use gemel_rpc::time::show_seconds;
 use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds};
 
 /// Decides how long snapshots and recovery points are kept: schedules, retention windows, and deletion on request.
@@ -341,16 +342,6 @@ impl Retention {
         let message = message!("snapshot-deleted", volume, snapshot = request.name);
         self.core.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);
         Ok(())
-    }
-}
-
-/// The event message for a changed window.
-pub(super) fn describe_window(volume: &VolumeName, seconds: Option<RetentionSeconds>) -> Message {
-    match seconds {
-        Some(seconds) => {
-            message!("retention-window-set", volume, length = show_duration(u64::from(seconds.get())))
-        }
-        None => message!("retention-window-disabled", volume),
     }
 }
 

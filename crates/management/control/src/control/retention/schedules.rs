@@ -200,12 +200,6 @@ impl Retention {
     }
 }
 
-/// The protocol message for a schedule.
-pub(crate) fn schedule_message(schedule: SnapshotSchedule) -> messages::SnapshotSchedule {
-    let SnapshotSchedule { every_seconds, keep, protect_seconds } = schedule;
-    messages::SnapshotSchedule { every_seconds, keep, protect_seconds }
-}
-
 /// The event message for a change of a volume's schedules.
 fn describe_change(volume: &VolumeName, change: ScheduleChange) -> Message {
     match change {

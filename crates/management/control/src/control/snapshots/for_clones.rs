@@ -8,7 +8,6 @@
 //! proves nothing: an administrator may choose the same.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::{Snapshots, free_name};
 use crate::control::Refusal;
@@ -37,17 +36,14 @@ impl Snapshots {
         taken
     }
 
-    /// Deletes the clone snapshots that have become unused, until the task is cancelled.
-    pub async fn expire_clone_snapshots(&self) {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            for (id, volume) in self.core.look(|state| self.volumes_to_check(state)) {
-                if let Err(error) = self.drop_unused_clone_snapshots(id, &volume).await {
-                    tracing::debug!(%volume, %error, "cannot delete the unused snapshots of clones");
-                    self.cloning.lock().checked.remove(&id);
-                }
-            }
+    /// Deletes the clone snapshots that have become unused.
+    pub(crate) async fn expire_clone_snapshots(&self) -> Result<(), Refusal> {
+        let mut outcome = Ok(());
+        for (id, volume) in self.core.look(|state| self.volumes_to_check(state)) {
+            let dropped = self.drop_unused_clone_snapshots(id, &volume).await;
+            outcome = outcome.and(dropped.inspect_err(|_| drop(self.cloning.lock().checked.remove(&id))));
         }
+        outcome
     }
 
     /// Drops the clone snapshots and the deleted snapshots of a volume that no clone needs.
@@ -235,7 +231,6 @@ type Circumstances = (u32, bool, BTreeSet<u64>);
 
 /// The mark is a group number, which older releases keep and ignore. Real groups have random numbers.
 pub(crate) const MARK: u64 = u64::from_le_bytes(*b"gemelCLN");
-const INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

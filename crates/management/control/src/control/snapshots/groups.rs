@@ -17,12 +17,12 @@ use tonic::{Code, Status};
 
 use super::for_clones::MARK;
 use super::{Snapshots, checked, refusal};
-use crate::control::groups::abridged;
 use crate::control::status;
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::Rejection;
+use gemel_jobs::group_rollback::abridged;
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{EngineError, Request};
 use gemel_node::peer_clients::forwarded;

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use super::core::Core;
 use super::data_plane::DataPlane;
-use super::imports::streams::BLOCK_BYTES;
 use super::refusal::random_failed;
 use super::snapshots::refusal as snapshot_refusal;
 use super::{Refusal, now_ms};
@@ -161,6 +160,7 @@ impl Snapshots {
         }
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
+        self.core.set_ending(gemel_jobs::JobKind::Rollback, volume.as_str(), "done");
         if let Some(command) = end_import {
             self.core.change(command).await?;
         }
@@ -183,23 +183,28 @@ impl Snapshots {
         Ok(self.snapshot_message(&volume, &kept))
     }
 
-    /// Predicts what gives way to a rollback to `targets`. It writes at most the data that only snapshots have, so the blocks are
+    /// Predicts what gives way to a rollback to `targets`. It writes at most the volumes' sizes, so the blocks are
     /// counted only if that much would cost something.
     pub(super) async fn approve_rewriting(
         &self,
         records: &[VolumeRecord],
         targets: &[Version],
     ) -> Result<(), Refusal> {
-        let report = self.data_plane.report_in_time().await?;
-        let bytes =
-            records.iter().filter_map(|own| Some(report.volume(own.id)?.snapshot_bytes.min(own.size_bytes)));
+        let bytes = records.iter().map(|own| own.size_bytes);
         let only =
             records.iter().all(|own| own.redundancy == Redundancy::Local).then(|| self.core.node.clone());
         let mut bytes = bytes.sum();
-        if bytes > 0 && self.core.allowance(only.clone(), bytes..=bytes).await.is_err() {
+        if !self.core.is_harmless(&Change::Write(only.clone(), bytes)).await {
             bytes = 0;
-            for (own, to) in records.iter().zip(targets).filter(|(own, _)| report.volume(own.id).is_some()) {
-                bytes += self.data_plane.ask(|reply| Request::RollbackBytes(own.id, *to, reply)).await?;
+            for (own, to) in
+                records.iter().zip(targets).filter(|(own, _)| own.in_sync.contains(&self.core.node))
+            {
+                // The rollback itself reports a damaged map.
+                bytes += self
+                    .data_plane
+                    .ask(|reply| Request::RollbackBytes(own.id, Some(*to), reply))
+                    .await
+                    .unwrap_or(0);
             }
         }
         match bytes {
@@ -407,7 +412,7 @@ impl Snapshots {
         snapshot: &VolumeSnapshot,
     ) -> Result<(), Refusal> {
         let (id, version, name) = (snapshot.volume, snapshot.version, &snapshot.record.name);
-        let end = size_bytes / BLOCK_BYTES;
+        let end = size_bytes / gemel_base::units::BLOCK_SIZE as u64;
         let is_cut_off = self.data_plane.ask(|reply| Request::IsCutOff(id, version, end, reply)).await;
         match is_cut_off.map_err(|error| snapshot_refusal(volume, name, error))? {
             false => Ok(()),

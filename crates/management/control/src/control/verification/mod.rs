@@ -1,11 +1,11 @@
 //! The verifications of volumes: their progress and results, which are saved in the state directory.
 //!
 //! A verification is *coordinated* by one node, whichever node serves the volume: the first node by name for a mirrored volume, and its
-//! own node for a local one. It therefore continues across moves and restarts. `worker` carries it out, and `report` describes
+//! own node for a local one. It therefore continues across moves and restarts. `steps` carries it out, and `report` describes
 //! unreadable and differing data.
 
 mod report;
-mod worker;
+pub(super) mod steps;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_message::{Message, message};
+use gemel_message::message;
 use gemel_node::damage::{AffectedData, VerifiedPart};
 use gemel_node::engine::Request;
 use gemel_node::remembered::Remembered;
@@ -52,8 +52,6 @@ struct Verification {
     is_background: bool,
     /// It is running while this has a next block.
     done: VerifiedPart,
-    /// Why the last part failed.
-    waiting: Message,
     /// What earlier verifications have found, and has not been seen equal since.
     different: AffectedData,
 }
@@ -66,7 +64,7 @@ impl Verification {
     /// Ends it. Earlier differences stay, except in blocks that it has compared.
     fn end(&mut self) {
         self.update_differences(self.done.clone());
-        (self.done.next, self.done.different, self.waiting) = Default::default();
+        (self.done.next, self.done.different) = Default::default();
     }
 
     /// Takes the findings of a part that began no later than the first known difference.
@@ -124,13 +122,20 @@ impl Verifications {
                 .for_each(Verification::end);
         } else if request.background {
             self.start(record.id, true);
-            return Ok(()); // the worker saves it, with the many that follow
+            return Ok(()); // it is saved later, with the many that follow
         } else {
             self.check_comparable(&record)?;
             self.start(record.id, false);
         }
         self.records.save().await;
         Ok(())
+    }
+
+    /// Starts a verification in the background, if this node coordinates it.
+    pub(super) fn queue(&self, state: &ControlState, volume: VolumeId) {
+        if state.volume_by_id(volume).is_some_and(|record| *coordinator(state, record) == self.core.node) {
+            self.start(volume, true);
+        }
     }
 
     /// Starts a verification, unless one is running. One in the background starts over if an administrator asks, who expects a

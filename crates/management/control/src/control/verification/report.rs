@@ -3,10 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::Verifications;
+use super::{Verification, Verifications};
 use crate::control::Refusal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_message::Message;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_jobs::{Job, JobKind, Remedy};
+use gemel_message::{Message, ToMessage};
 use gemel_model::conditions::damage::{different, unreadable, within};
 use gemel_node::damage::AffectedData;
 use gemel_node::internal_requests::PoolOutlook;
@@ -22,6 +24,30 @@ impl Verifications {
             .iter()
             .filter_map(|(id, own)| Some((*id, own.differences()?.clone())))
             .collect()
+    }
+
+    /// The running verification of a volume.
+    pub(in crate::control) fn job(&self, record: &VolumeRecord) -> Option<Job> {
+        self.job_of(record, self.records.lock().volumes.get(&record.id)?)
+    }
+
+    /// The last verification of a volume: when it began, and whether it has found all in order, if it has completed.
+    pub(in crate::control) fn result(&self, volume: VolumeId) -> Option<(u64, Option<bool>)> {
+        let records = self.records.lock();
+        let own = records.volumes.get(&volume)?;
+        Some((
+            own.started_unix_ms,
+            (own.finished_unix_ms > 0)
+                .then(|| own.differences().is_none() && own.done.unreadable_blocks == 0),
+        ))
+    }
+
+    fn job_of(&self, record: &VolumeRecord, own: &Verification) -> Option<Job> {
+        let id = JobKind::Verification.of(record.id, own.started_unix_ms);
+        let job = Job::new(id, &record.name, "comparing").at(bytes(own.done.next?), record.size_bytes);
+        let obstacle =
+            self.check_comparable(record).err().map(|refusal| Remedy::None.because(refusal.to_message()));
+        Some(Job { wait: obstacle.or_else(|| self.core.progress.failure(id)), ..job })
     }
 
     /// What this node knows: the data that it cannot read, and the verification if it coordinates that. Also returns
@@ -41,7 +67,9 @@ impl Verifications {
             }
         });
         let differing = own.differences().map(|data| problem("different", data, &different(&[(name, data)])));
-        let (waiting, waiting_text) = encode(&own.waiting);
+        let (waiting, waiting_text) = encode(
+            &self.job_of(&record, &own).map(|job| job.waiting(&self.core.state())).unwrap_or_default(),
+        );
         let verification = messages::Verification {
             volume: record.name.to_string(),
             running: own.done.next.is_some(),

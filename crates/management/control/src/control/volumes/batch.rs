@@ -1,10 +1,10 @@
 //! Creates many volumes in one change of the control state, and brings them online together.
 
 use super::Volumes;
-use crate::control::groups::clones::Prelude;
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
+use gemel_cluster::state::ControlState;
 use gemel_message::message;
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::GroupRequest;
@@ -74,3 +74,6 @@ impl Volumes {
 
 /// For a batch whose prelude other changes keep overtaking.
 const MAX_ATTEMPTS: u32 = 32;
+
+/// Gives the commands that free the clones' names, in the batch that creates them. It is called again if they turn out to be stale.
+pub type Prelude = dyn Fn(&ControlState) -> Result<Vec<Command>, Refusal> + Send + Sync;

@@ -15,7 +15,7 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
 use gemel_node::engine::{Request, VolumeSnapshot};
-use gemel_peer::quorum::{QuorumHandle, clock_ms};
+use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_seconds;
@@ -149,9 +149,9 @@ impl Volumes {
 
     /// Purges deleted volumes when their day is over or their space is needed, until the task is cancelled.
     pub async fn expire_deleted_volumes(&self) {
-        let mut states = self.core.quorum().map(QuorumHandle::watch);
         let mut checked_at = Instant::now();
         loop {
+            let changed = self.core.changed();
             let is_any = self.core.state().disposable_volumes().next().is_some();
             let mut outcome = if is_any { self.reclaim_space().await } else { Ok(()) };
             if checked_at.elapsed() >= EXPIRY_INTERVAL {
@@ -164,15 +164,7 @@ impl Volumes {
             }
             tokio::time::sleep(SPACE_INTERVAL).await;
             if !is_any {
-                // A deletion on the other node is noticed at once.
-                let changed = async {
-                    if let Some(states) = &mut states
-                        && states.changed().await.is_ok()
-                    {
-                        return;
-                    }
-                    std::future::pending().await
-                };
+                // A deletion is noticed at once.
                 let _ = tokio::time::timeout(EXPIRY_INTERVAL, changed).await;
             }
         }

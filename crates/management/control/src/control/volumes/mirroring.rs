@@ -1,10 +1,8 @@
-//! Turns a volume's mirror on or off, and frees this node's former replicas ([`gemel_cluster::state::redundancy`]).
-
-use std::time::Duration;
+//! Turns a volume's mirror on or off ([`gemel_cluster::state::redundancy`]).
 
 use super::Volumes;
 use crate::control::Refusal;
-use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::redundancy::RedundancyCommand;
@@ -140,37 +138,6 @@ impl Volumes {
         };
         Ok(vec![message!("mirror-plan-volumes", volumes), effect, message!("mirror-plan-hosts")])
     }
-
-    /// Runs until the task is cancelled.
-    pub async fn free_former_replicas(&self) {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            // Clones come before their origins.
-            let all = self.core.state().former_replicas().clone().into_iter().rev();
-            for (volume, (_, epoch)) in all.filter(|(_, (node, _))| *node == self.core.node) {
-                if let Err(error) = self.free_former_replica(volume, epoch).await {
-                    tracing::debug!(volume = volume.0, %error, "the former replica is not freed yet");
-                }
-            }
-        }
-    }
-
-    async fn free_former_replica(&self, volume: VolumeId, epoch: u32) -> Result<(), Refusal> {
-        // An outdated or restored state may name a replica that is in use again.
-        self.core.refresh().await?;
-        self.inventory.reconcile().await?;
-        let is_due = self.core.look(|state| {
-            state.former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch)
-                && state.volume_by_id(volume).is_none_or(|record| record.recovery.is_none())
-        });
-        // Only this node has the protected snapshots that a forced primary has given up.
-        let aside = self.data_plane.ask(|reply| Request::SetAside(volume, reply)).await?;
-        if is_due && !aside.iter().any(|own| own.record.is_protected(self.snapshots.time_for(&own.record))) {
-            self.data_plane.ask(|reply| Request::FreeReplica(volume, reply)).await?;
-            self.core.change(RedundancyCommand::Freed { volume, epoch }.into()).await?;
-        }
-        Ok(())
-    }
 }
 
 /// Whether the other node cannot read any of this data either.
@@ -193,8 +160,6 @@ fn is_unreadable_too(own: &VolumeDamage, theirs: &Verification) -> bool {
         })
 }
 
-const INTERVAL: Duration = Duration::from_millis(500);
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -206,7 +171,7 @@ mod tests {
         let own = |blocks: &[u64], is_current, is_in_map| {
             let ranges = blocks.iter().map(|block| *block..block + 1).collect();
             VolumeDamage {
-                volume: VolumeId(1),
+                volume: gemel_base::units::VolumeId(1),
                 is_in_map,
                 data: AffectedData { ranges, is_current, ..Default::default() },
             }

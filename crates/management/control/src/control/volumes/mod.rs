@@ -1,7 +1,7 @@
 //! Commands for volumes: create, resize, rename and list.
 
 mod adoption;
-mod batch;
+pub(super) mod batch;
 pub(super) mod clones;
 mod deleted_names;
 mod deletion;
@@ -12,7 +12,6 @@ pub(super) mod properties;
 pub(crate) mod rebalance;
 mod reclaim;
 pub(super) mod retained;
-mod rollbacks;
 mod snapshot_exports;
 pub(super) mod status;
 
@@ -22,10 +21,10 @@ use std::sync::Arc;
 use super::core::{Core, clamp};
 use super::data_plane::DataPlane;
 use super::hosts::Hosts;
+use super::identity;
 use super::inventory::PoolInventory;
 use super::snapshots::Snapshots;
 use super::volumes::properties::properties_of;
-use super::volumes::status::identity;
 use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
@@ -54,8 +53,6 @@ pub struct Volumes {
     opened: Mutex<BTreeSet<VolumeId>>,
     /// The last error of each local volume that it could not open.
     open_failures: Mutex<BTreeMap<VolumeId, String>>,
-    detach_progress: Mutex<detach::DetachProgress>,
-    rollbacks: Mutex<rollbacks::Rollbacks>,
 }
 
 impl Volumes {
@@ -76,8 +73,6 @@ impl Volumes {
             replication_activities,
             opened: Mutex::default(),
             open_failures: Mutex::default(),
-            detach_progress: Mutex::default(),
-            rollbacks: Mutex::default(),
         }
     }
 

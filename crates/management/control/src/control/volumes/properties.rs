@@ -8,7 +8,6 @@ use crate::control::Refusal;
 use crate::control::core::has_copy;
 use crate::control::hosts::access::set_protocol;
 use crate::control::hosts::duplicates;
-use crate::control::retention::describe_window;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::TIERING_FORMAT;
@@ -22,6 +21,7 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_model::impact::Change;
 use gemel_rpc::management::{self as messages, SetVolumeRequest};
 use gemel_rpc::size::show as show_size;
+use gemel_rpc::time::show_duration;
 
 impl Volumes {
     /// Changes the settings of a volume that this node serves, and grows it if the request has a size.
@@ -257,4 +257,14 @@ fn describe(volume: &VolumeName, command: &Command) -> Option<(&'static str, Mes
         }
         _ => return None,
     })
+}
+
+/// The event message for a changed window.
+pub(crate) fn describe_window(volume: &VolumeName, seconds: Option<RetentionSeconds>) -> Message {
+    match seconds {
+        Some(seconds) => {
+            message!("retention-window-set", volume, length = show_duration(u64::from(seconds.get())))
+        }
+        None => message!("retention-window-disabled", volume),
+    }
 }

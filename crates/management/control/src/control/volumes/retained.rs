@@ -4,7 +4,6 @@
 //! made independent unasked if the copy would bring this node's pool to its warning threshold.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::Volumes;
 use crate::control::{Refusal, identity, now_ms};
@@ -42,21 +41,15 @@ impl Volumes {
         protected_until_ms.or(expires_ms).map(|_| Retained { protected_until_ms, expires_ms })
     }
 
-    /// Ends holds and frees deleted origins, until the task is cancelled.
-    pub(super) async fn free_kept_volumes(&self) {
-        let mut started = BTreeSet::new();
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            let state = self.core.state();
-            for record in state.retained_volumes().filter(|record| record.primary == self.core.node) {
-                if let Err(error) = self.end_hold(&state, record).await {
-                    tracing::debug!(volume = %record.name, %error, "the deleted volume is still held");
-                }
-            }
-            if let Err(error) = self.detach_last_clone(&mut started).await {
-                tracing::debug!(%error, "cannot free a deleted origin");
+    /// Ends holds and frees deleted origins. `started` has the clones that earlier calls have begun to detach.
+    pub(crate) async fn free_kept_volumes(&self, started: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
+        let state = self.core.state();
+        for record in state.retained_volumes().filter(|record| record.primary == self.core.node) {
+            if let Err(error) = self.end_hold(&state, record).await {
+                tracing::debug!(volume = %record.name, %error, "the deleted volume is still held");
             }
         }
+        self.detach_last_clone(started).await
     }
 
     async fn end_hold(&self, state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
@@ -184,5 +177,3 @@ fn ancestors<'a>(
     let origin = move |record: &VolumeRecord| state.volume_by_id(record.origin.as_ref()?.volume);
     std::iter::successors(origin(clone), move |record| origin(record))
 }
-
-const INTERVAL: Duration = Duration::from_secs(1);

@@ -2,9 +2,10 @@
 
 use super::Volumes;
 use crate::control::core::{clamp, has_copy};
+use crate::control::identity;
 use crate::control::now_ms;
-use crate::control::retention::schedules::schedule_message;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::schedule::SnapshotSchedule;
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
@@ -128,10 +129,8 @@ fn origin(state: &ControlState, record: &VolumeRecord) -> String {
     of.map_or_else(String::new, |(origin, of)| format!("{}@{}", of.name, origin.snapshot_name))
 }
 
-/// The fields of a volume's message by which hosts know it.
-pub fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
-    let digits = hex::encode(gemel_scsi::identity::naa(state.volume_uuid(record).0));
-    // Multipath prefixes the designator's type, which is 3 for NAA.
-    let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));
-    messages::Volume { target: state.target_of(record), wwid, naa, ..messages::Volume::default() }
+/// The protocol message for a schedule.
+fn schedule_message(schedule: SnapshotSchedule) -> messages::SnapshotSchedule {
+    let SnapshotSchedule { every_seconds, keep, protect_seconds } = schedule;
+    messages::SnapshotSchedule { every_seconds, keep, protect_seconds }
 }

@@ -107,6 +107,11 @@ impl DiskPool {
         Ok(capacity_bytes)
     }
 
+    pub(super) async fn cancel_shrinking(&self) -> Result<(), PoolError> {
+        self.store.cancel_shrink().await?;
+        Ok(self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await?)
+    }
+
     /// Whether adding `paths` with `parity` converts a tier to double parity.
     fn adds_parity(&self, tier: Tier, parity: Option<u32>, paths: &[PathBuf]) -> Result<bool, PoolError> {
         let array = self.store.array();

@@ -112,7 +112,10 @@ impl Pool for DiskPool {
         clone: VolumeId,
         from: BlockAddress,
     ) -> Result<Option<BlockAddress>, PoolError> {
-        self.store.copy_inherited(clone, from).await.map_err(|error| error.to_message().into())
+        self.store
+            .in_background(1.0, self.store.copy_inherited(clone, from))
+            .await
+            .map_err(|error| error.to_message().into())
     }
 
     fn disk_store(&self) -> Option<&Store> {
@@ -121,6 +124,15 @@ impl Pool for DiskPool {
 
     async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
         self.shrink_pool(slots, is_dry_run).await
+    }
+
+    async fn cancel_shrink(&self) -> Result<(), PoolError> {
+        self.cancel_shrinking().await
+    }
+
+    fn set_paces(&self, [scrub, restripe]: [gemel_cluster::state::job::Pace; 2]) {
+        self.scrubber.pace.set(scrub);
+        self.store.set_restripe_pace(restripe.is_paused, restripe.bytes_per_second);
     }
 
     async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {

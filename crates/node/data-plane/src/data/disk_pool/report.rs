@@ -76,6 +76,7 @@ impl DiskPool {
             is_stopped_on_request: self.is_stopped_on_request.get(),
             is_starved: array.is_starved(),
             is_stuck: self.store.is_stuck(),
+            leaving: self.store.array().leaving().iter().map(|slot| slot.0).collect(),
         }
     }
 

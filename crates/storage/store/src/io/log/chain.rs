@@ -28,7 +28,7 @@ use super::placement::Placement;
 use super::queue::{AppendQueue, SMALL_BLOCKS};
 use super::staging::{Staged, StagedPayload};
 use super::{MAX_BATCH_BLOCKS, PROMOTION};
-use crate::state::segments::{SegmentTable, Segments};
+use gemel_segments::{SegmentTable, Segments};
 
 /// The sequence of batches, and what waits to join it.
 pub(crate) struct Chain {

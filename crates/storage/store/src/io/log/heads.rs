@@ -11,7 +11,7 @@ use gemel_format::root::{HeadPosition, PackedRow};
 use gemel_space::FOREGROUND;
 
 use super::chain::BatchResources;
-use crate::state::segments::{SegmentState, SegmentTable};
+use gemel_segments::{SegmentState, SegmentTable};
 
 /// The positions at which batches are appended.
 pub(super) struct Heads {

@@ -42,9 +42,9 @@ use crate::base::part;
 use crate::base::statistics::add;
 use crate::state::contents::Contents;
 use crate::state::copies::PinnedBlocks;
-use crate::state::segments::Segments;
 use crate::state::space::Space;
 use crate::state::tiers::Tiers;
+use gemel_segments::Segments;
 use pending::{Pending, Tracker};
 
 pub(crate) use chain::Chain;

@@ -33,10 +33,10 @@ use crate::base::statistics::add;
 use crate::io::unkeyed::UnkeyedReads;
 use crate::state::contents::{self, Contents};
 use crate::state::damage::KnownDamage;
-use crate::state::segments::Segments;
 use crate::state::tiers::Tiers;
 use ahead::ReadAhead;
 use gemel_array::row_locks::RowLocks;
+use gemel_segments::Segments;
 use plan::{Part, Plan};
 
 part! {

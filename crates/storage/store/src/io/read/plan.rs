@@ -16,7 +16,7 @@ use gemel_store_api::StoreError;
 
 use super::BlockReader;
 use crate::base::statistics::add;
-use crate::state::segments::OwnedPin;
+use gemel_segments::OwnedPin;
 
 pub(super) struct Plan {
     reader: Rc<BlockReader>,

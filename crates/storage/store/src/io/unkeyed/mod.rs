@@ -22,7 +22,7 @@ use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::io::image::SegmentImage;
 use crate::state::damage::KnownDamage;
-use crate::state::segments::Segments;
+use gemel_segments::Segments;
 use verdicts::Confirmed;
 
 pub(crate) use verdicts::Verdicts;

@@ -21,7 +21,7 @@ use gemel_format::stripe::StoredStripe;
 use super::Wanted;
 use crate::base::mutant::{self, Mutant};
 use crate::io::image::SegmentImage;
-use crate::state::segments::Segment;
+use gemel_segments::Segment;
 
 /// The right data of a block, in buffers of its own.
 #[derive(Clone)]

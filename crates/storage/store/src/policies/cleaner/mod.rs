@@ -21,9 +21,9 @@ use crate::io::log::Log;
 use crate::services::checkpointer::Checkpointer;
 use crate::services::relocation::{Relocator, Round};
 use crate::state::contents::Contents;
-use crate::state::segments::Segments;
 use crate::state::space::Space;
 use gemel_budget::{Share, Turn};
+use gemel_segments::Segments;
 use victims::Shortlist;
 
 part! {

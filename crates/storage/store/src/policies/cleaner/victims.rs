@@ -15,7 +15,7 @@ use gemel_space::FOREGROUND;
 
 use super::Cleaner;
 use crate::io::log::MAX_BATCH_BLOCKS;
-use crate::state::segments::{Segment, SegmentState, SegmentTable};
+use gemel_segments::{Segment, SegmentState, SegmentTable};
 
 /// The best candidates at the last ranking.
 #[derive(Default)]

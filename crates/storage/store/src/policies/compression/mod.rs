@@ -28,8 +28,8 @@ use crate::base::part;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
 use crate::state::contents::Contents;
-use crate::state::segments::Segments;
 use crate::state::space::Space;
+use gemel_segments::Segments;
 use pressure::Pressure;
 
 part! {

@@ -19,10 +19,10 @@ use gemel_store_api::pool::TierPolicy;
 use super::Tiering;
 use crate::base::statistics::add;
 use crate::services::relocation::Round;
-use crate::state::segments::SegmentState;
 use crate::state::space::FastTierSpace;
 use crate::state::tiers::{FastState, segment_blocks};
 use gemel_budget::Share;
+use gemel_segments::SegmentState;
 
 impl Tiering {
     pub(super) async fn run_demotion(self: Rc<Self>) {

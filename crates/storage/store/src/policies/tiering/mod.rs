@@ -20,9 +20,9 @@ use crate::services::checkpointer::Checkpointer;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
 use crate::state::contents::Contents;
-use crate::state::segments::{SegmentState, Segments};
 use crate::state::space::Space;
 use crate::state::tiers::{REGION_BLOCKS, Tiers, fast_blocks, segment_blocks};
+use gemel_segments::{SegmentState, Segments};
 
 part! {
     /// The tasks that move data between the tiers.

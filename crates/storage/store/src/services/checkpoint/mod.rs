@@ -33,8 +33,8 @@ use crate::io::log::Log;
 use crate::state::codec::{CapturedTable, encode_end, encode_sharers, encode_volumes};
 use crate::state::contents::Contents;
 use crate::state::holes::HoleRetention;
-use crate::state::segments::Segments;
 use crate::state::space::Space;
+use gemel_segments::Segments;
 use stream::CheckpointWriter;
 
 pub(crate) use stream::{LoadError, load};

@@ -23,8 +23,8 @@ use crate::io::image::SegmentImage;
 use crate::io::log::MAX_BATCH_BLOCKS;
 use crate::state::codec::{Decoder, Malformed, base_of};
 use crate::state::contents::Contents;
-use crate::state::segments::{SegmentState, SegmentTable};
 use crate::state::tables::PoolTables;
+use gemel_segments::{SegmentState, SegmentTable};
 
 /// Splits the byte stream of a checkpoint into batches.
 pub(crate) struct CheckpointWriter {

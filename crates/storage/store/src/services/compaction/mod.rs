@@ -28,11 +28,11 @@ use crate::io::log::Log;
 use crate::services::checkpoint::Checkpoints;
 use crate::services::map_repair::MapRepair;
 use crate::state::contents::Contents;
-use crate::state::segments::{SegmentState, Segments};
 use crate::state::space::Space;
 use crate::state::tables::{PoolTables, TableOwner};
 use crate::state::tiers::Tiers;
 use gemel_budget::Share;
+use gemel_segments::{SegmentState, Segments};
 use ranges::RangeMerges;
 
 part! {

@@ -42,9 +42,9 @@ use crate::services::relocation::Relocator;
 use crate::services::scrub::Scrubber;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
-use crate::state::segments::{SegmentState, Segments};
 use crate::state::space::Space;
 use gemel_budget::Share;
+use gemel_segments::{SegmentState, Segments};
 use segment::Outcome;
 
 part! {

@@ -23,7 +23,7 @@ use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::statistics::add;
 use crate::io::image::SegmentImage;
 use crate::services::scrub::{Scope, Scrubbed, Verified};
-use crate::state::segments::{Segment, SegmentState};
+use gemel_segments::{Segment, SegmentState};
 
 /// The result of an attempt to rebuild one segment.
 pub(super) enum Outcome {

@@ -38,8 +38,8 @@ use crate::base::options::StoreOptions;
 use crate::services::checkpoint::{self, Checkpoints, LoadError};
 use crate::state::contents::Contents;
 use crate::state::map::{StoreMap, tree_options};
-use crate::state::segments::{SegmentState, SegmentTable};
 use crate::state::tables::{PoolTables, first_table};
+use gemel_segments::{SegmentState, SegmentTable};
 use walk::{KeptBatches, Walk};
 
 /// What recovery found.

@@ -24,7 +24,7 @@ use gemel_format::stripe::StoredStripe;
 use super::{MAX_REREADS, RecoveryError, RecoveryReport, check_disks_readable, offline};
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::io::image::SegmentImage;
-use crate::state::segments::{Segment, SegmentState, SegmentTable};
+use gemel_segments::{Segment, SegmentState, SegmentTable};
 
 /// Follows the chain of batches.
 pub(super) struct Walk<'a> {

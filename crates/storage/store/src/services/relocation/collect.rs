@@ -25,7 +25,7 @@ use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::statistics::add;
 use crate::io::image::SegmentImage;
 use crate::io::unkeyed::Verdicts;
-use crate::state::segments::Segment;
+use gemel_segments::Segment;
 
 /// The live blocks of a segment.
 pub(super) struct Collected {

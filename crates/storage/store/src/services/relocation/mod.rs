@@ -45,8 +45,8 @@ use crate::services::compaction::Compaction;
 use crate::services::sharing::Sharing;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
-use crate::state::segments::{SegmentState, Segments};
 use crate::state::space::Space;
+use gemel_segments::{SegmentState, Segments};
 use scans::Scans;
 
 pub(crate) use round::Round;

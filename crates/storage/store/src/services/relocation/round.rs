@@ -19,7 +19,7 @@ use gemel_store_api::StoreError;
 use super::{LookupTime, Relocator};
 use crate::base::statistics::add;
 use crate::io::log::{Completion, Meter};
-use crate::state::segments::{MAX_PAUSE as MAX_DEFERRAL, Victims};
+use gemel_segments::{MAX_PAUSE as MAX_DEFERRAL, Victims};
 
 /// A round in progress. Its victims count as being cleaned until it is dropped.
 pub(crate) struct Round<'a> {

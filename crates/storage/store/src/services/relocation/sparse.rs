@@ -15,7 +15,7 @@ use gemel_format::headers::HeaderSearch;
 use gemel_format::shape::Shape;
 
 use crate::base::mutant::{self, Mutant};
-use crate::state::segments::Segment;
+use gemel_segments::Segment;
 
 /// A pinned victim.
 pub(super) struct Victim<'a> {

@@ -34,8 +34,8 @@ use crate::services::relocation::{LookupTime, Relocator};
 use crate::services::sharing::Sharing;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
-use crate::state::segments::{Segment, Segments};
 use gemel_format::repair::read_verified;
+use gemel_segments::{Segment, Segments};
 
 pub(crate) use rows::Verified;
 pub(crate) use scope::{Scope, Scrubbed};

@@ -17,8 +17,8 @@ use gemel_store_api::StoreError;
 use super::rows::{OnBlock, Rows};
 use super::{ROWS_PER_SLICE, ScrubReport, Scrubber, is_live, tolerate_map_damage};
 use crate::io::image::SegmentImage;
-use crate::state::segments::{Segment, SegmentState};
 use crate::state::tables::TableStripe;
+use gemel_segments::{Segment, SegmentState};
 
 /// What was complete in a segment before it was read. The checkpoint lock must be held.
 pub(crate) struct Scope<'a> {

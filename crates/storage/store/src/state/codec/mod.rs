@@ -19,10 +19,10 @@ use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;
 
 use crate::state::contents::{Contents, VolumeState, Volumes};
 use crate::state::map::StoreMap;
-use crate::state::segments::{SegmentState, SegmentTable, SharedRange};
 use crate::state::tables::{PoolTables, TAG_TABLE_LOCATION};
 use gemel_format::pages::PageDecoder;
 pub(crate) use gemel_format::pages::PageEncoder;
+use gemel_segments::{SegmentState, SegmentTable, SharedRange};
 use saved_table::SavedTable;
 
 pub(crate) use saved_table::{CapturedTable, SEGMENT_BYTES, base_of};

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::state::contents::Contents;
-use crate::state::segments::{CHUNK_SEGMENTS, Chunk, Segment, SegmentState, SegmentTable};
+use gemel_segments::{CHUNK_SEGMENTS, Chunk, Segment, SegmentState, SegmentTable};
 
 /// Maximum size of a segment's entry.
 pub(crate) const SEGMENT_BYTES: usize = USE_BYTES + 4 + 4;

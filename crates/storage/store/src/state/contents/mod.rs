@@ -20,8 +20,8 @@ use gemel_map::volume_map::{Summed, VolumeMap};
 use gemel_map::{KeyedSince, MapEntry, MapExtent, MapValue, View, savings};
 
 use crate::state::map::StoreMap;
-use crate::state::segments::{SegmentTable, SharedRange};
 use crate::state::tables::PoolTables;
+use gemel_segments::{SegmentTable, SharedRange};
 
 pub(crate) use views::query;
 

@@ -2,7 +2,7 @@
 
 use gemel_array::Tier;
 
-use crate::state::segments::Segments;
+use gemel_segments::Segments;
 
 /// The segments of the fast tier at one instant.
 #[derive(Clone, Copy)]

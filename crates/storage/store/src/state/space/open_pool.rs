@@ -12,8 +12,8 @@ use crate::base::env::Env;
 use crate::base::mutant::{self, Mutant};
 use crate::state::codec::{SEGMENT_BYTES, SHARER_BYTES};
 use crate::state::contents::Contents;
-use crate::state::segments::Segments;
 use crate::state::tables::TABLE_LOCATION_BYTES;
+use gemel_segments::Segments;
 
 /// The state of an open pool.
 pub(crate) struct OpenPool {

@@ -17,9 +17,9 @@ use gemel_store_api::pool::TierPolicy;
 use crate::base::env::Env;
 use crate::base::part;
 use crate::base::statistics::add;
-use crate::state::segments::Segments;
 use crate::state::space::FastTierSpace;
 use gemel_read_cache::heat::Heat;
+use gemel_segments::Segments;
 
 pub(crate) use gemel_read_cache::heat::{REGION_BLOCKS, Region};
 

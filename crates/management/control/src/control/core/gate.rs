@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
-use super::core::Core;
-use super::{Refusal, now_ms};
+use super::Core;
+use crate::control::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
@@ -148,6 +148,12 @@ impl Core {
         Ok(())
     }
 
+    /// Whether a change is sure to take nothing away.
+    pub(crate) async fn is_harmless(&self, change: &Change) -> bool {
+        let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten() else { return true };
+        gate.facts.get_or_init(|| aside((gate.source)())).await.impact(change).is_ok_and(|all| all.is_empty())
+    }
+
     /// How much of `wanted` the call may write now, on the node `only` or else on both, without a loss that would stop it.
     /// The error names the losses of the smallest amount.
     pub(crate) async fn allowance(
@@ -179,7 +185,23 @@ impl Core {
         }
     }
 
-    /// The same for volumes that a later step of the call destroys.
+    /// Like [`Self::approve`], for a change of a volume whose only loss is data that the facts do not list.
+    pub(crate) async fn approve_discard(
+        &self,
+        volume: VolumeId,
+        loss: Option<Message>,
+    ) -> Result<(), Refusal> {
+        if let Some((gate, losses)) = CURRENT.try_with(Clone::clone).ok().flatten().zip(loss) {
+            if !(gate.is_own_dry_run || intent::is_dry_run() || accepts_loss()) {
+                return Err(Refusal::Impossible(message!("change-would-lose", losses)));
+            }
+            let records = self.state().shared_volume(volume).into_iter().cloned().collect();
+            gate.consequences.lock().push(Consequence::discarding(records, losses));
+        }
+        self.approve(Change::Commands(Vec::new())).await
+    }
+
+    /// Tells the plan of a dry run about volumes that a later step of the call destroys.
     pub fn announce_destruction(&self, names: &[String]) {
         let state = self.state();
         for record in names.iter().filter_map(|name| state.volume(&name.parse().ok()?)) {
@@ -203,7 +225,7 @@ impl Core {
     }
 
     /// The space that this node's running calls are about to take.
-    pub(super) fn claims(&self) -> Vec<Change> {
+    pub(in crate::control) fn claims(&self) -> Vec<Change> {
         let mut claims = self.claims.lock();
         claims.retain(|claim| claim.strong_count() > 0);
         claims.iter().filter_map(|claim| Some(Change::clone(&*claim.upgrade()?))).collect()

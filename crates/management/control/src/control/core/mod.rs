@@ -2,6 +2,8 @@
 //!
 //! Guarantees: a command is durable when `apply` returns; a refused command changes nothing.
 
+pub mod gate;
+
 use std::sync::{Arc, Weak};
 
 use serde::Serialize;
@@ -17,6 +19,7 @@ use gemel_cluster::state::format::{LIFECYCLE_FORMAT, SITE_FORMAT};
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection, VolumeKind};
+use gemel_jobs::JobKind;
 use gemel_message::{Message, message};
 use gemel_model::impact::Change;
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, VolumeSpec};
@@ -36,6 +39,12 @@ pub struct Core {
     machine: Opaque<Machine>,
     // Several calls issue commands concurrently, and each must be applied and take effect as a unit.
     changing: Mutex<()>,
+    /// How jobs end whose results do not show that, by name, newest last.
+    endings: Remembered<Vec<(String, String)>>,
+    /// Wakes those who wait for a change on a single node.
+    applied: tokio::sync::watch::Sender<()>,
+    /// How far the runner is with each job.
+    pub(super) progress: gemel_jobs::Progress,
     /// The space that running calls are about to take. Their gates own these.
     pub(super) claims: gemel_base::sync::Mutex<Vec<Weak<Change>>>,
 }
@@ -50,10 +59,13 @@ impl Core {
         Self {
             node,
             events: events.into(),
+            endings: Remembered::load(records.path(), "endings.json"),
             records: records.into(),
             machine: machine.into(),
             changing: Mutex::default(),
             claims: Default::default(),
+            applied: Default::default(),
+            progress: Default::default(),
         }
     }
 
@@ -107,7 +119,41 @@ impl Core {
         if !commands.is_empty() {
             self.approve_first(&commands).await?;
         }
-        self.machine.apply(commands).await
+        self.machine.apply(commands).await.inspect(|_| self.applied.send_replace(()))
+    }
+
+    /// Completes when the state may have changed after this call.
+    pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let (mut applied, mut states) = (self.applied.subscribe(), self.quorum().map(QuorumHandle::watch));
+        states.iter_mut().for_each(tokio::sync::watch::Receiver::mark_unchanged);
+        async move {
+            tokio::select! {
+                Some(()) = async { states.as_mut()?.changed().await.ok() } => {}
+                _ = applied.changed() => {}
+            }
+        }
+    }
+
+    /// Records how a job counts once it no longer runs: as `done` or `cancelled`, or by the disk with this ID.
+    pub(super) fn set_ending(&self, kind: JobKind, subject: &str, ending: &str) {
+        if self.ending(kind, subject).as_deref() != Some(ending) {
+            let name = gemel_jobs::name_of(kind, subject);
+            self.endings.update(|all| {
+                all.retain(|(other, _)| *other != name);
+                all.drain(..all.len().saturating_sub(MAX_ENDINGS));
+                all.push((name, ending.to_owned()));
+            });
+        }
+    }
+
+    pub(super) fn ending(&self, kind: JobKind, subject: &str) -> Option<String> {
+        let name = gemel_jobs::name_of(kind, subject);
+        self.endings.lock().iter().find(|(other, _)| *other == name).map(|(_, ending)| ending.clone())
+    }
+
+    /// This node and its runner's progress, as the records of jobs need them.
+    pub(super) fn worker(&self) -> (&NodeName, &gemel_jobs::Progress) {
+        (&self.node, &self.progress)
     }
 
     /// Applies one command and makes it durable. Returns whether anything has changed.
@@ -229,7 +275,7 @@ impl Core {
     pub async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
         if self.state().is_formatting(volume) && !gemel_rpc::intent::is_dry_run() {
             let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
-            super::gate::aside(self.change(Command::Hosts(command))).await?;
+            gate::aside(self.change(Command::Hosts(command))).await?;
         }
         Ok(())
     }
@@ -350,5 +396,6 @@ pub(super) fn clamp(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
+const MAX_ENDINGS: usize = 1024;
 /// Timeout for a change of a volume's primary.
 const PRIMARY_CHANGE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);

@@ -12,7 +12,7 @@ use gemel_base::runtime::Instant;
 
 /// Segments whose cleaning is deferred because of read errors.
 #[derive(Default)]
-pub(super) struct DeferredSegments {
+pub(crate) struct DeferredSegments {
     segments: RefCell<BTreeMap<SegmentIndex, Attempts>>,
 }
 
@@ -33,7 +33,7 @@ impl Attempts {
 
 impl DeferredSegments {
     /// Records a failed read of a segment generation. Returns how long to defer it; `None` if the failure is permanent.
-    pub(super) fn note(
+    pub(crate) fn note(
         &self,
         (segment, generation): (SegmentIndex, u64),
         is_silent: bool,
@@ -48,19 +48,19 @@ impl DeferredSegments {
         (count < MAX_TRIES).then(|| tries.pause())
     }
 
-    pub(super) fn forget(&self, segment: SegmentIndex) {
+    pub(crate) fn forget(&self, segment: SegmentIndex) {
         self.segments.borrow_mut().remove(&segment);
     }
 
     /// Whether this generation of a segment is still deferred.
-    pub(super) fn has(&self, (segment, generation): (SegmentIndex, u64), now: Instant) -> bool {
+    pub(crate) fn has(&self, (segment, generation): (SegmentIndex, u64), now: Instant) -> bool {
         let segments = self.segments.borrow();
         let known = segments.get(&segment).filter(|tries| tries.generation == generation);
         known.is_some_and(|tries| now.since(tries.last) < tries.pause())
     }
 
     /// Whether any segment was recently deferred for the first time.
-    pub(super) fn is_any_new(&self, now: Instant) -> bool {
+    pub(crate) fn is_any_new(&self, now: Instant) -> bool {
         self.segments.borrow().values().any(|tries| now.since(tries.first) < MAX_PAUSE)
     }
 }
@@ -68,4 +68,5 @@ impl DeferredSegments {
 /// After this many failed attempts on otherwise readable disks, the data counts as lost.
 const MAX_TRIES: u32 = 3;
 const MIN_PAUSE: Duration = Duration::from_secs(5);
-pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// The longest time before a deferred segment is tried again.
+pub const MAX_PAUSE: Duration = Duration::from_secs(60);

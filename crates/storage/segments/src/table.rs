@@ -75,7 +75,7 @@ impl Segment {
 
     /// Whether a header belongs to this use of the segment. The generation alone does not tell: it is used again if a
     /// crash discards the first batch, whose header may remain on a disk that is no member the second time.
-    pub(crate) fn has_header(&self, header: &BatchHeader) -> bool {
+    pub fn has_header(&self, header: &BatchHeader) -> bool {
         header.place.generation == self.generation
             && (self.members.contains(header.layout().data_slot(0))
                 || mutant::is(Mutant::HeaderOfFormerMember))
@@ -110,8 +110,10 @@ pub struct SegmentTable {
     live_blocks: u64,
     savings: u64,
     sharers: Sharers,
-    pub(crate) liveness: Liveness,
-    pub(crate) keyed_since: KeyedSince,
+    /// Which blocks of each segment are live.
+    pub liveness: Liveness,
+    /// Since when checksums are keyed.
+    pub keyed_since: KeyedSince,
 }
 
 /// The free segments of a tier. They are allocated in ascending order, wrapping around, so that recovery knows where to
@@ -133,9 +135,10 @@ impl FreeList {
 }
 
 /// Consecutive segments: [`CHUNK_SEGMENTS`], or fewer at the end. Each has the [savings] of its live blocks.
-pub(crate) type Chunk = Rc<Vec<(Segment, u32)>>;
+pub type Chunk = Rc<Vec<(Segment, u32)>>;
 
-pub(crate) const CHUNK_SEGMENTS: usize = 256;
+/// The segments of one [`Chunk`].
+pub const CHUNK_SEGMENTS: usize = 256;
 
 impl SegmentTable {
     /// A table of free segments.
@@ -180,7 +183,7 @@ impl SegmentTable {
     }
 
     /// Adds free segments until there are `count`, and sets the tier of each segment.
-    pub(crate) fn grow(&mut self, count: usize, layout: Layout) {
+    pub fn grow(&mut self, count: usize, layout: Layout) {
         if (count, &layout) == (self.count, &self.layout) {
             return;
         }
@@ -200,22 +203,22 @@ impl SegmentTable {
     }
 
     /// Whether the pool has keyed checksums, but not the block at `place`.
-    pub(crate) fn is_unconverted(&self, place: Location) -> bool {
+    pub fn is_unconverted(&self, place: Location) -> bool {
         self.keyed_since.is_before(self.get(place.segment()).generation as u32, place.row())
     }
 
     /// Whether that holds for the first rows of a segment.
-    pub(crate) fn has_unconverted(&self, segment: &Segment) -> bool {
+    pub fn has_unconverted(&self, segment: &Segment) -> bool {
         self.keyed_since.is_before(segment.generation as u32, 0)
     }
 
     /// The tier of a segment.
-    pub(crate) fn tier_of(&self, segment: SegmentIndex) -> Tier {
+    pub fn tier_of(&self, segment: SegmentIndex) -> Tier {
         self.layout.tier_of(segment)
     }
 
     /// The segments of a tier. It visits no others for the fast tier.
-    pub(crate) fn of(&self, tier: Tier) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
+    pub fn of(&self, tier: Tier) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
         let all = (tier == Tier::Capacity).then_some(0..self.count as u32);
         let fast = self.layout.fast_segments.iter().filter(move |_| tier == Tier::Fast).cloned();
         let own = all.into_iter().chain(fast).flatten().map(SegmentIndex);
@@ -223,39 +226,39 @@ impl SegmentTable {
     }
 
     /// The number of segments of a tier.
-    pub(crate) fn count_of(&self, tier: Tier) -> usize {
+    pub fn count_of(&self, tier: Tier) -> usize {
         let fast = self.layout.fast_segments_before(self.count as u32) as usize;
         if tier == Tier::Fast { fast } else { self.count - fast }
     }
 
     /// The number of segments of a tier that are available for allocation.
-    pub(crate) fn free_of(&self, tier: Tier) -> usize {
+    pub fn free_of(&self, tier: Tier) -> usize {
         self.free[tier as usize].segments.len()
     }
 
     /// The number of segments of a tier that hold SSTables.
-    pub(crate) fn tables_of(&self, tier: Tier) -> usize {
+    pub fn tables_of(&self, tier: Tier) -> usize {
         self.tables[tier as usize]
     }
 
     /// The shared ranges: blocks stored in segments whose headers do not list them.
-    pub(crate) fn sharers(&self) -> &Sharers {
+    pub fn sharers(&self) -> &Sharers {
         &self.sharers
     }
 
     /// Records that some blocks of `range` are stored in `segment`, whose headers do not list them.
-    pub(crate) fn share(&mut self, segment: SegmentIndex, range: SharedRange) {
+    pub fn share(&mut self, segment: SegmentIndex, range: SharedRange) {
         self.sharers.add(segment, range);
     }
 
     /// Records that no block of `range` is stored in `segment` any more.
-    pub(crate) fn unshare(&mut self, segment: SegmentIndex, range: &SharedRange) {
+    pub fn unshare(&mut self, segment: SegmentIndex, range: &SharedRange) {
         self.sharers.remove(segment, range);
     }
 
     /// A live view of each segment's current generation.
     #[must_use]
-    pub(crate) fn uses(&self) -> SegmentGenerations {
+    pub fn uses(&self) -> SegmentGenerations {
         self.uses.clone()
     }
 
@@ -294,23 +297,23 @@ impl SegmentTable {
     }
 
     /// The space that a segment's live blocks take, in blocks.
-    pub(crate) fn live_space(&self, segment: SegmentIndex) -> u32 {
+    pub fn live_space(&self, segment: SegmentIndex) -> u32 {
         let (info, saved) = &self.chunks[segment.index() / CHUNK_SEGMENTS][segment.index() % CHUNK_SEGMENTS];
         info.live_blocks.saturating_sub(saved / savings::UNITS_PER_BLOCK as u32)
     }
 
     /// The sum of that over all segments.
-    pub(crate) fn total_live_space(&self) -> u64 {
+    pub fn total_live_space(&self) -> u64 {
         self.live_blocks.saturating_sub(self.savings / savings::UNITS_PER_BLOCK)
     }
 
     /// The sum of all segments' savings.
-    pub(crate) fn savings(&self) -> u64 {
+    pub fn savings(&self) -> u64 {
         self.savings
     }
 
     /// Changes a segment's savings.
-    pub(crate) fn update_savings(&mut self, segment: SegmentIndex, change: impl FnOnce(u32) -> u32) {
+    pub fn update_savings(&mut self, segment: SegmentIndex, change: impl FnOnce(u32) -> u32) {
         let own = &mut Rc::make_mut(&mut self.chunks[segment.index() / CHUNK_SEGMENTS])
             [segment.index() % CHUNK_SEGMENTS]
             .1;
@@ -356,7 +359,7 @@ impl SegmentTable {
     }
 
     /// The current contents of the table. Later changes do not affect them.
-    pub(crate) fn capture(&self) -> Vec<Chunk> {
+    pub fn capture(&self) -> Vec<Chunk> {
         debug_assert_eq!(
             self.reclaimable().count(),
             self.iter().filter(|(_, own)| own.is_reclaimable()).count()
@@ -375,14 +378,14 @@ impl SegmentTable {
     }
 
     /// The segments that are empty or hold a checkpoint, in no particular order. It visits no others.
-    pub(super) fn reclaimable(&self) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
+    pub(crate) fn reclaimable(&self) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
         let unlisted = self.changed.filter(|(_, is_listed)| !is_listed).map(|(index, _)| index);
         let all = self.reclaimable.iter().copied().chain(unlisted).map(|index| (index, self.get(index)));
         all.filter(|(_, segment)| segment.is_reclaimable())
     }
 
     /// An upper bound on the number of [`Self::reclaimable`] segments.
-    pub(crate) fn max_reclaimable(&self) -> usize {
+    pub fn max_reclaimable(&self) -> usize {
         self.reclaimable.len() + 1
     }
 
@@ -405,7 +408,7 @@ impl SegmentTable {
 
     /// Changes the number of a segment's readers, on which `reclaimable` does not depend.
     #[inline]
-    pub(super) fn add_readers(&mut self, segment: SegmentIndex, change: i32) -> &Segment {
+    pub(crate) fn add_readers(&mut self, segment: SegmentIndex, change: i32) -> &Segment {
         let info = &mut Rc::make_mut(&mut self.chunks[segment.index() / CHUNK_SEGMENTS])
             [segment.index() % CHUNK_SEGMENTS]
             .0;
@@ -430,7 +433,7 @@ impl SegmentTable {
     }
 
     /// Allocates no lower generation from now on.
-    pub(crate) fn skip_to_generation(&mut self, generation: u64) {
+    pub fn skip_to_generation(&mut self, generation: u64) {
         self.next_generation = self.next_generation.max(generation);
     }
 
@@ -440,7 +443,7 @@ impl SegmentTable {
     }
 
     /// Like [`Self::take`], from either tier.
-    pub(super) fn take_of(
+    pub(crate) fn take_of(
         &mut self,
         tier: Tier,
         state: SegmentState,

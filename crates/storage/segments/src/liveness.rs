@@ -25,48 +25,52 @@ use super::table::Segment;
 
 /// The bitmaps of all segments that have one.
 #[derive(Default)]
-pub(crate) struct Liveness {
-    pub(crate) bitmaps: HashMap<SegmentIndex, Tracked>,
+pub struct Liveness {
+    pub bitmaps: HashMap<SegmentIndex, Tracked>,
     /// The rows of a segment, and the words of its bitmap.
-    pub(crate) shape: (u32, usize),
-    pub(crate) max_bitmaps: usize,
+    pub shape: (u32, usize),
+    pub max_bitmaps: usize,
     /// The bytes taken from the map's cache.
-    pub(crate) budget_bytes: usize,
+    pub budget_bytes: usize,
     with_lost_blocks: BTreeSet<VolumeId>,
-    pub(crate) scan: Scan,
+    pub scan: Scan,
 }
 
-pub(crate) struct Tracked {
+/// The live blocks of one segment.
+pub struct Tracked {
     bitmap: Bitmap,
     /// False until the scan has added the references from before tracking began.
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
 }
 
 /// The state of the scan that rebuilds bitmaps.
 #[derive(Clone, Copy, Default)]
-pub(crate) enum Scan {
+pub enum Scan {
+    /// No scan has run since the pool was opened.
     #[default]
     NotStarted,
+    /// The last scan failed.
     FailedAt(Instant),
+    /// No other scan is needed.
     RunningOrDone,
 }
 
 /// One bit for each block of a segment.
 #[derive(Clone)]
-pub(crate) struct Bitmap {
+pub struct Bitmap {
     rows: u32,
     words: Box<[u64]>,
 }
 
 impl Bitmap {
     /// Whether the location is referenced.
-    pub(crate) fn has(&self, place: Location) -> bool {
+    pub fn has(&self, place: Location) -> bool {
         let bit = self.bit(place);
         self.words.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
     }
 
     /// The number of referenced locations.
-    pub(crate) fn count(&self) -> u32 {
+    pub fn count(&self) -> u32 {
         self.words.iter().map(|word| word.count_ones()).sum()
     }
 
@@ -93,7 +97,7 @@ impl Bitmap {
 
 impl Liveness {
     /// Gives a segment an empty bitmap, if it has none and the budget allows.
-    pub(crate) fn track(&mut self, segment: SegmentIndex, is_complete: bool) {
+    pub fn track(&mut self, segment: SegmentIndex, is_complete: bool) {
         if self.has_room() {
             let (rows, words) = self.shape;
             let bitmap = || Bitmap { rows, words: vec![0; words].into() };
@@ -101,42 +105,42 @@ impl Liveness {
         }
     }
 
-    pub(crate) fn forget(&mut self, segment: SegmentIndex) {
+    pub fn forget(&mut self, segment: SegmentIndex) {
         self.bitmaps.remove(&segment);
     }
 
     /// Records that `rows` consecutive locations have each gained or lost a reference.
     #[inline]
-    pub(crate) fn toggle(&mut self, first: Location, rows: u32) {
+    pub fn toggle(&mut self, first: Location, rows: u32) {
         if let Some(tracked) = self.bitmaps.get_mut(&first.segment()) {
             tracked.bitmap.toggle(first, rows);
         }
     }
 
     /// The referenced blocks of a segment, if they are known exactly.
-    pub(crate) fn of(&self, index: SegmentIndex, segment: &Segment) -> Option<&Bitmap> {
+    pub fn of(&self, index: SegmentIndex, segment: &Segment) -> Option<&Bitmap> {
         let Tracked { bitmap, is_complete } = self.bitmaps.get(&index)?;
         let is_exact = *is_complete && bitmap.count() == segment.live_blocks;
         (is_exact || mutant::is(Mutant::BitmapUsedBeforeIndexed)).then_some(bitmap)
     }
 
-    pub(crate) fn note_lost_block(&mut self, volume: VolumeId) {
+    pub fn note_lost_block(&mut self, volume: VolumeId) {
         if !mutant::is(Mutant::BlindMoveOverLostBlock) {
             self.with_lost_blocks.insert(volume);
         }
     }
 
     /// The volumes whose blocks must not be moved without a lookup.
-    pub(crate) fn with_lost_blocks(&self) -> &BTreeSet<VolumeId> {
+    pub fn with_lost_blocks(&self) -> &BTreeSet<VolumeId> {
         &self.with_lost_blocks
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub fn has_room(&self) -> bool {
         self.bitmaps.len() < self.max_bitmaps
     }
 
     /// Adds a reference that the scan has found.
-    pub(crate) fn add_scanned(&mut self, first: Location, rows: u32) {
+    pub fn add_scanned(&mut self, first: Location, rows: u32) {
         let tracked = self.bitmaps.get_mut(&first.segment());
         if let Some(tracked) = tracked.filter(|tracked| !tracked.is_complete && !first.is_packed()) {
             tracked.bitmap.toggle(first, rows);

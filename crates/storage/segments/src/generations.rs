@@ -11,7 +11,7 @@ use gemel_map::{MapEntry, MapValue};
 
 /// Maps each segment to its current generation, and back.
 #[derive(Clone, Default)]
-pub(crate) struct SegmentGenerations(Rc<RefCell<Generations>>);
+pub struct SegmentGenerations(Rc<RefCell<Generations>>);
 
 #[derive(Default)]
 struct Generations {
@@ -23,7 +23,7 @@ struct Generations {
 
 impl SegmentGenerations {
     /// Sets a segment's generation, which ends the previous one.
-    pub(crate) fn set(&self, segment: SegmentIndex, generation: u64) {
+    pub fn set(&self, segment: SegmentIndex, generation: u64) {
         let uses = &mut *self.0.borrow_mut();
         uses.last.take();
         if uses.generations.len() <= segment.index() {
@@ -35,7 +35,7 @@ impl SegmentGenerations {
     }
 
     /// Ends a segment's current generation.
-    pub(crate) fn end(&self, segment: SegmentIndex) {
+    pub fn end(&self, segment: SegmentIndex) {
         let uses = &mut *self.0.borrow_mut();
         uses.last.take();
         if let Some(generation) = uses.generations.get(segment.index()) {
@@ -44,7 +44,7 @@ impl SegmentGenerations {
     }
 
     /// Translates a physical location to the tree's form, using the segment's current generation.
-    pub(crate) fn named(&self, place: Location) -> Location {
+    pub fn named(&self, place: Location) -> Location {
         if is_mutant(Mutant::PlacesByNumber) {
             return place;
         }
@@ -52,13 +52,13 @@ impl SegmentGenerations {
     }
 
     /// The name of a segment in the tree.
-    pub(crate) fn name_of(&self, segment: SegmentIndex) -> SegmentIndex {
+    pub fn name_of(&self, segment: SegmentIndex) -> SegmentIndex {
         SegmentIndex(short(self.0.borrow().generations.get(segment.index()).copied().unwrap_or(0)))
     }
 
     /// Translates a location from the tree's form; `None` if that generation has ended.
     #[inline]
-    pub(crate) fn found(&self, place: Location) -> Option<Location> {
+    pub fn found(&self, place: Location) -> Option<Location> {
         if is_mutant(Mutant::PlacesByNumber) {
             return Some(place);
         }
@@ -71,7 +71,8 @@ impl SegmentGenerations {
         Some(place.in_segment(segment))
     }
 
-    pub(crate) fn name_entry(&self, entry: MapEntry) -> MapEntry {
+    /// Applies [`Self::named`] to the place in `entry`.
+    pub fn name_entry(&self, entry: MapEntry) -> MapEntry {
         match entry.value {
             MapValue::Data { place, checksum } => {
                 MapEntry { value: MapValue::Data { place: self.named(place), checksum }, ..entry }
@@ -83,7 +84,7 @@ impl SegmentGenerations {
     /// Translates an entry of the tree to its physical location. A visible entry is never in a past generation. If one
     /// were, the block is reported as lost, which is an error and not silent corruption.
     #[inline]
-    pub(crate) fn find_entry(&self, entry: MapEntry) -> MapEntry {
+    pub fn find_entry(&self, entry: MapEntry) -> MapEntry {
         let MapValue::Data { place, checksum } = entry.value else { return entry };
         let value = self.found(place).map_or(MapValue::Lost, |place| MapValue::Data { place, checksum });
         MapEntry { value, ..entry }

@@ -7,20 +7,20 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 /// A range of a volume's blocks, some of which are stored in a segment whose headers do not list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SharedRange {
+pub struct SharedRange {
     /// The volume.
-    pub(crate) volume: VolumeId,
+    pub volume: VolumeId,
     /// First block.
-    pub(crate) address: BlockAddress,
+    pub address: BlockAddress,
     /// The version of the copy.
-    pub(crate) version: Version,
+    pub version: Version,
     /// Number of blocks.
-    pub(crate) count: u16,
+    pub count: u16,
 }
 
 /// The shared ranges of each segment.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sharers {
+pub struct Sharers {
     ranges: BTreeMap<SegmentIndex, BTreeSet<SharedRange>>,
     /// The total over all segments, cached because every batch needs it.
     count: usize,
@@ -28,30 +28,30 @@ pub(crate) struct Sharers {
 
 impl Sharers {
     /// Records that some blocks of `range` are stored in `segment`.
-    pub(super) fn add(&mut self, segment: SegmentIndex, range: SharedRange) {
+    pub(crate) fn add(&mut self, segment: SegmentIndex, range: SharedRange) {
         self.count += usize::from(self.ranges.entry(segment).or_default().insert(range));
     }
 
     /// Drops the ranges of a segment that was freed or reused.
-    pub(super) fn forget(&mut self, segment: SegmentIndex) {
+    pub(crate) fn forget(&mut self, segment: SegmentIndex) {
         self.count -= self.ranges.remove(&segment).map_or(0, |ranges| ranges.len());
     }
 
     /// Records that no block of `range` is stored in `segment` any more.
-    pub(super) fn remove(&mut self, segment: SegmentIndex, range: &SharedRange) {
+    pub(crate) fn remove(&mut self, segment: SegmentIndex, range: &SharedRange) {
         let ranges = self.ranges.get_mut(&segment);
         self.count -= usize::from(ranges.is_some_and(|ranges| ranges.remove(range)));
     }
 
-    pub(crate) fn of(&self, segment: SegmentIndex) -> impl Iterator<Item = SharedRange> {
+    pub fn of(&self, segment: SegmentIndex) -> impl Iterator<Item = SharedRange> {
         self.ranges.get(&segment).into_iter().flatten().copied()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (SegmentIndex, SharedRange)> {
+    pub fn iter(&self) -> impl Iterator<Item = (SegmentIndex, SharedRange)> {
         self.ranges.iter().flat_map(|(segment, ranges)| ranges.iter().map(|range| (*segment, *range)))
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.count
     }
 }

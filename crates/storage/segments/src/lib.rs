@@ -28,17 +28,17 @@ use gemel_format::batch::SegmentUse;
 
 use deferred::DeferredSegments;
 
-pub(crate) use deferred::MAX_PAUSE;
-pub(crate) use generations::SegmentGenerations;
-pub(crate) use liveness::{Scan, Tracked};
-pub(crate) use pins::{CopyPin, OwnedPin};
-pub(crate) use sharers::SharedRange;
-pub(crate) use table::{CHUNK_SEGMENTS, Chunk};
+pub use deferred::MAX_PAUSE;
+pub use generations::SegmentGenerations;
+pub use liveness::{Scan, Tracked};
+pub use pins::{CopyPin, OwnedPin};
+pub use sharers::SharedRange;
+pub use table::{CHUNK_SEGMENTS, Chunk};
 pub use table::{Segment, SegmentState, SegmentTable};
-pub(crate) use victims::Victims;
+pub use victims::Victims;
 
 /// The owner of an open pool's segments.
-pub(crate) struct Segments {
+pub struct Segments {
     table: RefCell<SegmentTable>,
     /// The number of copies in flight that reference each segment.
     copy_pins: RefCell<BTreeMap<SegmentIndex, u32>>,
@@ -57,59 +57,59 @@ pub(crate) struct Segments {
 
 impl Segments {
     /// Takes over the table that recovery has built. `work` wakes the log's writer, and `progress` the other tasks.
-    pub(crate) fn new(table: SegmentTable, work: Signal, progress: Signal) -> Rc<Self> {
+    pub fn new(table: SegmentTable, work: Signal, progress: Signal) -> Rc<Self> {
         let (copy_pins, victims, unshared_victims, deferred, discarding) = Default::default();
         let table = RefCell::new(table);
         Rc::new(Self { table, copy_pins, victims, unshared_victims, deferred, discarding, work, progress })
     }
 
     /// The table, for reading.
-    pub(crate) fn table(&self) -> Ref<'_, SegmentTable> {
+    pub fn table(&self) -> Ref<'_, SegmentTable> {
         self.table.borrow()
     }
 
     /// The current state of one segment.
-    pub(crate) fn get(&self, segment: SegmentIndex) -> Segment {
+    pub fn get(&self, segment: SegmentIndex) -> Segment {
         *self.table().get(segment)
     }
 
     /// The table, for the map to record its references in: live counts, bitmaps and shared ranges. Segments change
     /// their states only through the other methods.
-    pub(crate) fn references(&self) -> RefMut<'_, SegmentTable> {
+    pub fn references(&self) -> RefMut<'_, SegmentTable> {
         self.table.borrow_mut()
     }
 
     /// Allocates a free segment of `tier` for `state`, striped across `members`.
-    pub(crate) fn allocate(&self, tier: Tier, state: SegmentState, members: MemberSet) -> Option<SegmentUse> {
+    pub fn allocate(&self, tier: Tier, state: SegmentState, members: MemberSet) -> Option<SegmentUse> {
         self.table.borrow_mut().take_of(tier, state, members)
     }
 
     /// Records that writing to an allocated segment begins, across `members`.
-    pub(crate) fn open(&self, segment: SegmentIndex, members: MemberSet) {
+    pub fn open(&self, segment: SegmentIndex, members: MemberSet) {
         debug_assert_eq!(self.get(segment).live_blocks, 0, "{segment:?} changes its members under data");
         self.table.borrow_mut().get_mut(segment).members = members;
     }
 
     /// Records that batch `number` of the log goes to a segment.
-    pub(crate) fn note_batch(&self, segment: SegmentIndex, number: u64) {
+    pub fn note_batch(&self, segment: SegmentIndex, number: u64) {
         assert_eq!(self.get(segment).state, SegmentState::Open, "a batch goes to {segment:?}");
         debug_assert!(self.get(segment).last_batch <= number, "the batches of {segment:?} are out of order");
         self.table.borrow_mut().get_mut(segment).last_batch = number;
     }
 
     /// Records that the log has left a segment.
-    pub(crate) fn seal(&self, segment: SegmentIndex) {
+    pub fn seal(&self, segment: SegmentIndex) {
         assert_eq!(self.get(segment).state, SegmentState::Open, "{segment:?} is sealed");
         self.table.borrow_mut().get_mut(segment).state = SegmentState::Sealed;
     }
 
     /// Frees an allocated segment that nothing durable references.
-    pub(crate) fn abandon(&self, segment: SegmentIndex) {
+    pub fn abandon(&self, segment: SegmentIndex) {
         self.table.borrow_mut().release(segment);
     }
 
     /// Adds the segments of an expansion.
-    pub(crate) fn grow(&self, array: &Array) {
+    pub fn grow(&self, array: &Array) {
         self.table.borrow_mut().grow(array.geometry().segment_count as usize, array.layout());
     }
 }

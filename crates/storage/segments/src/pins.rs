@@ -9,32 +9,32 @@ use gemel_array::mutant::{self, Mutant};
 use super::Segments;
 
 /// Pins a segment, so that it is not reused while it is read.
-pub(crate) struct SegmentPin<'a> {
+pub struct SegmentPin<'a> {
     segments: &'a Segments,
     segment: SegmentIndex,
 }
 
 /// The same for a read that outlives the call which began it.
-pub(crate) struct OwnedPin {
+pub struct OwnedPin {
     segments: Rc<Segments>,
     segment: SegmentIndex,
 }
 
 /// Pins the segments that a copy references, until its log records have settled.
-pub(crate) struct CopyPin {
+pub struct CopyPin {
     segments: Rc<Segments>,
     pinned: BTreeSet<SegmentIndex>,
 }
 
 impl Segments {
     /// Pins a segment for a read. The caller must know that it is in use.
-    pub(crate) fn pin(&self, segment: SegmentIndex) -> SegmentPin<'_> {
+    pub fn pin(&self, segment: SegmentIndex) -> SegmentPin<'_> {
         self.table.borrow_mut().add_readers(segment, 1);
         SegmentPin { segments: self, segment }
     }
 
     /// Like [`Self::pin`].
-    pub(crate) fn pin_owned(self: &Rc<Self>, segment: SegmentIndex) -> OwnedPin {
+    pub fn pin_owned(self: &Rc<Self>, segment: SegmentIndex) -> OwnedPin {
         self.table.borrow_mut().add_readers(segment, 1);
         OwnedPin { segments: self.clone(), segment }
     }
@@ -48,14 +48,14 @@ impl Segments {
     }
 
     /// Whether pinning `segments` for a copy keeps all such pins within `max_pinned`, or there are no others.
-    pub(crate) fn may_pin_for_copy(&self, segments: &BTreeSet<SegmentIndex>, max_pinned: usize) -> bool {
+    pub fn may_pin_for_copy(&self, segments: &BTreeSet<SegmentIndex>, max_pinned: usize) -> bool {
         let pinned = self.copy_pins.borrow();
         let new = segments.iter().filter(|segment| !pinned.contains_key(segment)).count();
         pinned.is_empty() || pinned.len() + new <= max_pinned || mutant::is(Mutant::AllPinned)
     }
 
     /// Pins segments for a copy. Those that are being cleaned will have to be cleaned again.
-    pub(crate) fn pin_for_copy(self: &Rc<Self>, pinned: BTreeSet<SegmentIndex>) -> CopyPin {
+    pub fn pin_for_copy(self: &Rc<Self>, pinned: BTreeSet<SegmentIndex>) -> CopyPin {
         for segment in &pinned {
             *self.copy_pins.borrow_mut().entry(*segment).or_default() += 1;
             self.unshared_victims.borrow_mut().remove(segment);
@@ -63,14 +63,14 @@ impl Segments {
         CopyPin { segments: self.clone(), pinned }
     }
 
-    pub(super) fn is_pinned_for_copy(&self, segment: SegmentIndex) -> bool {
+    pub(crate) fn is_pinned_for_copy(&self, segment: SegmentIndex) -> bool {
         self.copy_pins.borrow().contains_key(&segment) && !mutant::is(Mutant::SharedPlacesNotPinned)
     }
 }
 
 impl CopyPin {
     /// The pinned segments.
-    pub(crate) fn segments(&self) -> &BTreeSet<SegmentIndex> {
+    pub fn segments(&self) -> &BTreeSet<SegmentIndex> {
         &self.pinned
     }
 }

@@ -12,39 +12,39 @@ use gemel_base::runtime::Instant;
 use super::Segments;
 
 /// Segments that count as being cleaned until this is dropped.
-pub(crate) struct Victims<'a> {
+pub struct Victims<'a> {
     segments: &'a Segments,
     victims: Vec<SegmentIndex>,
 }
 
 impl Segments {
     /// Whether a segment is neither deferred, nor pinned for a copy, nor being cleaned already.
-    pub(crate) fn may_clean(&self, segment: SegmentIndex, now: Instant) -> bool {
+    pub fn may_clean(&self, segment: SegmentIndex, now: Instant) -> bool {
         let is_deferred = self.deferred.has((segment, self.get(segment).generation), now);
         !is_deferred && !self.is_pinned_for_copy(segment) && !self.victims().contains(&segment)
     }
 
     /// Records that the cleaner begins to move the live blocks of these segments.
-    pub(crate) fn begin_cleaning(&self, victims: Vec<SegmentIndex>) -> Victims<'_> {
+    pub fn begin_cleaning(&self, victims: Vec<SegmentIndex>) -> Victims<'_> {
         self.unshared_victims.borrow_mut().extend(&victims);
         self.victims.borrow_mut().extend(&victims);
         Victims { segments: self, victims }
     }
 
     /// The segments that are being cleaned. The cleaner may mark their unreadable blocks as lost.
-    pub(crate) fn victims(&self) -> Ref<'_, Vec<SegmentIndex>> {
+    pub fn victims(&self) -> Ref<'_, Vec<SegmentIndex>> {
         self.victims.borrow()
     }
 
     /// Records that the live blocks of a segment can be determined again.
-    pub(crate) fn mark_known(&self, segment: SegmentIndex) {
+    pub fn mark_known(&self, segment: SegmentIndex) {
         self.table.borrow_mut().get_mut(segment).is_unknown = false;
         self.deferred.forget(segment);
         self.progress.notify();
     }
 
     /// The same for all segments, after the map has become readable.
-    pub(crate) fn mark_all_known(&self) {
+    pub fn mark_all_known(&self) {
         let unknown =
             Vec::from_iter(self.table().iter().filter(|(_, own)| own.is_unknown).map(|(index, _)| index));
         unknown.into_iter().for_each(|index| self.mark_known(index));
@@ -52,7 +52,7 @@ impl Segments {
 
     /// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
     /// block causes several more writes, so it pays to avoid waste.
-    pub(crate) fn is_mostly_live(&self, array: &Array, segment: SegmentIndex) -> bool {
+    pub fn is_mostly_live(&self, array: &Array, segment: SegmentIndex) -> bool {
         u64::from(self.table().live_space(segment)) * 2 > array.data_blocks(self.get(segment).members)
     }
 }
@@ -60,28 +60,23 @@ impl Segments {
 impl Victims<'_> {
     /// Records that a victim had read errors. Returns how long it is deferred; `None` if the failure is permanent.
     /// `is_silent` tells whether the disks are completely unreadable.
-    pub(crate) fn defer(
-        &self,
-        victim: (SegmentIndex, u64),
-        is_silent: bool,
-        now: Instant,
-    ) -> Option<Duration> {
+    pub fn defer(&self, victim: (SegmentIndex, u64), is_silent: bool, now: Instant) -> Option<Duration> {
         self.segments.deferred.note(victim, is_silent, now)
     }
 
     /// Records that a victim's live blocks have been collected.
-    pub(crate) fn mark_collected(&self, segment: SegmentIndex) {
+    pub fn mark_collected(&self, segment: SegmentIndex) {
         self.segments.deferred.forget(segment);
     }
 
     /// Records that a victim's live blocks cannot be determined.
-    pub(crate) fn mark_unknown(&self, segment: SegmentIndex) {
+    pub fn mark_unknown(&self, segment: SegmentIndex) {
         self.segments.table.borrow_mut().get_mut(segment).is_unknown = true;
     }
 
     /// Records that a victim's live blocks have been moved. One whose blocks were shared in the meantime does not count
     /// as emptied.
-    pub(crate) fn mark_emptied(&self, (segment, generation): (SegmentIndex, u64)) {
+    pub fn mark_emptied(&self, (segment, generation): (SegmentIndex, u64)) {
         let is_unshared = self.segments.unshared_victims.borrow().contains(&segment)
             || mutant::is(Mutant::SharedWhileCleaned);
         let mut table = self.segments.table.borrow_mut();

@@ -14,7 +14,7 @@ use super::table::{Segment, SegmentState};
 impl Segments {
     /// The segments that a checkpoint frees if its replay starts after batch `replay_from`, in ascending order: those
     /// that have no references and end before that, and those of the checkpoint that it replaces.
-    pub(crate) fn releasable(&self, replay_from: u64) -> Vec<SegmentIndex> {
+    pub fn releasable(&self, replay_from: u64) -> Vec<SegmentIndex> {
         let table = self.table();
         let releasable = table.reclaimable().filter(|(index, segment)| {
             (!segment.is_empty() || segment.last_batch <= replay_from) && !self.is_pinned_for_copy(*index)
@@ -26,7 +26,7 @@ impl Segments {
 
     /// The number of empty log segments of `tier` that a checkpoint would free now, when the log is durable through
     /// batch `durable`.
-    pub(crate) fn emptied(&self, tier: Tier, durable: u64) -> usize {
+    pub fn emptied(&self, tier: Tier, durable: u64) -> usize {
         let table = self.table();
         let emptied = table.reclaimable().filter(|(index, segment)| {
             let is_unused = segment.readers == 0 && !self.is_pinned_for_copy(*index);
@@ -37,19 +37,19 @@ impl Segments {
 
     /// Whether waiting may yield a free segment: for a read of an empty one to end, for a discard, or for the retry of
     /// one that was deferred recently.
-    pub(crate) fn may_become_free(&self, now: Instant) -> bool {
+    pub fn may_become_free(&self, now: Instant) -> bool {
         let is_read = |(_, segment): (_, &Segment)| segment.is_empty() && segment.readers > 0;
         self.table().reclaimable().any(is_read) || self.is_discarding() || self.deferred.is_any_new(now)
     }
 
     /// Whether discards are in flight.
-    pub(crate) fn is_discarding(&self) -> bool {
+    pub fn is_discarding(&self) -> bool {
         self.discarding.get() > 0
     }
 
     /// Frees segments that no durable checkpoint references. With `discard_on`, a task on that runtime discards them
     /// first. Only a writer that needs these very segments waits for the discards.
-    pub(crate) fn free(
+    pub fn free(
         self: &Rc<Self>,
         mut segments: Vec<SegmentIndex>,
         array: &Array,

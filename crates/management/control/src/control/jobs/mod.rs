@@ -1,0 +1,246 @@
+//! This node's long work in one form: it is listed, watched for stalls, paused, limited and cancelled here.
+
+mod listing;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Refusal;
+use super::core::Core;
+use super::data_plane::{DataPlane, REPORT_TIMEOUT};
+use super::imports::Imports;
+use super::migrations::Migrations;
+use super::verification::Verifications;
+use gemel_base::runtime::Runtime;
+use gemel_base::sync::Mutex;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_cluster::state::group::GroupCommand;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_jobs::{Action, Board, Job, JobKind, Pace, name_of};
+use gemel_message::{Message, message};
+use gemel_model::conditions::troubles::Trouble;
+use gemel_node::engine::{DiskChange, EngineReport, Request};
+use gemel_node::runtime::ThreadRuntime;
+use gemel_replication::Activities;
+use gemel_rpc::management as messages;
+use gemel_rpc::text::encode;
+use gemel_volume::RollbackStatus;
+
+/// The jobs of this node.
+pub struct Jobs {
+    pub(super) core: Arc<Core>,
+    pub(super) data_plane: Arc<DataPlane>,
+    pub(super) imports: Arc<Imports>,
+    pub(super) migrations: Arc<Migrations>,
+    pub(super) verifications: Arc<Verifications>,
+    pub(super) activities: Activities,
+    pub(super) board: Mutex<Board>,
+    pub(super) resyncs: Mutex<listing::ResyncRuns>,
+}
+
+impl Jobs {
+    /// All jobs, or the one of this kind and subject. That one is also returned if it has ended, and this node knows how.
+    pub async fn list(&self, only: Option<(JobKind, &str)>) -> Result<Vec<messages::Job>, Refusal> {
+        let report = self.data_plane.current_report().await?;
+        let (state, mut jobs) = self.running(&report).await?;
+        jobs.retain(|job| only.is_none_or(|only| only == (job.id.kind, &job.subject)));
+        let ended = only
+            .filter(|_| jobs.is_empty())
+            .and_then(|(kind, subject)| self.ended(&state, &report, kind, subject));
+        Ok(jobs.iter().map(|job| self.message(&state, job)).chain(ended).collect())
+    }
+
+    /// The running job with this name, if the action is possible for it.
+    pub async fn check(&self, name: &str, action: Action) -> Result<Job, Refusal> {
+        let (_, jobs) = self.running(&*self.data_plane.current_report().await?).await?;
+        let job = jobs
+            .into_iter()
+            .find(|job| job.name() == name)
+            .ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?;
+        job.refusal(action).map_or(Ok(job), |reason| {
+            Err(Refusal::Impossible(message!("job-action-refused", job = name, reason)))
+        })
+    }
+
+    /// Pauses, resumes or limits a job.
+    pub async fn set_pace(
+        &self,
+        job: &Job,
+        is_paused: Option<bool>,
+        limit: Option<u64>,
+    ) -> Result<(), Refusal> {
+        if limit.is_some_and(|limit| (1..BLOCK_SIZE as u64).contains(&limit)) {
+            return Err(Refusal::Invalid(message!("migration-limit-invalid")));
+        }
+        let before = self.core.state().pace(job.id);
+        let pace = Pace {
+            is_paused: is_paused.unwrap_or(before.is_paused),
+            bytes_per_second: limit.unwrap_or(before.bytes_per_second),
+        };
+        self.core.change(Command::SetPace(job.id, pace)).await?;
+        self.observe(&*self.data_plane.current_report().await?).await
+    }
+
+    /// Cancels a job that has no call of its own for that.
+    pub async fn cancel(&self, job: &Job) -> Result<(), Refusal> {
+        let change_disks =
+            async |change| self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await;
+        match job.id.kind {
+            JobKind::Import => return self.imports.cancel(job.id.volume()).await,
+            JobKind::Scrub => return Ok(change_disks(DiskChange::StopScrub).await?),
+            JobKind::Shrink => {
+                // Until then, the node may go back to a release that does not know of cancelled shrinks.
+                self.core.check_format(gemel_cluster::state::format::JOBS_FORMAT)?;
+                self.data_plane.ask(Request::CancelShrink).await?;
+                self.core.set_ending(JobKind::Shrink, &job.subject, "cancelled");
+            }
+            JobKind::Rebuild => {
+                let disk =
+                    listing::successor(&self.data_plane.report().await?.pool).map(|disk| disk.id.clone());
+                let disk = Some(disk.ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?);
+                change_disks(DiskChange::Replace { disk, path: Default::default(), force: false }).await?;
+            }
+            JobKind::GroupRollback
+                if self
+                    .core
+                    .change(
+                        GroupCommand::Cancel(job.id.subject, message!("job-cancelled-on-request"))
+                            .into_command(),
+                    )
+                    .await? =>
+            {
+                return self.data_plane.catch_up().await;
+            }
+            _ => return Err(Refusal::Impossible(message!("job-has-ended"))),
+        }
+        self.observe(&*self.data_plane.current_report().await?).await
+    }
+
+    /// Notes how far the jobs are, and tells the pool how fast its own may go.
+    pub(super) async fn observe(&self, report: &EngineReport) -> Result<(), Refusal> {
+        let (state, jobs) = self.running(report).await?;
+        let pace = |kinds: &[JobKind]| {
+            jobs.iter()
+                .find(|job| kinds.contains(&job.id.kind))
+                .map(|job| state.pace(job.id))
+                .unwrap_or_default()
+        };
+        let paces = [pace(&[JobKind::Scrub]), pace(&[JobKind::Shrink, JobKind::Restripe])];
+        // These have nothing that tells one run from the next.
+        let of_pool =
+            [JobKind::Shrink, JobKind::Restripe].map(|kind| kind.on(self.core.portal_group_tag(), 0));
+        let ended = of_pool.into_iter().find(|id| {
+            !report.pool.offline && state.pace(*id) != Pace::default() && jobs.iter().all(|job| job.id != *id)
+        });
+        self.board.lock().observe(&state, jobs, ThreadRuntime.now());
+        // The next look tries again.
+        let _ = tokio::time::timeout(REPORT_TIMEOUT, async {
+            self.data_plane.ask(|reply| Request::SetPaces(paces, reply)).await?;
+            let Some(id) = ended else { return Ok(false) };
+            self.core.change(Command::SetPace(id, Pace::default())).await
+        })
+        .await;
+        Ok(())
+    }
+
+    /// The jobs that are stalled or paused, and the group rollbacks for which hosts wait.
+    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
+        let (board, now) = (self.board.lock(), ThreadRuntime.now());
+        let of_job = |job: &Job| match board.stall(job.id, now) {
+            _ if state.pace(job.id).is_paused => Some(Trouble::JobPaused(job.name())),
+            stall => stall.map(|(lasted, wait)| Trouble::JobStalled {
+                job: Box::new(job.clone()),
+                lasted,
+                wait: wait.clone(),
+            }),
+        };
+        let groups = gemel_jobs::group_rollback::jobs(state, &self.core.progress).map(|job| {
+            let lasted = now.since(self.core.progress.since(job.id).unwrap_or(now));
+            Trouble::GroupRollback(Box::new(job), lasted)
+        });
+        board.jobs().filter_map(of_job).chain(groups).collect()
+    }
+
+    /// Saves the cursors of rollbacks in the control state, so that the next primary resumes there.
+    pub(super) async fn save_rollbacks(&self) -> Result<(), Refusal> {
+        let mut outcome = Ok(());
+        for (volume, RollbackStatus { epoch, mark, cursor, .. }) in self.rollbacks().await? {
+            let (state, save) = (
+                self.core.state(),
+                Command::SaveRollback { volume, expected_epoch: epoch, mark: mark.into(), cursor },
+            );
+            if state.format() >= save.format()
+                && cursor > 0
+                && state.saved_rollback(volume) < Some((mark.into(), cursor))
+            {
+                outcome = outcome.and(self.core.change(save).await.map(drop));
+            }
+        }
+        outcome
+    }
+
+    async fn rollbacks(&self) -> Result<BTreeMap<VolumeId, RollbackStatus>, Refusal> {
+        let asked =
+            super::gate::aside(self.data_plane.ask(|reply| Request::Rollbacks(self.core.state(), reply)));
+        Ok(tokio::time::timeout(REPORT_TIMEOUT, asked)
+            .await
+            .map_err(|_| Refusal::Silent(self.core.not_responding_message()))??)
+    }
+
+    fn message(&self, state: &ControlState, job: &Job) -> messages::Job {
+        let (board, mut pace) = (self.board.lock(), state.pace(job.id));
+        match job.id.kind {
+            JobKind::Resync => {
+                pace.bytes_per_second = state.settings().resync_limit_bytes_per_second.unwrap_or(0)
+            }
+            JobKind::Replication => {
+                let source = state.replication(job.id.volume()).and_then(|own| own.source());
+                pace.is_paused = source.is_some_and(|own| own.is_paused && !own.is_requested);
+            }
+            _ => {}
+        }
+        let (word, wait) = match (board.stall(job.id, ThreadRuntime.now()), &job.wait) {
+            _ if pace.is_paused => ("paused", None),
+            (Some((_, wait)), _) => ("stalled", Some(wait)),
+            (_, Some(wait)) => ("waiting", Some(wait)),
+            _ => ("running", None),
+        };
+        let (wait, rate) =
+            (wait.cloned().unwrap_or_default(), if word == "running" { board.rate(job.id) } else { 0 });
+        let (advice, advice_text) = encode(&job.advice(wait.remedy));
+        let actions = [("pause", Action::Pause), ("limit", Action::Limit), ("cancel", Action::Cancel)].map(
+            |(word, action)| {
+                let (refusal, refusal_text) = encode(&job.refusal(action).unwrap_or_default());
+                messages::JobAction { action: word.to_owned(), refusal, refusal_text }
+            },
+        );
+        messages::Job {
+            id: format!("{}.{}", job.id.subject, job.id.run),
+            phase: job.phase.to_owned(),
+            done_bytes: job.done_bytes,
+            total_bytes: job.total_bytes,
+            bytes_per_second: rate,
+            remaining_seconds: job.total_bytes.saturating_sub(job.done_bytes).checked_div(rate),
+            limit_bytes_per_second: pace.bytes_per_second,
+            advice,
+            advice_text,
+            actions: actions.into(),
+            ..self.named(job.id.kind, &job.subject, word, &wait.reason)
+        }
+    }
+
+    /// A job of which only its state is known.
+    pub fn named(&self, kind: JobKind, subject: &str, state: &str, reason: &Message) -> messages::Job {
+        let (waiting, waiting_text) = encode(reason);
+        messages::Job {
+            name: name_of(kind, subject),
+            kind: name_of(kind, ""),
+            subject: subject.to_owned(),
+            node: self.core.node.to_string(),
+            state: state.to_owned(),
+            waiting,
+            waiting_text,
+            ..Default::default()
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The ways out of a migration that cannot go on. A confirmation covers what its plan shows, and no later trouble.
+
+use super::{MigrationPlan, Migrations};
+use crate::control::Refusal;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_cluster::state::format::JOBS_FORMAT;
+use gemel_cluster::state::migration::{Decision, Migration, MigrationCommand, SourceIdentity};
+use gemel_cluster::state::volume::Redundancy;
+use gemel_jobs::migration::{finish, running};
+use gemel_message::{Message, ToMessage, message};
+use gemel_migration::StepError;
+use gemel_node::engine::Request;
+use gemel_node::internal_requests::MigrationRequest;
+use gemel_rpc::management::MigrateVolumeRequest;
+use gemel_source::{Condition, Source};
+
+impl Migrations {
+    /// Finishes a migration without its source, or approves that the caller abandons it. Returns the plan.
+    pub async fn end(&self, request: &MigrateVolumeRequest) -> Result<Vec<Message>, Refusal> {
+        let (state, volume) = (self.core.state(), &request.name);
+        if request.finish == request.abandon || !request.source.is_empty() {
+            return Err(Refusal::Invalid(message!("migration-ending-invalid")));
+        }
+        let found = running(&state).find(|(record, _)| record.name.as_str() == volume);
+        let (record, own) =
+            found.ok_or_else(|| Refusal::NotFound(message!("migration-not-running", volume)))?;
+        let survey = self
+            .data_plane
+            .ask(|reply| Request::Migration(MigrationRequest::Survey(record.id, reply)))
+            .await?;
+        let (size, is_complete) = (show(survey.missing_blocks), survey.missing_blocks == 0);
+        if request.abandon {
+            if is_complete && own.differs_at.is_none() {
+                return Err(Refusal::Impossible(message!("migration-all-copied", volume)));
+            }
+            if let Some(clone) = state.descendant_in_use(record.id) {
+                return Err(Refusal::Impossible(message!(
+                    "migration-needed-by-clone",
+                    volume,
+                    clone = clone.name
+                )));
+            }
+            let line = message!("migration-plan-abandon", volume, size, source = own.settings.address);
+            let loss = match self.condition(record.id) {
+                Condition::Opening | Condition::Unavailable(_) => Some(message!(
+                    "migration-loses-only-copy",
+                    volume,
+                    size = show(own.blocks() - survey.missing_blocks)
+                )),
+                _ => (survey.written_blocks > 0)
+                    .then(|| message!("migration-loses-writes", volume, size = show(survey.written_blocks))),
+            };
+            if !request.dry_run {
+                crate::control::gate::note(line.clone());
+            }
+            return self.core.approve_discard(record.id, loss).await.map(|()| vec![line]);
+        }
+        let (offset, end) = (bytes(survey.missing_within.start), bytes(survey.missing_within.end));
+        let loss = match request.zeros {
+            true => message!("migration-zeroes-rest", volume, size, offset, end),
+            false => message!("migration-loses-rest", volume, size, offset, end),
+        };
+        if !is_complete && record.redundancy == Redundancy::Mirrored {
+            return Err(Refusal::Impossible(message!("migration-finish-needs-local", loss, volume)));
+        }
+        if !request.zeros && bytes(survey.missing_blocks) > self.data_plane.room_for_copies().await {
+            return Err(Refusal::Impossible(message!("migration-errors-need-space", size)));
+        }
+        let command = MigrationCommand::Decide(record.id, finish(&survey, request.zeros));
+        self.core.check(command.clone().into())?;
+        let is_written = own.differs_at.is_some() || self.condition(record.id) == Condition::Written;
+        if is_written && !request.force {
+            return Err(Refusal::Impossible(message!("migration-finish-written")));
+        }
+        self.core.approve_discard(record.id, (!is_complete).then_some(loss)).await?;
+        if !request.dry_run {
+            self.core.change(command.into()).await?;
+        }
+        let mut lines = vec![message!("migration-plan-finish", volume)];
+        lines.extend(is_complete.then(|| message!("migration-plan-complete")));
+        lines.extend(is_written.then(|| message!("migration-plan-accepts-changes")));
+        Ok(lines)
+    }
+
+    /// Adds to a plan what a request accepts for a running migration.
+    pub(super) async fn confirm(
+        &self,
+        plan: &mut MigrationPlan,
+        (id, own): (VolumeId, &Migration),
+        force: bool,
+    ) -> Result<(), Refusal> {
+        let (mut known, found) = (own.settings.identity.clone(), plan.settings.identity.clone());
+        let renamed = SourceIdentity {
+            identifier: found.identifier.clone(),
+            modified: found.modified,
+            ..known.clone()
+        };
+        let decide = |decision| MigrationCommand::Decide(id, decision).into();
+        if !known.is_same_disk(&found) && renamed.is_same_disk(&found) && !renamed.was_written(&found) {
+            self.core.check_format(JOBS_FORMAT)?;
+            self.recognize(plan, id, force, known.fingerprint.is_some() && found.fingerprint.is_some())
+                .await?;
+            plan.decisions.push(decide(Decision::Identify(found.clone())));
+            known = renamed;
+        }
+        if own.differs_at.is_some() || known.was_written(&found) {
+            plan.settings.is_forced = force;
+            plan.lines.push(message!("migration-plan-accepts-changes"));
+        }
+        // Another path to the source may be able to read the area.
+        let is_same_path = plan.decisions.is_empty() && plan.settings.address == own.settings.address;
+        if let Some((_, area)) = own.bad_area.clone().filter(|_| force && is_same_path) {
+            let size = show(area.end - area.start);
+            plan.lines.push(message!(
+                "migration-plan-gives-up",
+                size,
+                offset = bytes(area.start),
+                end = bytes(area.end)
+            ));
+            plan.decisions.push(decide(Decision::GiveUp(area)));
+        }
+        Ok(())
+    }
+
+    /// Accepts a disk with another identifier as the source, if it has what was copied and the administrator confirms it.
+    pub(super) async fn recognize(
+        &self,
+        plan: &mut MigrationPlan,
+        id: VolumeId,
+        force: bool,
+        has_same_start: bool,
+    ) -> Result<(), Refusal> {
+        let (identity, volume) = (&plan.settings.identity, &plan.volume);
+        let disk = Box::new(Source::open(self.access(&plan.settings).await?, identity.clone()));
+        let compare =
+            |reply| Request::Migration(MigrationRequest::Compare(id, disk, identity.link().blocks, reply));
+        let refusal = match self.data_plane.ask(compare).await? {
+            Ok(blocks) if blocks > 0 || has_same_start => {
+                let evidence = message!(
+                    "migration-new-identifier",
+                    identifier = identity.identifier,
+                    size = show(blocks)
+                );
+                if force {
+                    plan.lines.push(evidence);
+                    return Ok(());
+                }
+                message!("migration-identifier-not-accepted", evidence)
+            }
+            Ok(_) | Err(StepError::BadArea(_)) => message!("migration-not-its-source", volume),
+            Err(StepError::Differs(block)) => {
+                message!("migration-other-contents", volume, offset = bytes(block))
+            }
+            Err(StepError::Source(reason)) => reason,
+            Err(StepError::Store(error)) => error.to_message(),
+        };
+        Err(Refusal::Impossible(refusal))
+    }
+}
+
+fn bytes(blocks: u64) -> u64 {
+    blocks * BLOCK_SIZE as u64
+}
+
+fn show(blocks: u64) -> String {
+    gemel_rpc::size::show(bytes(blocks))
+}

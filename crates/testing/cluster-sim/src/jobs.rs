@@ -1,0 +1,133 @@
+//! Runs the production runner and steps on a simulated node. This file only connects them to its pool.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::LocalBoxFuture;
+
+use super::features::Feature;
+use super::room::DataPlane;
+use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_jobs::detach::{self, Detacher, Detaches, END};
+use gemel_jobs::group_rollback::{self, GroupRollbacks};
+use gemel_jobs::migration::{self, Migrations, Migrator};
+use gemel_jobs::unmirror::{self, Unmirrorer, Unmirrors};
+use gemel_jobs::{Job, Node, Runner, Wait};
+use gemel_message::Message;
+use gemel_store_api::INHERITED;
+
+impl DataPlane {
+    /// Runs until the incarnation ends.
+    pub(super) async fn run_jobs(self: Rc<Self>) {
+        let (world, node) = (self.incarnation().world.clone(), &*self);
+        let runner =
+            Runner { node, runtime: &*world, second: Duration::from_millis(10), progress: &self.progress };
+        let kinds = [
+            (Feature::Clones, runner.run(Detaches(node)).boxed_local()),
+            (Feature::Migration, runner.run(Migrations(node)).boxed_local()),
+            (Feature::MirrorChanges, runner.run(Unmirrors(node)).boxed_local()),
+            (Feature::GroupRollbacks, runner.run(GroupRollbacks(node)).boxed_local()),
+        ];
+        futures::future::join_all(
+            kinds.into_iter().filter(|(feature, _)| self.cluster.has(*feature)).map(|(_, kind)| kind),
+        )
+        .await;
+    }
+
+    /// The jobs as an administrator sees them on this node.
+    pub(super) fn jobs(&self) -> Vec<Job> {
+        let (state, worker) = (self.state(), (&self.name, &self.progress));
+        let migrations = migration::running(&state)
+            .map(|(record, own)| migration::job(record, own, worker, &self.source(record.id)));
+        let detaches = state.live_volumes().filter_map(|record| detach::job(record, worker));
+        migrations
+            .chain(detaches)
+            .chain(gemel_jobs::rotation::job(&state))
+            .chain(unmirror::jobs(&state, worker))
+            .chain(group_rollback::jobs(&state, &self.progress))
+            .collect()
+    }
+}
+
+impl Node for DataPlane {
+    fn name(&self) -> &NodeName {
+        &self.name
+    }
+
+    fn state(&self) -> Arc<ControlState> {
+        self.incarnation().member.state()
+    }
+
+    fn changed(&self) -> LocalBoxFuture<'_, ()> {
+        std::future::pending().boxed_local()
+    }
+
+    /// During faults it may give up early, so that steps are repeated while their reports are on their way.
+    fn apply(&self, command: Command) -> LocalBoxFuture<'_, Result<(), Message>> {
+        use gemel_base::runtime::Runtime;
+        let proposal = self.incarnation().propose(command);
+        if self.cluster.has_faults.get() && self.cluster.random.below(4) == 0 {
+            self.incarnation().world.spawn(proposal.map(drop).boxed_local());
+            return std::future::ready(Err(Message::plain("the outcome is unknown"))).boxed_local();
+        }
+        Box::pin(async {
+            proposal.await.ok_or(Message::plain("no answer"))?.map(drop).map_err(Message::plain)
+        })
+    }
+
+    fn room(&self) -> LocalBoxFuture<'_, u64> {
+        std::future::ready(u64::MAX).boxed_local()
+    }
+}
+
+impl Detacher for DataPlane {
+    async fn copy_inherited(&self, clone: VolumeId, from: u64) -> Result<Option<u64>, Message> {
+        if !self.is_whole(clone) {
+            return Ok(None);
+        } else if self.store.newest(clone) <= Some(INHERITED) {
+            self.unit(clone)
+                .and_then(|unit| unit.device())
+                .inspect(|device| drop(device.volume().append_mark()));
+            return Ok(None);
+        }
+        let next = self.store.copy_inherited(clone, BlockAddress(from)).await.map_err(Message::plain)?;
+        if next.is_none() {
+            self.cluster.count_event("clones copied");
+        }
+        Ok(Some(next.map_or(END, |next| next.0)))
+    }
+
+    async fn unlink_clone(&self, clone: VolumeId) -> Result<(), Message> {
+        self.store
+            .unlink_clone(clone)
+            .await
+            .map(|()| self.cluster.count_event("clones unlinked"))
+            .map_err(Message::plain)
+    }
+
+    fn detached(&self, _: &VolumeRecord) {}
+}
+
+impl Unmirrorer for DataPlane {
+    async fn check_dispensable(&self, _: VolumeId) -> Result<(), Wait> {
+        Ok(())
+    }
+
+    async fn free_copy(&self, volume: VolumeId) -> Result<(), Wait> {
+        if self.node.has_replica(volume) {
+            return Err(Wait::default());
+        }
+        self.luns.borrow_mut().remove(&volume);
+        if self.store.newest(volume).is_some() {
+            self.store.drop_volume(volume).await.map_err(Message::plain)?;
+        }
+        self.store.release_id(volume).await.map_err(Message::plain)?;
+        self.cluster.count_event("former replicas freed");
+        Ok(())
+    }
+}

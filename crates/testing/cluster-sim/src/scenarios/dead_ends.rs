@@ -1,0 +1,277 @@
+//! In each phase of each job, one thing is lost for good. An administrator who follows the jobs' advice must reach their end, and
+//! lose only what was announced.
+
+use super::*;
+use crate::migration::{SIZE_BLOCKS, UNTOUCHED, finish};
+use crate::redundancy;
+use crate::room::DataPlane;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::detach::Detach;
+use gemel_cluster::state::group::{self, GroupCommand, RollbackPlan};
+use gemel_cluster::state::migration::{Decision, MigrationCommand, Phase};
+use gemel_cluster::state::volume::Redundancy;
+use gemel_jobs::{JobKind, Pace, Remedy};
+use gemel_migration::Copies;
+use gemel_store_api::StoreError;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Loss {
+    Member(usize),
+    Disk,
+    Source,
+    Area,
+}
+
+const OF_SITE: [Loss; 4] = [Loss::Member(P), Loss::Member(S), Loss::Member(WITNESS), Loss::Disk];
+const FEATURES: [Feature; 5] =
+    [Feature::Rotation, Feature::Migration, Feature::MirrorChanges, Feature::Clones, Feature::GroupRollbacks];
+
+#[test]
+fn a_migration_ends_after_any_loss() {
+    for phase in [Phase::Copying, Phase::Comparing, Phase::Checking, Phase::Unlinking] {
+        for loss in OF_SITE.into_iter().chain([Loss::Source, Loss::Area]) {
+            run(phase, loss, async |cluster| {
+                cluster.source.held_from.set(Some(phase));
+                reach(cluster, |state| state.migrations()[&VOLUME].phase == phase).await;
+                VOLUME
+            });
+        }
+    }
+}
+
+#[test]
+fn a_node_that_is_behind_gets_the_rest_from_the_other_when_the_source_is_lost() {
+    let announced = run("one node has all", Loss::Source, async |cluster| {
+        cluster.source.bad_blocks.replace(UNTOUCHED.start..UNTOUCHED.start + 1);
+        lose_replica(cluster).await;
+        reach(cluster, |state| {
+            state.migrations()[&VOLUME].positions.values().any(|own| own.block == SIZE_BLOCKS)
+        })
+        .await;
+        cluster.source.is_away.set(true);
+        heal(cluster).await.unwrap();
+        VOLUME
+    });
+    assert_eq!(announced, 1);
+}
+
+#[test]
+fn a_detach_ends_after_any_loss() {
+    for (is_unlinking, loss) in [false, true].into_iter().flat_map(|phase| OF_SITE.map(|loss| (phase, loss)))
+    {
+        run(is_unlinking, loss, async |cluster| {
+            finish(cluster).await.unwrap();
+            let (snapshot, name) =
+                (cluster.take_snapshot(VOLUME).await.unwrap().into(), "clone".parse().unwrap());
+            let expected_epoch = cluster.record(VOLUME).unwrap().epoch;
+            propose(
+                cluster,
+                Command::CloneVolume {
+                    name,
+                    origin: VOLUME,
+                    expected_epoch,
+                    snapshot,
+                    snapshot_name: "s".into(),
+                    created_unix_ms: 1,
+                },
+            )
+            .await;
+            let clone = VolumeId(cluster.newest_state.borrow().last_volume_id());
+            until(cluster, "the clone is served", || cluster.serves(P, clone) && cluster.in_sync(clone) == 2)
+                .await;
+            propose(cluster, Command::SetDetaching { volume: "clone".parse().unwrap(), is_on: true }).await;
+            reach(cluster, |state| {
+                matches!(state.volume_by_id(clone).unwrap().detach, Some(Detach::Unlinking { .. }))
+                    == is_unlinking
+            })
+            .await;
+            clone
+        });
+    }
+}
+
+#[test]
+fn a_group_rollback_ends_after_any_loss() {
+    for (phase, loss) in [group::Phase::Preparing, group::Phase::Committed]
+        .into_iter()
+        .flat_map(|phase| OF_SITE.map(|loss| (phase, loss)))
+    {
+        run(phase, loss, async |cluster| {
+            finish(cluster).await.unwrap();
+            let mut plan = RollbackPlan {
+                targets: [].into(),
+                target_name: "s".into(),
+                undo_name: "undo".into(),
+                discard: false,
+            };
+            for volume in VOLUMES {
+                plan.targets.insert(volume, cluster.take_snapshot(volume).await.unwrap().into());
+            }
+            propose(cluster, GroupCommand::Begin(1, plan).into_command()).await;
+            reach(cluster, |state| state.group_rollbacks()[&1].phase == phase).await;
+            VOLUME
+        });
+    }
+}
+
+#[test]
+fn a_former_copy_is_freed_after_any_loss_that_leaves_it() {
+    for loss in [Loss::Member(WITNESS), Loss::Disk] {
+        run((), loss, async |cluster| {
+            finish(cluster).await.unwrap();
+            let epochs = vec![(VOLUME, cluster.record(VOLUME).unwrap().epoch)];
+            propose(
+                cluster,
+                gemel_cluster::state::redundancy::RedundancyCommand::Set {
+                    epochs,
+                    redundancy: Redundancy::Local,
+                }
+                .into(),
+            )
+            .await;
+            reach(cluster, |state| !state.former_replicas().is_empty()).await;
+            VOLUME
+        });
+    }
+}
+
+#[test]
+fn a_rotation_ends_after_the_loss_of_any_member() {
+    use gemel_cluster::state::authority::Step::{Finish, Offer, Switch, Trust};
+    for (step, member) in
+        [Offer, Trust, Switch, Finish].into_iter().flat_map(|step| (0..3).map(move |member| (step, member)))
+    {
+        run(step, Loss::Member(member), async |cluster| {
+            finish(cluster).await.unwrap();
+            propose(cluster, cluster.incarnation(P).unwrap().rotation_command()).await;
+            reach(cluster, |state| state.authority().rotation.as_ref().unwrap().step() == step).await;
+            VOLUME
+        });
+    }
+}
+
+#[test]
+fn a_pause_and_a_limit_hold_through_a_restart() {
+    run((), Loss::Disk, async |cluster| {
+        let set = |is_paused, bytes_per_second| {
+            propose(
+                cluster,
+                Command::SetPace(JobKind::Migration.of(VOLUME, 0), Pace { is_paused, bytes_per_second }),
+            )
+        };
+        let missing = async || survey(&data(cluster, P)).await.missing_blocks;
+        set(true, 0).await;
+        cluster.kill(P);
+        heal(cluster).await.unwrap();
+        let before = missing().await;
+        pass(cluster, 300).await;
+        assert!(before > 0 && missing().await == before);
+        set(false, 4096).await;
+        pass(cluster, 300).await;
+        assert!(missing().await < before && data(cluster, P).jobs()[0].done_bytes < UNTOUCHED.end * 4096);
+        set(false, 0).await;
+        VOLUME
+    });
+}
+
+/// `begin` brings a job into its phase, and returns the volume that must have the source's data. Returns the announced loss.
+fn run(phase: impl std::fmt::Debug, loss: Loss, begin: impl AsyncFnOnce(&Rc<Cluster>) -> VolumeId) -> u64 {
+    println!("{phase:?}, {loss:?}");
+    let announced = &Cell::new(0);
+    try_scenario_with(1, &FEATURES, |cluster| async move {
+        let volume = begin(&cluster).await;
+        let bad_sectors = cluster.source.bad_blocks.borrow().clone().count() as u64;
+        match loss {
+            Loss::Member(member) => cluster.crash(member),
+            Loss::Disk => cluster.rooms[..2].iter().for_each(|room| room.media[0].disappear(false)),
+            Loss::Source => cluster.source.is_away.set(true),
+            Loss::Area => drop(cluster.source.bad_blocks.replace(UNTOUCHED)),
+        }
+        cluster.source.held_from.take();
+        announced.set(bad_sectors + follow_advice(&cluster).await);
+        cluster.source.is_away.set(true);
+        cluster.source.bad_blocks.take();
+        for node in cluster.record(volume).unwrap().in_sync.iter().map(crate::member_named) {
+            let (store, mut lost) = (data(&cluster, node).store.clone(), 0);
+            for block in 0..SIZE_BLOCKS {
+                match store.read(volume, BlockAddress(block), 1).await {
+                    Err(StoreError::Medium { .. }) => lost += 1,
+                    read => assert!(
+                        read.unwrap().concat() == cluster.source.read(block..block + 1).unwrap(),
+                        "block {block}"
+                    ),
+                }
+            }
+            assert!(lost <= announced.get() && store.origin(volume).is_none(), "{lost} blocks are lost");
+        }
+    })
+    .unwrap();
+    announced.get()
+}
+
+/// Returns the blocks whose loss the administrator has accepted.
+async fn follow_advice(cluster: &Rc<Cluster>) -> u64 {
+    let jobs = || {
+        Vec::from_iter(
+            (0..2).filter_map(|node| cluster.incarnation(node)?.data()).flat_map(|data| data.jobs()),
+        )
+    };
+    let mut announced = 0;
+    for _ in 0..60 {
+        pass(cluster, 100).await;
+        let migration = cluster.newest_state.borrow().migrations()[&VOLUME].clone();
+        let decision = match jobs().into_iter().find_map(|job| job.wait).unwrap_or_default().remedy {
+            _ if jobs().is_empty() => return announced,
+            Remedy::RestoreMirror => {
+                redundancy::set(cluster, Redundancy::Local).await.unwrap();
+                continue;
+            }
+            Remedy::RestoreSource => {
+                let survey =
+                    survey(&data(cluster, crate::member_named(&cluster.record(VOLUME).unwrap().primary)))
+                        .await;
+                if survey.missing_blocks > 0 {
+                    redundancy::set(cluster, Redundancy::Local).await.unwrap();
+                }
+                announced += survey.missing_blocks;
+                gemel_jobs::migration::finish(&survey, false)
+            }
+            Remedy::LeaveOut => {
+                let node = (0..2).find_map(|node| cluster.incarnation(node)).unwrap();
+                drop(node.member.propose(node.rotation_command()));
+                continue;
+            }
+            Remedy::Confirm => {
+                let Some((_, area)) = migration.bad_area else { continue };
+                announced += area.end - area.start;
+                Decision::GiveUp(area)
+            }
+            _ => continue,
+        };
+        propose(cluster, MigrationCommand::Decide(VOLUME, decision).into()).await;
+    }
+    panic!("a dead end: {:?}", jobs());
+}
+
+async fn survey(data: &DataPlane) -> gemel_migration::Survey {
+    Copies { store: &*data.store, volume: VOLUME }.survey(&*data.cluster.clock, SIZE_BLOCKS).await.unwrap()
+}
+
+async fn propose(cluster: &Rc<Cluster>, command: Command) {
+    cluster.incarnation(P).unwrap().propose(command).await.unwrap().unwrap();
+}
+
+/// Some phases are short.
+async fn reach(cluster: &Cluster, is_reached: impl Fn(&ControlState) -> bool) {
+    for _ in 0..100_000 {
+        if is_reached(&cluster.newest_state.borrow()) {
+            return;
+        }
+        cluster.clock.sleep(micros(50)).await;
+    }
+    panic!("the phase never begins");
+}
+
+fn data(cluster: &Cluster, node: usize) -> Rc<DataPlane> {
+    cluster.incarnation(node).unwrap().data().unwrap()
+}
