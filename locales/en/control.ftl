@@ -488,6 +488,7 @@ migration-plan-complete = Nothing is left to copy.
 migration-plan-finish = The migration of volume { $volume } ends without a comparison with its source. The volume is then verified.
 migration-plan-abandon = Volume { $volume }, which lacks { $size }, is deleted. Nothing was written to { $source }.
 migration-finish-written = the source was written, so the volume may mix its old and new contents: add --force to accept that
+migration-other-has-more = node { $node } has copied more, and this node is fetching that: repeat this command when `gemel job show migration:{ $volume }` no longer advances
 migration-finish-needs-local = finishing now would lose data ({ $loss }). To do so, keep one copy with `gemel volume set { $volume } --mirror off`, and repeat this command
 migration-loses-rest = volume { $volume }: { $size } between bytes { $offset } and { $end } is not copied, and becomes read errors until hosts overwrite it
 migration-errors-need-space = { $size } is not copied, and the pool lacks the space to record that as read errors. Free some, or add --zeros

@@ -488,6 +488,7 @@ migration-plan-complete = Il ne reste rien à copier.
 migration-plan-finish = La migration du volume { $volume } se termine sans comparaison avec sa source. Le volume est ensuite vérifié.
 migration-plan-abandon = Le volume { $volume }, auquel manquent { $size }, est supprimé. Rien n’a été écrit sur { $source }.
 migration-finish-written = la source a été modifiée, le volume peut donc mêler son ancien et son nouveau contenu : ajoutez --force pour l’accepter
+migration-other-has-more = le nœud { $node } a copié davantage, et ce nœud récupère ces données : répétez cette commande quand `gemel job show migration:{ $volume }` n'avance plus
 migration-finish-needs-local = terminer maintenant perdrait des données ({ $loss }). Pour le faire, gardez une copie avec `gemel volume set { $volume } --mirror off`, et répétez cette commande
 migration-loses-rest = volume { $volume } : { $size } entre les octets { $offset } et { $end } ne sont pas copiés, et donnent des erreurs de lecture jusqu’à leur réécriture
 migration-errors-need-space = { $size } ne sont pas copiés, et le pool manque d’espace pour les enregistrer comme erreurs de lecture. Libérez-en, ou ajoutez --zeros

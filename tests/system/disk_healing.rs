@@ -271,6 +271,7 @@ fn a_working_disk_is_replaced() {
     assert_eq!((site.state_of(&old), site.pool()["redundancy"].as_u64()), ("ok".into(), Some(1)));
     assert!(site.refusal(&["disk", "replace", "2", &small]).contains("--cancel"));
     site.node.administer(&["disk", "replace", &old, "--cancel"]);
+    assert_eq!(site.ask(&["job", "show", "rebuild:a"])["state"], "cancelled");
     assert_eq!((site.state_of(&new), site.pool()["state"].as_str()), ("gone".into(), Some("ok")));
     assert!(site.refusal(&["disk", "replace", "1", "--cancel"]).contains("is not being replaced"));
     site.node.administer(&["disk", "replace", &old, &new]);

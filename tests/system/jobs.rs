@@ -73,3 +73,27 @@ fn a_group_is_replicated_during_a_migration_and_with_new_keys() {
     }
     assert!(third.contents("archive") == data);
 }
+
+#[test]
+fn a_migration_that_gives_up_its_rest_costs_other_volumes_no_space_and_no_recovery_point() {
+    let ((mut source, third), data) = (paired(&[]), noise(1, 2 << 20));
+    let sources = [("small", 4 << 20), ("large", 64 << 30)].map(|(name, bytes)| {
+        let old = source.folder.path().join(name);
+        std::fs::write(&old, &data).unwrap();
+        std::fs::File::options().write(true).open(&old).unwrap().set_len(bytes).unwrap();
+        run(&source, &format!("volume migrate {} {name} --limit 4K", old.display()));
+        old
+    });
+    source.fill("db", &data);
+    source.end("-KILL");
+    sources.iter().for_each(|old| std::fs::remove_file(old).unwrap());
+    source.start();
+    assert!(
+        source.refuse(&["volume", "migrate", "large", "--finish", "--accept-loss"]).1.contains("--zeros")
+    );
+    run(&source, "volume migrate small --finish --accept-loss");
+    wait_until("it ends", || run(&source, "job show migration:small")["state"] == "failed");
+    run(&source, "replication add small db --to dr");
+    run(&source, "replication run db --wait");
+    assert!(third.contents("db") == data);
+}

@@ -210,6 +210,9 @@ fn a_source_that_only_one_node_reaches_is_migrated_and_read_by_both() {
     cluster.administer("a", &["volume", "migrate", &url, "data", "--limit", "4K"]);
     assert_eq!(cluster.volume("a", "data", "primary"), "b");
     cluster.move_volume("data", "a");
+    crate::support::service::wait_until("node b knows that only it has the source", || {
+        !String::from_utf8_lossy(&cluster.gemel("b", &["status"]).stdout).contains("continues if either")
+    });
     for is_finished in [false, true] {
         if is_finished {
             finish(&cluster, "data", "0");

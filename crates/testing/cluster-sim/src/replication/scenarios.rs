@@ -80,6 +80,55 @@ fn a_transfer_resumes_after_both_ends_have_failed() {
     });
 }
 
+/// In each phase of a transfer, a member, a disk or the remote is lost for good.
+#[test]
+fn a_transfer_ends_after_any_loss() {
+    #[derive(Clone, Copy, Debug)]
+    enum Loss {
+        Member(usize),
+        Disk,
+        Remote,
+    }
+    let losses = [Loss::Member(0), Loss::Member(1), Loss::Member(2), Loss::Disk, Loss::Remote];
+    for (sent, loss) in [0, 64, BLOCKS].into_iter().flat_map(|sent| losses.map(|loss| (sent, loss))) {
+        println!("{loss:?} after {sent} blocks");
+        scenario(async |sites| {
+            let before = sites.workload.current.borrow().clone();
+            write(&sites, false, 0, 0..BLOCKS, 2).await;
+            sites.request(false).await;
+            sites.cluster.until("the phase begins", 1000, || sites.sent_blocks.get() >= sent).await.unwrap();
+            match loss {
+                Loss::Member(member) => {
+                    sites.cluster.rooms[member].is_installed.set(false);
+                    sites.cluster.crash(member);
+                }
+                Loss::Disk => sites.cluster.rooms[..2].iter().for_each(|room| room.media[0].disappear(false)),
+                Loss::Remote => return part_for_good(&sites, before).await,
+            }
+            sites.synchronize(false).await.unwrap();
+        });
+    }
+}
+
+/// Each site goes on alone: the source without leftovers, and the destination with a whole recovery point.
+async fn part_for_good(sites: &Rc<Sites>, before: [Contents; 2]) {
+    sites.is_linked.set(false);
+    sites.sessions.take().iter().for_each(|is_broken| is_broken.set(true));
+    for index in 0..2 {
+        sites.act(false, async move |replicator| replicator.remove(&name(index)).await).await.unwrap();
+        let count = async |volume: SimVolume| Some(volume.snapshots().await.unwrap().len());
+        assert_eq!(sites.on_volume(false, index, count).await, Some(0));
+    }
+    let newest = sites.workload.current.borrow().clone();
+    assert_eq!(sites.contents(false).await.unwrap(), newest);
+    sites.act(true, async |replicator| replicator.promote(&name(0)).await).await.unwrap();
+    sites
+        .until("the replicas are promoted", true, |own| own.role == ReplicationRole::Promoted)
+        .await
+        .unwrap();
+    assert!([before, newest].contains(&sites.contents(true).await.unwrap()));
+}
+
 #[test]
 fn a_reversal_sends_only_the_difference() {
     scenario(async |sites| {

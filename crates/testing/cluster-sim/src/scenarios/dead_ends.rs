@@ -1,16 +1,20 @@
 //! In each phase of each job, one thing is lost for good. An administrator who follows the jobs' advice must reach their end, and
 //! lose only what was announced.
 
+use super::rollback::{fill, is_rolling_back};
+use super::snapshots::limit_resync;
 use super::*;
 use crate::migration::{SIZE_BLOCKS, UNTOUCHED, finish};
 use crate::redundancy;
 use crate::room::DataPlane;
+use gemel_array::superblock::Uuid;
+use gemel_array::{MemberSet, NewDisks, Slot, Tier};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::detach::Detach;
 use gemel_cluster::state::group::{self, GroupCommand, RollbackPlan};
 use gemel_cluster::state::migration::{Decision, MigrationCommand, Phase};
 use gemel_cluster::state::volume::Redundancy;
-use gemel_jobs::{JobKind, Pace, Remedy};
+use gemel_jobs::{Board, JobKind, Pace, Remedy};
 use gemel_migration::Copies;
 use gemel_store_api::StoreError;
 
@@ -115,6 +119,54 @@ fn a_group_rollback_ends_after_any_loss() {
 }
 
 #[test]
+fn a_rollback_ends_after_any_loss() {
+    for loss in OF_SITE {
+        run((), loss, async |cluster| {
+            finish(cluster).await.unwrap();
+            write_and_roll_back(cluster).await;
+            assert!(is_rolling_back(cluster));
+            VOLUME
+        });
+    }
+}
+
+#[test]
+fn a_resync_ends_after_any_loss_that_leaves_both_nodes() {
+    for loss in [Loss::Member(WITNESS), Loss::Disk] {
+        run((), loss, async |cluster| {
+            finish(cluster).await.unwrap();
+            lose_replica(cluster).await;
+            write_and_roll_back(cluster).await;
+            limit_resync(cluster, Some(1 << 20));
+            cluster.start(S).unwrap();
+            pass(cluster, 100).await;
+            assert_eq!(cluster.in_sync(VOLUME), 1);
+            VOLUME
+        });
+    }
+}
+
+/// The lost disk is the one that leaves, or one that stays.
+#[test]
+fn a_shrink_ends_after_any_loss() {
+    for (slot, loss) in [(0, Loss::Disk), (1, Loss::Disk), (1, Loss::Member(S)), (1, Loss::Member(WITNESS))] {
+        run(slot, loss, async |cluster| {
+            finish(cluster).await.unwrap();
+            let (store, first) = (data(cluster, P).store.clone(), cluster.rooms[P].disks);
+            let disks = cluster.incarnation(P).unwrap().open_disks(first..first + 1).await;
+            let disks = disks.into_iter().map(|disk| (disk, Uuid([1; 16]))).collect();
+            let new = NewDisks { tier: Tier::Capacity, disks, overwrite_foreign: true, unused_bytes: 0 };
+            store.expand_with_parity(new, false).await.unwrap();
+            let leaving = MemberSet::first(0).with(Slot(slot));
+            until(cluster, "the disk can leave", || store.plan_shrink(leaving).is_ok()).await;
+            store.shrink(leaving).await.unwrap();
+            assert_eq!(store.array().leaving(), leaving);
+            VOLUME
+        });
+    }
+}
+
+#[test]
 fn a_former_copy_is_freed_after_any_loss_that_leaves_it() {
     for loss in [Loss::Member(WITNESS), Loss::Disk] {
         run((), loss, async |cluster| {
@@ -188,7 +240,7 @@ fn run(phase: impl std::fmt::Debug, loss: Loss, begin: impl AsyncFnOnce(&Rc<Clus
             Loss::Area => drop(cluster.source.bad_blocks.replace(UNTOUCHED)),
         }
         cluster.source.held_from.take();
-        announced.set(bad_sectors + follow_advice(&cluster).await);
+        announced.set(bad_sectors + follow_advice(&cluster, loss == Loss::Disk).await);
         cluster.source.is_away.set(true);
         cluster.source.bad_blocks.take();
         for node in cluster.record(volume).unwrap().in_sync.iter().map(crate::member_named) {
@@ -210,18 +262,27 @@ fn run(phase: impl std::fmt::Debug, loss: Loss, begin: impl AsyncFnOnce(&Rc<Clus
 }
 
 /// Returns the blocks whose loss the administrator has accepted.
-async fn follow_advice(cluster: &Rc<Cluster>) -> u64 {
+async fn follow_advice(cluster: &Rc<Cluster>, is_disk_lost: bool) -> u64 {
     let jobs = || {
         Vec::from_iter(
             (0..2).filter_map(|node| cluster.incarnation(node)?.data()).flat_map(|data| data.jobs()),
         )
     };
-    let mut announced = 0;
-    for _ in 0..60 {
+    let (mut announced, mut boards) = (0, [(); 2].map(|()| Board::default()));
+    for round in 0..60 {
         pass(cluster, 100).await;
         let migration = cluster.newest_state.borrow().migrations()[&VOLUME].clone();
-        let decision = match jobs().into_iter().find_map(|job| job.wait).unwrap_or_default().remedy {
-            _ if jobs().is_empty() => return announced,
+        let decision = match alerts(cluster, &mut boards).first().copied().unwrap_or_default() {
+            _ if jobs().is_empty() && !has_work_in_data_plane(cluster) => return announced,
+            // A shrink waits for a replacement, unless it is cancelled.
+            _ if round == 30
+                && is_shrinking(cluster)
+                && !data(cluster, P).store.array().leaving().contains(Slot(0))
+                && is_disk_lost =>
+            {
+                data(cluster, P).store.cancel_shrink().await.unwrap();
+                continue;
+            }
             Remedy::RestoreMirror => {
                 redundancy::set(cluster, Redundancy::Local).await.unwrap();
                 continue;
@@ -251,6 +312,45 @@ async fn follow_advice(cluster: &Rc<Cluster>) -> u64 {
         propose(cluster, MigrationCommand::Decide(VOLUME, decision).into()).await;
     }
     panic!("a dead end: {:?}", jobs());
+}
+
+/// What the nodes' alerts advise. A job with a timeout has none until it counts as stalled.
+fn alerts(cluster: &Cluster, boards: &mut [Board; 2]) -> Vec<Remedy> {
+    // The jobs' second lasts 10 ms here.
+    let (now, mut remedies) = (gemel_base::runtime::Instant(cluster.clock.now().0 * 100), Vec::new());
+    for (node, board) in boards.iter_mut().enumerate() {
+        let jobs = cluster.incarnation(node).and_then(|node| Some(node.data()?.jobs()));
+        board.observe(&cluster.newest_state.borrow(), jobs.unwrap_or_default(), now);
+        remedies.extend(board.jobs().filter_map(|job| match job.timeout {
+            Some(_) => Some(board.stall(job.id, now)?.1.remedy),
+            None => Some(job.wait.as_ref()?.remedy),
+        }));
+    }
+    remedies
+}
+
+/// Whether a failover, a rollback, a resync or a shrink has yet to end.
+fn has_work_in_data_plane(cluster: &Cluster) -> bool {
+    let can_resync = cluster.record(VOLUME).unwrap().redundancy == Redundancy::Mirrored
+        && (0..2).all(|node| cluster.incarnation(node).is_some());
+    cluster.server(VOLUME).is_none()
+        || is_rolling_back(cluster)
+        || is_shrinking(cluster)
+        || (can_resync && cluster.in_sync(VOLUME) < 2)
+}
+
+fn is_shrinking(cluster: &Cluster) -> bool {
+    cluster
+        .incarnation(P)
+        .and_then(|node| node.data())
+        .is_some_and(|data| data.store.array().leaving().width() > 0)
+}
+
+/// Leaves the volume's contents as they were.
+async fn write_and_roll_back(cluster: &Rc<Cluster>) {
+    let snapshot = cluster.take_snapshot(VOLUME).await.unwrap();
+    fill(&host(cluster, 0), P, 32).await;
+    assert!(cluster.roll_back(VOLUME, snapshot).await);
 }
 
 async fn survey(data: &DataPlane) -> gemel_migration::Survey {

@@ -7,14 +7,14 @@ use gemel_store_api::SnapshotStore;
 use gemel_volume::snapshot::SnapshotKind;
 
 /// Writes across the used blocks and the gap between them.
-async fn fill(host: &Rc<Host>, node: usize, step: usize) {
+pub(super) async fn fill(host: &Rc<Host>, node: usize, step: usize) {
     for block in (0..1512).step_by(step) {
         assert!(host.write(node, (block * 8, 64.min((1512 - block) * 8))).await);
     }
 }
 
 /// Whether a rollback is in progress on the serving node.
-fn is_rolling_back(cluster: &Cluster) -> bool {
+pub(super) fn is_rolling_back(cluster: &Cluster) -> bool {
     cluster.served(VOLUME).is_some_and(|served| matches!(served.volume.rollback(), Ok(Some(_))))
 }
 

@@ -60,6 +60,11 @@ impl Migrations {
             true => message!("migration-zeroes-rest", volume, size, offset, end),
             false => message!("migration-loses-rest", volume, size, offset, end),
         };
+        let mut others = record.in_sync.iter().filter(|node| !is_complete && **node != record.primary);
+        if let Some(node) = others.find(|node| own.position(record, node).block > survey.missing_within.start)
+        {
+            return Err(Refusal::Impossible(message!("migration-other-has-more", node, volume)));
+        }
         if !is_complete && record.redundancy == Redundancy::Mirrored {
             return Err(Refusal::Impossible(message!("migration-finish-needs-local", loss, volume)));
         }
