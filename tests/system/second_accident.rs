@@ -187,15 +187,17 @@ fn the_mirror_stays_on_while_only_the_other_node_has_a_migrated_volume() {
     cluster.wait_until("node a has the data", || {
         cluster.try_ask("a", &["volume", "show", "data"]).is_some_and(|shown| shown["used_bytes"] == 4 * MIB)
     });
+    // Otherwise node b would get the data from node a at once.
+    cluster.administer("a", &["volume", "migrate", "data", "--limit", "4K"]);
     std::fs::remove_file(&source).unwrap();
     cluster.spawn("b");
     cluster.wait_in_sync("a", "data");
     cluster.wait_until("node b has no source", || cluster.alerts("b").contains("cannot go on at node b"));
-    for line in ["volume move data --to b", "node maintenance on a"] {
-        let refused = errors(&cluster.gemel("a", &Vec::from_iter(line.split(' '))));
-        assert!(refused.contains("node b, which cannot read the source"), "{refused}");
-    }
-    cluster.administer("a", &["volume", "move", "data", "--to", "b", "--accept-loss"]);
+    cluster.move_volume("data", "b");
+    let refused = errors(&cluster.gemel("b", &["volume", "migrate", "data", "--finish", "--yes"]));
+    assert!(refused.contains("this node is fetching that"), "{refused}");
+    let refused = errors(&cluster.gemel("a", &["node", "shutdown", "a"]));
+    assert!(refused.contains("node b, which cannot read the source"), "{refused}");
     let refused = errors(&cluster.gemel("b", &["volume", "set", "data", "--mirror", "off", "--yes"]));
     assert!(refused.contains("node a has copied more"), "{refused}");
     cluster.stop("a");

@@ -20,8 +20,6 @@ use crate::raft::log::{Identity, LogError, Recovered, recover};
 use crate::raft::member::Timing;
 use crate::state::ClusterUuid;
 use crate::state::format::NEWEST_FORMAT;
-use crate::state::former_chap::FormerChapCommand;
-use crate::state::host::HostCommand;
 use crate::state::volume::{Redundancy, SectorSize, Transition};
 use gemel_base::units::VolumeId;
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -99,7 +97,7 @@ fn founding_state(format: u32) -> ControlState {
 
 /// A command of the newest format.
 fn newest_command(number: u8) -> Command {
-    let nothing = Command::Hosts(HostCommand::FormerChap(FormerChapCommand::Revoke(Default::default())));
+    let nothing = Command::SetPace(crate::state::job::JobKind::Scrub.on(1, 0), Default::default());
     Command::Batch(vec![nothing, Command::SetRebalance { is_on: number.is_multiple_of(2) }])
 }
 

@@ -39,7 +39,11 @@ impl Control {
                 runner.run(GroupRollbacks(&*self)).boxed_local(),
                 runner.run(Verifier::new(verifications, others)).boxed_local(),
                 self.run_volume_work().boxed_local(),
-                runner.every(0.1, "attach sources", || migrations.attach_sources()).boxed_local(),
+                // Reads wait for it, so it begins at once.
+                migrations
+                    .attach_sources()
+                    .then(|_| runner.every(0.1, "attach sources", || migrations.attach_sources()))
+                    .boxed_local(),
                 runner
                     .every(0.5, "reach the other node's sources", || migrations.check_relays(others))
                     .boxed_local(),

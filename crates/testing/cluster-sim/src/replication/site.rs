@@ -111,7 +111,7 @@ impl Site for SimSite {
 
     fn volume(&self, id: VolumeId) -> Result<Served, Failure> {
         let volume = self.sites.volume_at(self.place, id).ok_or_else(elsewhere)?;
-        Ok(Served(volume, self.sites.clone(), self.place == THIRD))
+        Ok(Served(volume, self.sites.clone(), self.place))
     }
 
     async fn grow(&self, _: VolumeId, _: u64) -> Result<(), Failure> {
@@ -308,8 +308,8 @@ fn elsewhere() -> Failure {
     FailureKind::Elsewhere.because(Message::plain("not served"))
 }
 
-/// A volume, and whether it is at the third site.
-pub(super) struct Served(SimVolume, Rc<Sites>, bool);
+/// A volume, and the place of its node.
+pub(super) struct Served(SimVolume, Rc<Sites>, usize);
 
 impl SiteVolume for Served {
     async fn snapshots(&self) -> Result<Vec<Snapshot>, Failure> {
@@ -321,9 +321,9 @@ impl SiteVolume for Served {
     }
 
     async fn drop_snapshot(&self, (version, _): &Snapshot) -> Result<(), Failure> {
-        let (Self(volume, sites, is_third), version) = (self, *version);
-        let is_cloned = sites.state_of(*is_third, |state| {
-            let epoch = sites.cloning.borrow().get(&(*is_third, volume.id(), version)).copied();
+        let (Self(volume, sites, place), version) = (self, *version);
+        let is_cloned = sites.state_of(*place == THIRD, |state| {
+            let epoch = sites.cloning.borrow().get(&(*place == THIRD, volume.id(), version)).copied();
             state.clone_of_snapshot(volume.id(), version).is_some()
                 || state.volume_by_id(volume.id()).is_some_and(|record| Some(record.epoch) == epoch)
         });
@@ -348,8 +348,11 @@ impl SiteVolume for Served {
     }
 
     async fn read(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Vec<Bytes>, Failure> {
-        self.1.before_read(self.2, at, &blocks).await?;
-        Ok(self.0.read_unpinned(at, blocks).await?)
+        self.1.before_read(self.2 == THIRD, at, &blocks).await?;
+        // A task of its own, as in the data plane. A read that waits to be polled would look like a disk that hangs.
+        let volume = self.0.clone();
+        let read = self.1.on(self.2, async move { Some(volume.read_unpinned(at, blocks).await) });
+        Ok(read.await.ok_or_else(elsewhere)??)
     }
 
     async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure> {

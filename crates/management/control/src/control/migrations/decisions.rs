@@ -24,6 +24,7 @@ impl Migrations {
         let found = running(&state).find(|(record, _)| record.name.as_str() == volume);
         let (record, own) =
             found.ok_or_else(|| Refusal::NotFound(message!("migration-not-running", volume)))?;
+        self.until_attached(record.id).await;
         let survey = self
             .data_plane
             .ask(|reply| Request::Migration(MigrationRequest::Survey(record.id, reply)))
@@ -136,6 +137,7 @@ impl Migrations {
         has_same_start: bool,
     ) -> Result<(), Refusal> {
         let (identity, volume) = (&plan.settings.identity, &plan.volume);
+        self.until_attached(id).await;
         let disk = Box::new(Source::open(self.access(&plan.settings).await?, identity.clone()));
         let compare =
             |reply| Request::Migration(MigrationRequest::Compare(id, disk, identity.link().blocks, reply));

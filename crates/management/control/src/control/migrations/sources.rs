@@ -48,6 +48,13 @@ pub(crate) struct SourcePaths {
 }
 
 impl Migrations {
+    /// Waits briefly for [`Self::attach_sources`]. Until then, the pool does not list what it has of the volume.
+    pub(super) async fn until_attached(&self, volume: VolumeId) {
+        for _ in (0..50).take_while(|_| !self.sources.lock().contains_key(&volume)) {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    }
+
     /// Opens and closes sources as the control state says.
     pub(crate) async fn attach_sources(&self) -> Result<(), Refusal> {
         let state = self.core.state();
