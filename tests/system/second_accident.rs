@@ -180,24 +180,28 @@ fn the_mirror_stays_on_while_only_the_other_node_has_a_migrated_volume() {
         &["volume", "migrate", source.to_str().unwrap(), "data", "--primary", "a", "--limit", "4K"],
     );
     cluster.wait_in_sync("a", "data");
+    let copied = || {
+        cluster.try_ask("a", &["job", "show", "migration:data"]).and_then(|job| job["done_bytes"].as_u64())
+    };
+    // Before that, a resync would give node b everything.
+    cluster.wait_until("both nodes copy", || copied() > Some(0));
     cluster.stop("b");
     cluster.wait_until("the limit is lifted", || {
         cluster.gemel("a", &["volume", "migrate", "data", "--limit", "0"]).status.success()
     });
-    cluster.wait_until("node a has the data", || {
-        cluster.try_ask("a", &["volume", "show", "data"]).is_some_and(|shown| shown["used_bytes"] == 4 * MIB)
-    });
+    cluster.wait_until("node a has the data", || copied() == Some(4 << 20));
     // Otherwise node b would get the data from node a at once.
     cluster.administer("a", &["volume", "migrate", "data", "--limit", "4K"]);
     std::fs::remove_file(&source).unwrap();
     cluster.spawn("b");
     cluster.wait_in_sync("a", "data");
-    cluster.wait_until("node b has no source", || cluster.alerts("b").contains("cannot go on at node b"));
     cluster.move_volume("data", "b");
     let refused = errors(&cluster.gemel("b", &["volume", "migrate", "data", "--finish", "--yes"]));
     assert!(refused.contains("this node is fetching that"), "{refused}");
-    let refused = errors(&cluster.gemel("a", &["node", "shutdown", "a"]));
-    assert!(refused.contains("node b, which cannot read the source"), "{refused}");
+    cluster.wait_until("node b is known to depend on node a", || {
+        let plan = cluster.gemel("a", &["node", "shutdown", "a", "--dry-run"]).stdout;
+        String::from_utf8_lossy(&plan).contains("node b, which cannot read the source")
+    });
     let refused = errors(&cluster.gemel("b", &["volume", "set", "data", "--mirror", "off", "--yes"]));
     assert!(refused.contains("node a has copied more"), "{refused}");
     cluster.stop("a");

@@ -95,6 +95,8 @@ fn a_transfer_ends_after_any_loss() {
         scenario(async |sites| {
             let before = sites.workload.current.borrow().clone();
             write(&sites, false, 0, 0..BLOCKS, 2).await;
+            // So large a write can time out on the replica, and the loss would then be a second fault.
+            sites.repair().await.unwrap();
             sites.request(false).await;
             sites.cluster.until("the phase begins", 1000, || sites.sent_blocks.get() >= sent).await.unwrap();
             match loss {
