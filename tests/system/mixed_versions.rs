@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use gemel_cluster::state::format::NEWEST_FORMAT;
+use gemel_cluster::state::format::{INTEGRITY_FORMAT, NEWEST_FORMAT};
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Release, other};
 use crate::support::host::{Host, Load};
@@ -210,7 +210,7 @@ fn scenario_30_an_incompatible_mirror_protocol_is_reported() {
 /// Upgrades every member from an older release, and one of them back and forth. Nothing that the older release cannot
 /// read is written until the last member is upgraded. Then all switch to the new format automatically, and a member
 /// with the older release is refused.
-fn upgrade_from(older: &Release) {
+fn upgrade_from(older: &Release, older_format: u32) {
     let newest = format!("format {NEWEST_FORMAT}");
     let release = older.clone();
     let site = Site::start_with(ClusterSettings { format: 8, release, ..ClusterSettings::default() });
@@ -235,7 +235,8 @@ fn upgrade_from(older: &Release) {
     site.cluster.wait_until("the format is raised", || site.cluster.has_event("b", "format-raised", &newest));
     assert!(set("b").status.success());
     site.cluster.wait_until("node a uses the new format", || set("a").status.success());
-    for node in NODES {
+    // Later releases have written keyed checksums from the start.
+    for node in NODES.into_iter().filter(|_| older_format < INTEGRITY_FORMAT) {
         site.cluster.wait_until("the pool is converted", || {
             site.cluster.has_event(node, "pool-checksums-converted", "")
         });
@@ -252,7 +253,7 @@ fn upgrade_from(older: &Release) {
 
 #[test]
 fn scenario_30_the_format_is_raised_when_the_last_member_is_upgraded() {
-    upgrade_from(&Release::Claiming(vec!["control=1..1"]));
+    upgrade_from(&Release::Claiming(vec!["control=1..1"]), 1);
 }
 
 #[test]
@@ -262,8 +263,9 @@ fn scenario_30_an_upgrade_from_the_programs_of_an_older_release() {
     let format =
         std::env::var("PREVIOUS_FORMAT").expect("PREVIOUS_FORMAT is its newest control state format");
     let older = Release::Programs(folder.into());
-    if format.parse::<u32>().unwrap() < NEWEST_FORMAT {
-        upgrade_from(&older);
+    let format: u32 = format.parse().unwrap();
+    if format < NEWEST_FORMAT {
+        upgrade_from(&older, format);
     } else {
         upgrade_within_a_format(&older);
     }
