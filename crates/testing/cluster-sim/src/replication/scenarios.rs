@@ -80,7 +80,7 @@ fn a_transfer_resumes_after_both_ends_have_failed() {
     });
 }
 
-/// In each phase of a transfer, a member, a disk or the remote is lost for good.
+/// In each phase of a transfer, a member, a disk or the remote fails permanently.
 #[test]
 fn a_transfer_ends_after_any_loss() {
     #[derive(Clone, Copy, Debug)]
@@ -105,15 +105,15 @@ fn a_transfer_ends_after_any_loss() {
                     sites.cluster.crash(member);
                 }
                 Loss::Disk => sites.cluster.rooms[..2].iter().for_each(|room| room.media[0].disappear(false)),
-                Loss::Remote => return part_for_good(&sites, before).await,
+                Loss::Remote => return separate_sites(&sites, before).await,
             }
             sites.synchronize(false).await.unwrap();
         });
     }
 }
 
-/// Each site goes on alone: the source without leftovers, and the destination with a whole recovery point.
-async fn part_for_good(sites: &Rc<Sites>, before: [Contents; 2]) {
+/// Each site continues alone: the source without leftovers, and the destination with a whole recovery point.
+async fn separate_sites(sites: &Rc<Sites>, before: [Contents; 2]) {
     sites.is_linked.set(false);
     sites.sessions.take().iter().for_each(|is_broken| is_broken.set(true));
     for index in 0..2 {

@@ -1,4 +1,4 @@
-//! In each phase of each job, one thing is lost for good. An administrator who follows the jobs' advice must reach their end, and
+//! During a job, one component fails permanently. An administrator who follows the jobs' advice must reach their end, and
 //! lose only what was announced.
 
 use super::rollback::{fill, is_rolling_back};
