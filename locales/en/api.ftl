@@ -86,3 +86,4 @@ job-action-invalid = the action is pause, resume, cancel, or limit with a rate
 job-node-silent = node { $node } does not answer
 job-not-found = there is no job { $job }. `gemel job list` shows the names, such as migration:VOLUME or scrub:NODE
 promotion-lacks-member = volume { $volume } belongs to this group at the source, and has never arrived here
+shutdown-node-needed = { $reason }. Wait until the migration has copied everything, or use --force

@@ -139,8 +139,6 @@ stall-client-silent = the client sends no data
 ## Pool and disks
 
 compression-not-chosen = no volume is compressed. Choose one with `gemel volume set VOLUME --compress on`
-verify-not-in-sync = volume { $volume } can be verified only while it is served and in sync, as is any volume that it is a clone of; see `gemel status`
-verify-slow-disks = the disks of a node are slow to read the data
 verify-node-unreachable = node { $node } is unreachable
 verify-found-nothing = volume { $volume } is verified: no problems in { $size } of data
 verify-found-unreadable = the verification of volume { $volume } found unreadable data; `gemel status` lists what is not repaired yet
@@ -486,7 +484,8 @@ migration-plan-accepts-user = This is accepted: { $sign }.
 migration-plan-gives-up = Up to { $size } between bytes { $offset } and { $end } is given up, and becomes read errors. Any other unreadable area stops the copy again.
 migration-plan-complete = Nothing is left to copy.
 migration-plan-finish = The migration of volume { $volume } ends without a comparison with its source. The volume is then verified.
-migration-plan-abandon = Volume { $volume }, which lacks { $size }, is deleted. Nothing was written to { $source }.
+migration-plan-abandon = Volume { $volume }, which lacks { $size }, is deleted. This cluster has written nothing to { $source }.
+migration-plan-outdated = nothing was done, because the confirmed plan did not show this: { $line } Repeat the command to see the new plan
 migration-finish-written = the source was written, so the volume may mix its old and new contents: add --force to accept that
 migration-other-has-more = node { $node } has copied more, and this node is fetching that: repeat this command when `gemel job show migration:{ $volume }` no longer advances
 migration-finish-needs-local = finishing now would lose data ({ $loss }). To do so, keep one copy with `gemel volume set { $volume } --mirror off`, and repeat this command
@@ -517,6 +516,8 @@ pairing-already-pair = this node belongs to a pair already; `gemel cluster token
 pairing-plan-members = Node { $node } forms a pair with node { $peer } and witness { $witness }. `gemel job cancel pairing` undoes this until both have joined. The settings go to { $path }.
 pairing-plan-restart = The service restarts once. Hosts pause for a few seconds and log in again. Volumes, WWIDs, persistent reservations and settings stay.
 pairing-plan-undo = Node { $node } becomes a single node again. Machines that have joined it must be installed anew.
+pairing-undo-may-lose = this node's copy of { $volumes } is kept; if the other node served alone in its last moment, those writes are lost
+pairing-undo-mirrored = these volumes are mirrored: { $volumes }. Run `gemel volume set VOLUME --mirror off` first
 pairing-plan-certificate = A generated console certificate is replaced by one of the pair's authority. Browsers and platform drivers must trust that one.
 pairing-plan-remote = Remote { $remote } knows only this node. Give it the address of node { $peer } too: run `gemel remote set` with `--address` there.
 pairing-plan-next = Then join { $witness } and { $peer }, each with a token of `gemel cluster token NAME`, and turn each volume's mirror on.

@@ -36,4 +36,6 @@ rotation-keys-lost = its new keys have been deleted: stop it, and go on without 
 job-rotation-waits = waiting for { $members }
 action-rotate-without = start these members. If one is lost, run `gemel cluster rotate-ca --force`
 job-source-slow = the source or the other node is slow to respond
-job-pair-in-use = the other node stores volumes. If it is lost and there is no quorum, run `gemel cluster backup`, and then `gemel cluster restore` with this node's disks
+job-pair-in-use = this node lacks the current data of a volume. If the other node is lost and there is no quorum, run `gemel cluster backup`, and then `gemel cluster restore` with this node's disks
+verify-not-in-sync = volume { $volume } can be verified only while it is served and in sync, as is any volume that it is a clone of; see `gemel status`
+verify-slow-disks = the disks of a node are slow to read the data

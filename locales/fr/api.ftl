@@ -86,3 +86,4 @@ job-action-invalid = l’action est pause, resume, cancel, ou limit avec un déb
 job-node-silent = le nœud { $node } ne répond pas
 job-not-found = il n’y a pas de tâche { $job }. `gemel job list` montre les noms, tels que migration:VOLUME ou scrub:NODE
 promotion-lacks-member = le volume { $volume } appartient à ce groupe à la source, et n’est jamais arrivé ici
+shutdown-node-needed = { $reason }. Attendez que la migration ait tout copié, ou utilisez --force

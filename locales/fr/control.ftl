@@ -139,8 +139,6 @@ stall-client-silent = le client n’envoie aucune donnée
 ## Pool and disks
 
 compression-not-chosen = aucun volume n’est compressé. Choisissez-en un avec `gemel volume set VOLUME --compress on`
-verify-not-in-sync = le volume { $volume } ne peut être vérifié que s’il est servi et synchronisé, de même que tout volume dont il est un clone ; voir `gemel status`
-verify-slow-disks = les disques d’un nœud sont lents à lire les données
 verify-node-unreachable = le nœud { $node } est injoignable
 verify-found-nothing = le volume { $volume } est vérifié : aucun problème dans { $size } de données
 verify-found-unreadable = la vérification du volume { $volume } a trouvé des données illisibles ; `gemel status` liste celles qui ne sont pas encore réparées
@@ -486,7 +484,8 @@ migration-plan-accepts-user = Ceci est accepté : { $sign }.
 migration-plan-gives-up = Jusqu’à { $size } entre les octets { $offset } et { $end } sont abandonnés, et donnent des erreurs de lecture. Toute autre zone illisible arrête de nouveau la copie.
 migration-plan-complete = Il ne reste rien à copier.
 migration-plan-finish = La migration du volume { $volume } se termine sans comparaison avec sa source. Le volume est ensuite vérifié.
-migration-plan-abandon = Le volume { $volume }, auquel manquent { $size }, est supprimé. Rien n’a été écrit sur { $source }.
+migration-plan-abandon = Le volume { $volume }, auquel il manque { $size }, est supprimé. Ce cluster n’a rien écrit sur { $source }.
+migration-plan-outdated = rien n’a été fait, car le plan confirmé ne montrait pas ceci : { $line } Relancez la commande pour voir le nouveau plan
 migration-finish-written = la source a été modifiée, le volume peut donc mêler son ancien et son nouveau contenu : ajoutez --force pour l’accepter
 migration-other-has-more = le nœud { $node } a copié davantage, et ce nœud récupère ces données : répétez cette commande quand `gemel job show migration:{ $volume }` n'avance plus
 migration-finish-needs-local = terminer maintenant perdrait des données ({ $loss }). Pour le faire, gardez une copie avec `gemel volume set { $volume } --mirror off`, et répétez cette commande
@@ -517,6 +516,8 @@ pairing-already-pair = ce nœud fait déjà partie d’une paire ; `gemel cluste
 pairing-plan-members = Le nœud { $node } forme une paire avec le nœud { $peer } et le témoin { $witness }. `gemel job cancel pairing` l’annule tant que les deux ne l’ont pas rejoint. Les réglages vont dans { $path }.
 pairing-plan-restart = Le service redémarre une fois. Les hôtes attendent quelques secondes et se reconnectent. Volumes, WWID, réservations persistantes et réglages sont conservés.
 pairing-plan-undo = Le nœud { $node } redevient un nœud seul. Les machines qui l’ont rejoint doivent être réinstallées.
+pairing-undo-may-lose = la copie de { $volumes } sur ce nœud est conservée ; si l’autre nœud a servi seul à son dernier instant, ces écritures sont perdues
+pairing-undo-mirrored = ces volumes sont en miroir : { $volumes }. Lancez d’abord `gemel volume set VOLUME --mirror off`
 pairing-plan-certificate = Un certificat de console généré est remplacé par un certificat de l’autorité de la paire. Navigateurs et pilotes de plateforme doivent lui faire confiance.
 pairing-plan-remote = Le site distant { $remote } ne connaît que ce nœud. Donnez-lui aussi l’adresse du nœud { $peer } : lancez-y `gemel remote set` avec `--address`.
 pairing-plan-next = Joignez ensuite { $witness } et { $peer }, chacun avec un jeton de `gemel cluster token NAME`, et activez le miroir de chaque volume.

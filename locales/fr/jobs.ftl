@@ -36,4 +36,6 @@ rotation-keys-lost = ses nouvelles clés ont été supprimées : arrêtez-le et 
 job-rotation-waits = en attente de { $members }
 action-rotate-without = démarrez ces membres. Si l’un est perdu, lancez `gemel cluster rotate-ca --force`
 job-source-slow = la source ou l’autre nœud tarde à répondre
-job-pair-in-use = l’autre nœud stocke des volumes. S’il est perdu et qu’il n’y a pas de quorum, lancez `gemel cluster backup`, puis `gemel cluster restore` avec les disques de ce nœud
+job-pair-in-use = ce nœud n’a pas les données actuelles d’un volume. Si l’autre nœud est perdu et qu’il n’y a pas de quorum, lancez `gemel cluster backup`, puis `gemel cluster restore` avec les disques de ce nœud
+verify-not-in-sync = le volume { $volume } ne peut être vérifié que s’il est servi et synchronisé, de même que tout volume dont il est un clone ; voir `gemel status`
+verify-slow-disks = les disques d’un nœud sont lents à lire les données

@@ -181,9 +181,16 @@ fn an_unfinished_pairing_outlasts_the_witness_and_is_undone_without_quorum() {
     succeed(site.join("b", &tokens[1], false));
     start_new(&mut site, "b");
     site.wait_for("b");
+    let (image, data) = (site.file("a", "image.raw"), crate::replication::noise(1, 1 << 20));
+    std::fs::write(&image, &data).unwrap();
+    succeed(run(&site, "a", "volume create fresh --size 1M --primary b"));
+    succeed(run(&site, "a", &format!("volume import {} fresh --confirm fresh", image.display())));
     site.kill("b");
-    succeed(run(&site, "a", "job cancel pairing"));
+    shows(&site, "job cancel pairing --dry-run", "fresh");
+    assert!(!run(&site, "a", "job cancel pairing").status.success());
+    succeed(run(&site, "a", "job cancel pairing --accept-loss"));
     shows(&site, "job show pairing", "cancelled");
+    assert!(run(&site, "a", "volume export fresh - --format raw").stdout == data);
     log_in_by_chap(&site, "a");
     assert!(!site.file("a", "state/tls").exists());
     for machine in ["b", "w"] {

@@ -199,9 +199,11 @@ fn the_mirror_stays_on_while_only_the_other_node_has_a_migrated_volume() {
     let refused = errors(&cluster.gemel("b", &["volume", "migrate", "data", "--finish", "--yes"]));
     assert!(refused.contains("this node is fetching that"), "{refused}");
     cluster.wait_until("node b is known to depend on node a", || {
-        let plan = cluster.gemel("a", &["node", "shutdown", "a", "--dry-run"]).stdout;
+        let plan = cluster.gemel("a", &["node", "shutdown", "a", "--force", "--dry-run"]).stdout;
         String::from_utf8_lossy(&plan).contains("node b, which cannot read the source")
     });
+    let refused = errors(&cluster.gemel("a", &["node", "shutdown", "a", "--yes"]));
+    assert!(refused.contains("--force"), "{refused}");
     let refused = errors(&cluster.gemel("b", &["volume", "set", "data", "--mirror", "off", "--yes"]));
     assert!(refused.contains("node a has copied more"), "{refused}");
     cluster.stop("a");

@@ -4,13 +4,16 @@
 //! there, and is reported in the same record.
 
 mod board;
+pub mod damage;
 pub mod detach;
 pub mod group_rollback;
 mod job;
 pub mod migration;
 pub mod rotation;
 mod runner;
+pub mod schedule;
 pub mod unmirror;
+pub mod verification;
 
 use std::sync::Arc;
 

@@ -119,12 +119,22 @@ struct Task {
     running: Option<u64>,
     /// When the last step began, and the blocks that it has worked on.
     last: (Instant, u64),
+    /// The limit under which it began. A new limit does not apply to it.
+    limit: Option<u64>,
     failure: Option<Wait>,
     failures: u32,
     retry_at: Instant,
 }
 
 impl Runner<'_> {
+    /// Does periodic work now, and again after each pause, until it is dropped.
+    pub async fn repeat(&self, pause: Duration, mut work: impl AsyncFnMut()) {
+        loop {
+            work().await;
+            self.runtime.sleep(self.second.mul_f64(pause.as_secs_f64())).await;
+        }
+    }
+
     /// Does periodic work, with a pause before each time. A failure is left to the next time.
     pub async fn every<E: std::fmt::Display>(
         &self,
@@ -157,6 +167,7 @@ impl Runner<'_> {
                 let limit =
                     Some(state.pace(due.id).bytes_per_second / BLOCK_BYTES).filter(|blocks| *blocks > 0);
                 let rest = limit
+                    .filter(|_| limit == task.limit)
                     .map_or(Duration::ZERO, |limit| self.second.mul_f64(task.last.1 as f64 / limit as f64));
                 let ready_at = task.retry_at.max(task.last.0.after(rest));
                 if now < ready_at {
@@ -172,7 +183,7 @@ impl Runner<'_> {
                         && (task.failures > 0 || now.since(task.saved_at) >= self.second * SAVE_SECONDS);
                     task.saved_at = if saves { now } else { task.saved_at };
                     (busy, count) = (busy + 1, count + 1);
-                    (task.running, task.last) = (Some(count), (now, 0));
+                    (task.running, task.last, task.limit) = (Some(count), (now, 0), limit);
                     steps.push(take_step(&kind, due.pass.clone(), turn, saves, count));
                 }
             }

@@ -85,7 +85,7 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
         let format =
             (finish || abandon || sector.is_some()).then_some(gemel_cluster::state::format::JOBS_FORMAT);
         super::client::require_format(client, format).await?;
-        let request = MigrateVolumeRequest {
+        let mut request = MigrateVolumeRequest {
             name: name.clone(),
             source: source.unwrap_or_default(),
             chap_secret: chap_user
@@ -99,13 +99,18 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
             primary: primary.unwrap_or_default(),
             force,
             dry_run: true,
+            confirmed_plan: String::new(),
             zeros,
             finish,
             abandon,
             sector_bytes: sector.and_then(|bytes| bytes.parse().ok()).unwrap_or(0),
         };
-        let call =
-            async |dry_run| client.migrate_volume(MigrateVolumeRequest { dry_run, ..request.clone() }).await;
+        let call = async |dry_run| {
+            let answer = client.migrate_volume(MigrateVolumeRequest { dry_run, ..request.clone() }).await?;
+            request.confirmed_plan =
+                answer.get_ref().lines.iter().map(|line| line.message.as_str()).collect();
+            Ok(answer)
+        };
         if plan.run(output, call).await?.is_none() {
             return Ok(());
         } else if abandon {

@@ -116,6 +116,10 @@ async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, R
             _ => start.hidden(name, value),
         };
     }
+    if call.name == "migrate_volume" && form.fields.get("confirmed_plan").is_empty() {
+        start = start
+            .hidden("confirmed_plan", String::from_iter(plan.lines.iter().map(|line| line.message.as_str())));
+    }
     let stops = has_side_effects(&plan);
     if stops {
         start = start.hidden(ACCEPT_LOSS, losses(&plan));

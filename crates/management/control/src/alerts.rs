@@ -94,21 +94,27 @@ impl Alerts {
         let started = Instant::now();
         let mut looked_ms = now_ms();
         let mut looked_through = self.log.newest_before_start();
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            self.sync_recipients(&recipients, self.control.recipients.alert_targets().into_iter().collect());
-            let now = now_ms();
-            // Skip the status query if there are no recipients.
-            if recipients.borrow().is_empty() {
-                looked_through = *self.log.newest().borrow();
-            } else if let Ok(status) = self.control.monitor.status().await {
-                let events = self.log.after(looked_through, usize::MAX);
-                looked_through = events.last().map_or(looked_through, |event| event.sequence);
-                self.look(&recipients, started.elapsed(), (looked_ms, now), &status, &events);
-            }
-            looked_ms = now;
-            self.send(&recipients);
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        self.control
+            .runner()
+            .repeat(POLL_INTERVAL, async || {
+                self.sync_recipients(
+                    &recipients,
+                    self.control.recipients.alert_targets().into_iter().collect(),
+                );
+                let now = now_ms();
+                // Skip the status query if there are no recipients.
+                if recipients.borrow().is_empty() {
+                    looked_through = *self.log.newest().borrow();
+                } else if let Ok(status) = self.control.monitor.status().await {
+                    let events = self.log.after(looked_through, usize::MAX);
+                    looked_through = events.last().map_or(looked_through, |event| event.sequence);
+                    self.look(&recipients, started.elapsed(), (looked_ms, now), &status, &events);
+                }
+                looked_ms = now;
+                self.send(&recipients);
+            })
+            .await;
     }
 
     /// Sends a test message to the named recipient, or to all if `name` is empty.

@@ -30,47 +30,56 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
         (HealthByPath::new(), HealthByPath::new(), DiskBehaviour::default());
     let (mut asked, mut refused) = (None::<Instant>, BTreeSet::new());
     let mut suspicions = BTreeMap::new();
-    loop {
-        if let Ok(report) = control.data_plane.report().await {
-            let disks: Vec<&DiskReport> = report.pool.disks.iter().filter(is_there).collect();
-            let errors = &control.data_plane.disk_errors;
-            if asked.is_none() {
-                conduct.observe(Instant::now(), &errors.a_day_ago(&report.pool.disks, now_ms()));
-            }
-            errors.save(&report.pool.disks, now_ms()).await;
-            if asked.is_none_or(|asked| asked.elapsed() >= SMART_INTERVAL) {
-                asked = Some(Instant::now());
-                devices.clear();
-                for disk in &disks {
-                    let suspicions = suspicions.entry((disk.id.clone(), disk.path.clone())).or_default();
-                    devices.insert(disk.path.clone(), smart::poll(Path::new(&disk.path), suspicions).await);
+    control
+        .runner()
+        .repeat(POLL_INTERVAL, async || {
+            if let Ok(report) = control.data_plane.report().await {
+                let disks: Vec<&DiskReport> = report.pool.disks.iter().filter(is_there).collect();
+                let errors = &control.data_plane.disk_errors;
+                if asked.is_none() {
+                    conduct.observe(Instant::now(), &errors.a_day_ago(&report.pool.disks, now_ms()));
+                }
+                errors.save(&report.pool.disks, now_ms()).await;
+                if asked.is_none_or(|asked| asked.elapsed() >= SMART_INTERVAL) {
+                    asked = Some(Instant::now());
+                    devices.clear();
+                    for disk in &disks {
+                        let suspicions = suspicions.entry((disk.id.clone(), disk.path.clone())).or_default();
+                        devices
+                            .insert(disk.path.clone(), smart::poll(Path::new(&disk.path), suspicions).await);
+                    }
+                }
+                let mut now = devices.clone();
+                let failing = conduct.observe(Instant::now(), &report.pool.disks);
+                now.extend(failing.into_iter().map(|(path, reason)| (path, Health::Failing(reason))));
+                for disk in disks {
+                    if let Some(health) = now.get(&disk.path) {
+                        report_change(
+                            &events,
+                            control.core.node().as_str(),
+                            disk,
+                            known.get(&disk.path),
+                            health,
+                        );
+                    }
+                }
+                known.clone_from(&now);
+                control.disks.set_disk_health(now);
+                let wanted = to_be_retired(&report.pool, &known).filter(|_| retires);
+                // If retiring a disk is refused, that is reported once and left to the administrator.
+                if let Some((disk, reason)) = wanted.filter(|(disk, _)| !refused.contains(&disk.id))
+                    && control
+                        .monitor
+                        .facts(control.monitor.own_facts().await, None)
+                        .await
+                        .may_retire(control.core.node(), &disk.id)
+                    && !control.disks.retire_disk(disk, reason, !conduct.is_slow(disk)).await
+                {
+                    refused.insert(disk.id.clone());
                 }
             }
-            let mut now = devices.clone();
-            let failing = conduct.observe(Instant::now(), &report.pool.disks);
-            now.extend(failing.into_iter().map(|(path, reason)| (path, Health::Failing(reason))));
-            for disk in disks {
-                if let Some(health) = now.get(&disk.path) {
-                    report_change(&events, control.core.node().as_str(), disk, known.get(&disk.path), health);
-                }
-            }
-            known.clone_from(&now);
-            control.disks.set_disk_health(now);
-            let wanted = to_be_retired(&report.pool, &known).filter(|_| retires);
-            // If retiring a disk is refused, that is reported once and left to the administrator.
-            if let Some((disk, reason)) = wanted.filter(|(disk, _)| !refused.contains(&disk.id))
-                && control
-                    .monitor
-                    .facts(control.monitor.own_facts().await, None)
-                    .await
-                    .may_retire(control.core.node(), &disk.id)
-                && !control.disks.retire_disk(disk, reason, !conduct.is_slow(disk)).await
-            {
-                refused.insert(disk.id.clone());
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        })
+        .await;
 }
 
 fn is_there(disk: &&DiskReport) -> bool {

@@ -111,18 +111,20 @@ impl History {
 
     /// Samples the node forever.
     pub async fn run(self: Arc<Self>, control: Arc<Control>) {
-        loop {
-            if let Ok(report) = control.data_plane.report().await
-                && let Some(keep) = self.add(now_ms(), &report)
-            {
-                let file = self.file.clone();
-                let kept = tokio::task::spawn_blocking(move || keep.apply(&file)).await;
-                if let Ok(Err(error)) = kept {
-                    tracing::warn!(%error, "cannot save the performance history");
+        control
+            .runner()
+            .repeat(SAMPLE_INTERVAL, async || {
+                if let Ok(report) = control.data_plane.report().await
+                    && let Some(keep) = self.add(now_ms(), &report)
+                {
+                    let file = self.file.clone();
+                    let kept = tokio::task::spawn_blocking(move || keep.apply(&file)).await;
+                    if let Ok(Err(error)) = kept {
+                        tracing::warn!(%error, "cannot save the performance history");
+                    }
                 }
-            }
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-        }
+            })
+            .await;
     }
 
     /// This node's recent activity, labelled `node` and downsampled for a chart.

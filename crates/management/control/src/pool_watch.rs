@@ -50,26 +50,28 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
     let path = state_dir.join(NAME);
     let mut growth = Growth::load(&path);
     let (mut level, mut quotas) = (Level::default(), QuotaWatch::default());
-    loop {
-        if let Ok(report) = control.data_plane.report().await
-            && report.pool.capacity_bytes > 0
-        {
-            quotas.look(&control.volumes.quotas(&report), &events);
-            let (now_ms, pool) = (now_ms(), &report.pool);
-            let (used, capacity) = (pool.used_bytes, pool.capacity_bytes);
-            if growth.look(now_ms, used)
-                && let Err(error) = growth.save(path.clone()).await
+    control
+        .runner()
+        .repeat(POLL_INTERVAL, async || {
+            if let Ok(report) = control.data_plane.report().await
+                && report.pool.capacity_bytes > 0
             {
-                tracing::warn!(error, "cannot save the pool usage samples");
+                quotas.look(&control.volumes.quotas(&report), &events);
+                let (now_ms, pool) = (now_ms(), &report.pool);
+                let (used, capacity) = (pool.used_bytes, pool.capacity_bytes);
+                if growth.look(now_ms, used)
+                    && let Err(error) = growth.save(path.clone()).await
+                {
+                    tracing::warn!(error, "cannot save the pool usage samples");
+                }
+                control.disks.set_forecast(growth.forecast(now_ms, used, capacity));
+                let thresholds = control.core.state().settings().space_thresholds_percent();
+                let next = level.after(used, capacity, thresholds);
+                report_level(&events, control.core.node().as_str(), (level, next), (used, capacity));
+                level = next;
             }
-            control.disks.set_forecast(growth.forecast(now_ms, used, capacity));
-            let thresholds = control.core.state().settings().space_thresholds_percent();
-            let next = level.after(used, capacity, thresholds);
-            report_level(&events, control.core.node().as_str(), (level, next), (used, capacity));
-            level = next;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        })
+        .await;
 }
 
 fn report_level(

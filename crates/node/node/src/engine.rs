@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::damage::VerifiedPart;
 pub use crate::disks::DiskChange;
 use crate::disks::{Priority, ScrubProgress};
 pub use crate::expansion::{ExpandRequest, ExpansionPlan, FastTierReport};
@@ -23,6 +22,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_cluster::state::volume_settings::VolumeSettings;
+use gemel_jobs::damage::VerifiedPart;
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::ReplicaReport;

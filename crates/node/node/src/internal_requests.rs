@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::damage::VolumeDamage;
 use crate::engine::{ChapRule, EngineError, Reply, VolumeReport, VolumeSpec};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::Phase;
+use gemel_jobs::damage::VolumeDamage;
 use gemel_message::Message;
 use gemel_migration::{Step, StepError, Stepped};
 use gemel_store_api::outlook::{CacheUsage, CompressionUsage, SpaceOutlook};

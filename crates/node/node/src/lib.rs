@@ -5,7 +5,6 @@
 
 pub mod config;
 pub mod control_requests;
-pub mod damage;
 pub mod disk_health;
 pub mod disks;
 pub mod engine;

@@ -19,6 +19,7 @@ use gemel_jobs::migration::{self, Migrations, Migrator};
 use gemel_jobs::unmirror::{self, Unmirrorer, Unmirrors};
 use gemel_jobs::{Job, Node, Runner, Wait};
 use gemel_message::Message;
+use gemel_model::conditions::{NodeView, Observations};
 use gemel_store_api::INHERITED;
 
 impl DataPlane {
@@ -34,7 +35,11 @@ impl DataPlane {
             (Feature::GroupRollbacks, runner.run(GroupRollbacks(node)).boxed_local()),
         ];
         futures::future::join_all(
-            kinds.into_iter().filter(|(feature, _)| self.cluster.has(*feature)).map(|(_, kind)| kind),
+            kinds
+                .into_iter()
+                .filter(|(feature, _)| self.cluster.has(*feature))
+                .map(|(_, kind)| kind)
+                .chain([runner.run(gemel_jobs::verification::Verifications(node)).boxed_local()]),
         )
         .await;
     }
@@ -47,11 +52,39 @@ impl DataPlane {
         let detaches = state.live_volumes().filter_map(|record| detach::job(record, worker));
         migrations
             .chain(detaches)
+            .chain(
+                self.verifications
+                    .borrow()
+                    .iter()
+                    .filter_map(|(id, own)| own.job(&state, state.volume_by_id(*id)?, &self.progress)),
+            )
             .chain(gemel_jobs::rotation::job(&state))
             .chain(unmirror::jobs(&state, worker))
             .chain(group_rollback::jobs(&state, &self.progress))
             .collect()
     }
+}
+
+/// The kind and the advice of each alert that the production conditions raise. Those of the pool see an empty report.
+pub(super) fn alerts(
+    state: &ControlState,
+    node: &NodeName,
+    now_ms: u64,
+    observed: &Observations,
+) -> Vec<(String, String)> {
+    let (report, outlook) = (&Default::default(), &Default::default());
+    let view = NodeView {
+        state,
+        node,
+        now_ms,
+        report,
+        outlook,
+        quorum: None,
+        state_dir: "".as_ref(),
+        observed,
+        explain: &|_, _, _| Vec::new(),
+    };
+    view.alerts().into_iter().map(|alert| (alert.kind, alert.action)).collect()
 }
 
 impl Node for DataPlane {

@@ -233,15 +233,18 @@ impl ControlState {
     /// The state of `node` as a single node, without the other members and the pair's keys.
     ///
     /// # Errors
-    /// If another node stores a volume.
+    /// If it lacks the current data of a volume.
     pub fn as_single_node(&self, node: &NodeName) -> Result<Self, Rejection> {
         let mut single = self.clone();
         for other in self.nodes.keys().filter(|other| *other != node) {
-            let mut volumes = self.volumes();
-            if let Some(record) = volumes
-                .find(|own| own.primary == *other || own.redundancy == super::volume::Redundancy::Mirrored)
-            {
-                return Err(Rejection::NodeInUse { node: other.clone(), volume: record.name.clone() });
+            for record in self.volumes() {
+                let is_mirrored = record.redundancy == super::volume::Redundancy::Mirrored;
+                if !record.in_sync.contains(node) || is_mirrored && !self.has_all_data(record) {
+                    return Err(Rejection::NodeInUse { node: other.clone(), volume: record.name.clone() });
+                } else if is_mirrored {
+                    single.volume_by_id_mut(record.id)?.primary = node.clone();
+                    single.set_redundancy(record.id, super::volume::Redundancy::Local)?;
+                }
             }
             single.remove_node(other)?;
         }

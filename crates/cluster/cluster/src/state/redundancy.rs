@@ -118,7 +118,7 @@ impl ControlState {
         Ok(family.iter().map(|record| record.id).collect())
     }
 
-    fn set_redundancy(&mut self, id: VolumeId, redundancy: Redundancy) -> Result<(), Rejection> {
+    pub(super) fn set_redundancy(&mut self, id: VolumeId, redundancy: Redundancy) -> Result<(), Rejection> {
         let primary = self.volume_by_id_mut(id)?.primary.clone();
         let other = self.nodes.keys().find(|node| **node != primary).cloned();
         let record = self.volume_by_id_mut(id)?;

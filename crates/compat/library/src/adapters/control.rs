@@ -253,13 +253,12 @@ async fn read_volume(&self, request: ReadVolumeRequest) -> Result<ResponseStream
 impl Control {
     /// Detaches clones, until the task is cancelled.
     pub async fn detach_clones(self: Arc<Self>) {
-        // The runner stays on one thread, and callers may move this future to another.
-        let ((_running, cancelled), runtime) =
-            (tokio::sync::oneshot::channel::<()>(), tokio::runtime::Handle::current());
-        let work = move || {
-            drop(runtime.block_on(futures::future::select(cancelled, Box::pin(self.0.run_volume_work()))))
-        };
-        _ = tokio::task::spawn_blocking(work).await;
+        super::on_one_thread(async move || self.0.run_volume_work().await).await;
+    }
+
+    /// Maintains the retention windows, until the task is cancelled.
+    pub async fn keep_windows(self: Arc<Self>) {
+        super::on_one_thread(async move || self.0.retention.keep_windows(&self.0.runner()).await).await;
     }
 
     /// Undoes abandoned imports, until the task is cancelled.
@@ -274,7 +273,6 @@ impl Control {
 delegate! {
     retention:
     async fn set_retention_window(&self, request: SetRetentionWindowRequest) -> Result<Volume, Refusal>;
-    async fn keep_windows(self: Arc<Self>);
     async fn set_snapshot_schedule(&self, request: SetSnapshotScheduleRequest) -> Result<Volume, Refusal>;
     async fn keep_schedules(self: Arc<Self>);
     async fn delete_snapshot(&self, request: DeleteSnapshotRequest) -> Result<(), Refusal>;

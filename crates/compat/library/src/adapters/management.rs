@@ -50,7 +50,7 @@ impl ManagementService {
     }
 
     pub async fn copy_peer_events(self: Arc<Self>) {
-        self.0.clone().copy_peer_events().await;
+        super::on_one_thread(move || self.0.clone().copy_peer_events()).await;
     }
 
     pub async fn activities(&self) -> Vec<Activity> {
@@ -58,15 +58,15 @@ impl ManagementService {
     }
 
     pub async fn watch_hosts(self: Arc<Self>) {
-        self.0.clone().watch_hosts().await;
+        super::on_one_thread(move || self.0.clone().watch_hosts()).await;
     }
 
     pub async fn follow_policies(self: Arc<Self>) {
-        self.0.clone().follow_policies().await;
+        super::on_one_thread(move || self.0.clone().follow_policies()).await;
     }
 
     pub async fn rebalance_after_outages(self: Arc<Self>) {
-        self.0.clone().rebalance_after_outages().await;
+        super::on_one_thread(move || self.0.clone().rebalance_after_outages()).await;
     }
 }
 

@@ -16,3 +16,11 @@ pub(crate) mod quorum;
 pub(crate) mod reports;
 pub(crate) mod requests;
 mod serving;
+
+/// Runs work of the runner, which stays on one thread, until the future is dropped. Callers may move that future to another.
+async fn on_one_thread<F: Future<Output = ()>>(work: impl FnOnce() -> F + Send + 'static) {
+    let ((_running, cancelled), runtime) =
+        (tokio::sync::oneshot::channel::<()>(), tokio::runtime::Handle::current());
+    let work = move || drop(runtime.block_on(futures::future::select(cancelled, Box::pin(work()))));
+    _ = tokio::task::spawn_blocking(work).await;
+}

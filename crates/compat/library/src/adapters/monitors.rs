@@ -69,7 +69,7 @@ impl History {
     }
 
     pub async fn run(self: Arc<Self>, control: Arc<Control>) {
-        self.0.clone().run(convert(control)).await;
+        super::on_one_thread(move || self.0.clone().run(convert(control))).await;
     }
 
     #[must_use]
@@ -189,11 +189,11 @@ impl Health {
 pub type HealthByPath = BTreeMap<String, Health>;
 
 pub async fn watch_disks(control: Arc<Control>, events: EventReporter, retires: bool) {
-    gemel_control::disk_health::run(convert(control), events, retires).await;
+    super::on_one_thread(move || gemel_control::disk_health::run(convert(control), events, retires)).await;
 }
 
 pub async fn watch_pool(control: Arc<Control>, state_dir: PathBuf, events: EventReporter) {
-    gemel_control::pool_watch::run(convert(control), state_dir, events).await;
+    super::on_one_thread(move || gemel_control::pool_watch::run(convert(control), state_dir, events)).await;
 }
 
 pub async fn stop_cluster(

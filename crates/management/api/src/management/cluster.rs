@@ -184,6 +184,16 @@ impl Call for messages::ShutdownNodeRequest {
         let shutdown = async |message: messages::ShutdownNodeRequest| {
             service.refresh_hosts().await;
             let last_path_hosts = service.control.operation.own_last_path_hosts();
+            let core = &service.control.core;
+            if !(message.force || message.cluster)
+                && gemel_jobs::migration::running(&core.state()).next().is_some()
+                && let Some(reason) = service.facts().await.dependence_on(core.node())
+            {
+                return Err(gemel_control::control::Refusal::Impossible(gemel_message::message!(
+                    "shutdown-node-needed",
+                    reason
+                )));
+            }
             service.control.operation.approve_shutdown(&message).await?;
             service.control.operation.shutdown(&message)?;
             Ok(messages::ShutdownNodeResponse { last_path_hosts })

@@ -20,10 +20,12 @@ impl Call for messages::GetConfigurationRequest {
 impl ManagementService {
     /// Compares this node with the other, until the task is cancelled.
     pub async fn watch_differences(self: Arc<Self>) {
-        loop {
-            self.refresh_differences().await;
-            tokio::time::sleep(INTERVAL).await;
-        }
+        self.control
+            .runner()
+            .repeat(INTERVAL, async || {
+                self.refresh_differences().await;
+            })
+            .await;
     }
 
     pub(super) async fn refresh_differences(&self) {

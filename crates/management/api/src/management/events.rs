@@ -210,7 +210,7 @@ impl ManagementService {
     pub async fn copy_peer_events(self: Arc<Self>) {
         let Some(node) = self.names_of_others().next() else { return };
         let mut has_recovered = false;
-        loop {
+        self.control.runner().repeat(COPY_RETRY, async || {
             let copy = async {
                 has_recovered = has_recovered || self.recover_events_from(&node).await.is_ok();
                 self.copy_events_of(&node).await
@@ -225,8 +225,7 @@ impl ManagementService {
                 () = lost => {}
                 ended = copy => tracing::debug!(%node, ?ended, "the copy of the other node's events has stopped"),
             }
-            tokio::time::sleep(COPY_RETRY).await;
-        }
+}).await;
     }
 
     /// Fetches the events of this node that only the other node still has.

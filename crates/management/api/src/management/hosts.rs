@@ -404,19 +404,23 @@ impl ManagementService {
     /// Keeps this node's copy of both nodes' sessions current, until the task is cancelled.
     pub async fn watch_hosts(self: Arc<Self>) {
         let sessions = async {
-            loop {
-                self.refresh_hosts().await;
-                tokio::time::sleep(WATCH_INTERVAL).await;
-            }
+            self.control
+                .runner()
+                .repeat(WATCH_INTERVAL, async || {
+                    self.refresh_hosts().await;
+                })
+                .await;
         };
         // Apart, because it may wait for the quorum.
         let keys = async {
-            loop {
-                if let Err(refusal) = self.control.hosts.confirm_key_changes().await {
-                    tracing::debug!(%refusal, "changes of keys are not confirmed yet");
-                }
-                tokio::time::sleep(WATCH_INTERVAL).await;
-            }
+            self.control
+                .runner()
+                .repeat(WATCH_INTERVAL, async || {
+                    if let Err(refusal) = self.control.hosts.confirm_key_changes().await {
+                        tracing::debug!(%refusal, "changes of keys are not confirmed yet");
+                    }
+                })
+                .await;
         };
         futures::future::join(sessions, keys).await;
     }

@@ -146,26 +146,33 @@ impl ManagementService {
                 self.control.snapshots.take_group(request, Some(mark), reach).await.map(drop)
             };
             let policies = &self.control.policies;
-            tokio::join!(policies.follow_schedules(take_group), policies.expire_former_policies());
+            tokio::join!(
+                policies.follow_schedules(take_group),
+                policies.expire_former_policies(self.control.runner())
+            );
         };
         // Apart from the schedules, which must not wait for a remote.
         let replications = async {
-            loop {
-                tokio::time::sleep(TICK).await;
-                let state = self.control.core.state();
-                if state.policies().values().all(|policy| policy.rules.replication.is_none()) {
-                    continue;
-                }
-                let followed =
-                    self.replication.call(async |replicator| Ok(replicator.follow_policies().await)).await;
-                for name in state.policies().keys() {
-                    let failure = match &followed {
-                        Ok(failures) => failures.get(name).cloned(),
-                        Err(refusal) => Some(refusal.to_message()),
-                    };
-                    self.control.policies.report(name, None, failure);
-                }
-            }
+            self.control
+                .runner()
+                .repeat(TICK, async || {
+                    let state = self.control.core.state();
+                    if state.policies().values().all(|policy| policy.rules.replication.is_none()) {
+                        return;
+                    }
+                    let followed = self
+                        .replication
+                        .call(async |replicator| Ok(replicator.follow_policies().await))
+                        .await;
+                    for name in state.policies().keys() {
+                        let failure = match &followed {
+                            Ok(failures) => failures.get(name).cloned(),
+                            Err(refusal) => Some(refusal.to_message()),
+                        };
+                        self.control.policies.report(name, None, failure);
+                    }
+                })
+                .await;
         };
         tokio::join!(schedules, replications);
     }

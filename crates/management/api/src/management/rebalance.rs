@@ -30,31 +30,33 @@ impl ManagementService {
         let (mut handled, mut seen, mut whole_since) = (0, 0, Instant::now());
         // The volumes that could not move, because their hosts had not returned to the other node.
         let mut tied = BTreeSet::new();
-        loop {
-            tokio::time::sleep(TICK).await;
-            let state = self.control.core.state();
-            let count = state.displacements();
-            if count == handled || !state.is_rebalancing() {
-                handled = count;
-            } else if count != seen || self.control.volumes.check_balanceable(&state).is_err() {
-                (seen, whole_since, tied) = (count, Instant::now(), BTreeSet::new());
-            } else if whole_since.elapsed() >= SETTLING_TIME {
-                whole_since = Instant::now();
-                let Ok(moves) = self.planned_moves().await else { continue };
-                let now_tied = self.control.hosts.tied_volumes(&state);
-                if !tied.is_empty() && tied.is_subset(&now_tied) {
-                    continue;
-                }
-                tied = if tied.is_empty() { now_tied } else { &tied & &now_tied };
-                // Only the busier node acts.
-                if moves.first().is_some_and(|first| first.to != self.control.core.node().as_str()) {
-                    self.carry_out(moves, true).await;
-                }
-                if tied.is_empty() {
+        self.control
+            .runner()
+            .repeat(TICK, async || {
+                let state = self.control.core.state();
+                let count = state.displacements();
+                if count == handled || !state.is_rebalancing() {
                     handled = count;
+                } else if count != seen || self.control.volumes.check_balanceable(&state).is_err() {
+                    (seen, whole_since, tied) = (count, Instant::now(), BTreeSet::new());
+                } else if whole_since.elapsed() >= SETTLING_TIME {
+                    whole_since = Instant::now();
+                    let Ok(moves) = self.planned_moves().await else { return };
+                    let now_tied = self.control.hosts.tied_volumes(&state);
+                    if !tied.is_empty() && tied.is_subset(&now_tied) {
+                        return;
+                    }
+                    tied = if tied.is_empty() { now_tied } else { &tied & &now_tied };
+                    // Only the busier node acts.
+                    if moves.first().is_some_and(|first| first.to != self.control.core.node().as_str()) {
+                        self.carry_out(moves, true).await;
+                    }
+                    if tied.is_empty() {
+                        handled = count;
+                    }
                 }
-            }
-        }
+            })
+            .await;
     }
 
     async fn planned_moves(&self) -> Result<Vec<messages::VolumeMove>, Status> {

@@ -32,12 +32,13 @@ impl Control {
         Box::pin(async move {
             let (runner, others, mut round) = (self.runner(), others.as_ref(), 0);
             let Self { snapshots, imports, migrations, retention, verifications, .. } = &*self;
+            let verifier = Verifier::new(verifications, others);
             let work = [
                 self.clone().follow(OwnPortals::new(&self.config)).boxed_local(),
                 runner.run(Migrations(&*self)).boxed_local(),
                 runner.run(Unmirrors(&*self)).boxed_local(),
                 runner.run(GroupRollbacks(&*self)).boxed_local(),
-                runner.run(Verifier::new(verifications, others)).boxed_local(),
+                runner.run(gemel_jobs::verification::Verifications(&verifier)).boxed_local(),
                 self.run_volume_work().boxed_local(),
                 // Reads wait for it, so it begins at once.
                 migrations
@@ -48,9 +49,7 @@ impl Control {
                     .every(0.5, "reach the other node's sources", || migrations.check_relays(others))
                     .boxed_local(),
                 runner.every(3.0, "list links to sources", || migrations.find_orphans()).boxed_local(),
-                runner
-                    .every(3.0, "save verifications", || Verifier::new(verifications, others).keep_records())
-                    .boxed_local(),
+                runner.every(3.0, "save verifications", || verifier.keep_records()).boxed_local(),
                 runner.every(0.5, "undo imports", || imports.finish_abandoned_imports()).boxed_local(),
                 runner
                     .every(10.0, "end abandoned exports", async || {
@@ -62,11 +61,11 @@ impl Control {
                         snapshots.expire_clone_snapshots()
                     })
                     .boxed_local(),
+                retention.keep_windows(&runner).boxed_local(),
                 // These choose their own times.
                 snapshots.resume_hosts().boxed_local(),
                 snapshots.keep_clock().boxed_local(),
                 retention.keep_schedules().boxed_local(),
-                retention.keep_windows().boxed_local(),
                 retention.cuts.run(others.cloned()).boxed_local(),
                 self.volumes.expire_deleted_volumes().boxed_local(),
                 self.hosts.sample_load().boxed_local(),
@@ -88,7 +87,8 @@ impl Control {
         .await;
     }
 
-    fn runner(&self) -> Runner<'_> {
+    /// The runner of this node's jobs and periodic work.
+    pub fn runner(&self) -> Runner<'_> {
         Runner {
             node: self,
             runtime: &ThreadRuntime,

@@ -3,8 +3,8 @@
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_jobs::damage::{AffectedData, VolumeDamage};
 use gemel_message::{Message, message};
-use gemel_node::damage::{AffectedData, VolumeDamage};
 use gemel_rpc::management::{Attention, Severity};
 
 use super::NodeView;

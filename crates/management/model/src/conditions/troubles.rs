@@ -66,6 +66,37 @@ pub enum Trouble {
     Power { is_silent: bool, is_low: bool, message: Message, action: Message },
 }
 
+impl Trouble {
+    /// The jobs that are stalled or paused, and the group rollbacks for which hosts wait.
+    #[must_use]
+    pub fn of_jobs(
+        state: &ControlState,
+        board: &gemel_jobs::Board,
+        progress: &gemel_jobs::Progress,
+        now: gemel_base::runtime::Instant,
+    ) -> Vec<Self> {
+        let of_job = |job: &Job| match board.stall(job.id, now) {
+            _ if state.pace(job.id).is_paused => Some(Self::JobPaused(job.name())),
+            stall => stall.map(|(lasted, wait)| Self::JobStalled {
+                job: Box::new(job.clone()),
+                lasted,
+                wait: wait.clone(),
+            }),
+        };
+        let groups = group_rollback::jobs(state, progress).map(|job| {
+            let lasted = now.since(progress.since(job.id).unwrap_or(now));
+            Self::GroupRollback(Box::new(job), lasted)
+        });
+        board.jobs().filter_map(of_job).chain(groups).collect()
+    }
+
+    /// What stops a migration. A missing copy has its own alert.
+    #[must_use]
+    pub fn of_migration(job: Job) -> Option<Self> {
+        (job.wait.as_ref()?.remedy != Remedy::RestoreMirror).then(|| Self::MigrationStopped(Box::new(job)))
+    }
+}
+
 impl NodeView<'_> {
     pub(super) fn alert_of(&self, trouble: &Trouble) -> Option<Attention> {
         use Severity::{Error, Info, Warning};

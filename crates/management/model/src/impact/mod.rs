@@ -141,6 +141,13 @@ impl Facts {
         Ok(after)
     }
 
+    /// What the other node could not serve without this one, although it is in sync.
+    #[must_use]
+    pub fn dependence_on(&self, node: &NodeName) -> Option<gemel_message::Message> {
+        let impact = self.impact(&Change::Fail(vec![Failure::Shutdown(node.clone())])).ok()?;
+        Some(impact.iter().find(|own| matches!(own.case, Case::WithoutSource(_)))?.message(None))
+    }
+
     /// Whether a node may by itself give up one of its disks for a spare: its pool has all its parity, and nothing is lost.
     #[must_use]
     pub fn may_retire(&self, node: &NodeName, disk: &str) -> bool {

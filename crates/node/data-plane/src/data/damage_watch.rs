@@ -17,7 +17,7 @@ use super::blocking;
 use super::disk_registry::DiskRegistry;
 use super::scrubber::Scrubber;
 use gemel_base::units::VolumeId;
-use gemel_node::damage::{AffectedData, VolumeDamage};
+use gemel_jobs::damage::{AffectedData, VolumeDamage};
 use gemel_store::Store;
 use gemel_store::damage::{DamageRecord, Unreadable};
 use gemel_store_api::{LocalStore, SnapshotStore, recovery_point_of};

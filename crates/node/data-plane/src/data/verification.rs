@@ -10,8 +10,8 @@ use tokio::task::JoinHandle;
 use super::DataThread;
 use super::pool::Pool;
 use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_jobs::damage::VerifiedPart;
 use gemel_mirror::verify::read_through;
-use gemel_node::damage::VerifiedPart;
 
 /// The parts that have outlasted their requests, by volume.
 pub(super) type SlowParts = Rc<RefCell<BTreeMap<VolumeId, SlowPart>>>;

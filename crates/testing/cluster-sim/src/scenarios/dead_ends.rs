@@ -16,6 +16,8 @@ use gemel_cluster::state::migration::{Decision, MigrationCommand, Phase};
 use gemel_cluster::state::volume::Redundancy;
 use gemel_jobs::{Board, JobKind, Pace, Remedy};
 use gemel_migration::Copies;
+use gemel_model::conditions::Observations;
+use gemel_model::conditions::troubles::Trouble;
 use gemel_store_api::StoreError;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -113,6 +115,18 @@ fn a_group_rollback_ends_after_any_loss() {
             }
             propose(cluster, GroupCommand::Begin(1, plan).into_command()).await;
             reach(cluster, |state| state.group_rollbacks()[&1].phase == phase).await;
+            VOLUME
+        });
+    }
+}
+
+#[test]
+fn a_verification_ends_after_any_loss() {
+    for (node, loss) in [P, S].into_iter().flat_map(|node| OF_SITE.map(|loss| (node, loss))) {
+        run(node, loss, async |cluster| {
+            finish(cluster).await.unwrap();
+            crate::verification::start(cluster, node, VOLUME);
+            assert_eq!(data(cluster, node).jobs().len(), 1);
             VOLUME
         });
     }
@@ -314,16 +328,27 @@ async fn follow_advice(cluster: &Rc<Cluster>, is_disk_lost: bool) -> u64 {
     panic!("a dead end: {:?}", jobs());
 }
 
-/// What the nodes' alerts advise. A job with a timeout has none until it counts as stalled.
+/// The remedies for which the production conditions raise an alert.
 fn alerts(cluster: &Cluster, boards: &mut [Board; 2]) -> Vec<Remedy> {
     // The jobs' second lasts 10 ms here.
     let (now, mut remedies) = (gemel_base::runtime::Instant(cluster.clock.now().0 * 100), Vec::new());
     for (node, board) in boards.iter_mut().enumerate() {
-        let jobs = cluster.incarnation(node).and_then(|node| Some(node.data()?.jobs()));
-        board.observe(&cluster.newest_state.borrow(), jobs.unwrap_or_default(), now);
-        remedies.extend(board.jobs().filter_map(|job| match job.timeout {
-            Some(_) => Some(board.stall(job.id, now)?.1.remedy),
-            None => Some(job.wait.as_ref()?.remedy),
+        let Some(data) = cluster.incarnation(node).and_then(|node| node.data()) else { continue };
+        let state = cluster.newest_state.borrow();
+        board.observe(&state, data.jobs(), now);
+        let mut troubles = Trouble::of_jobs(&state, board, &data.progress, now);
+        let migrations = board.jobs().filter(|job| job.id.kind == JobKind::Migration);
+        troubles.extend(migrations.cloned().filter_map(Trouble::of_migration));
+        let alerts =
+            crate::jobs::alerts(&state, &data.name, 0, &Observations { troubles, ..Default::default() });
+        remedies.extend(board.jobs().filter_map(|job| {
+            let remedy = board.stall(job.id, now).map(|(_, wait)| wait).or(job.wait.as_ref())?.remedy;
+            let advises = |(kind, action): &(String, String)| match remedy {
+                Remedy::LeaveOut => kind == "ca-rotation",
+                Remedy::RestoreMirror if kind == "not-redundant" => true,
+                _ => action == job.advice(remedy).as_str(),
+            };
+            alerts.iter().any(advises).then_some(remedy)
         }));
     }
     remedies

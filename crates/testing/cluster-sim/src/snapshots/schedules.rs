@@ -14,6 +14,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
 use gemel_cluster::rotation::{self, ListedSnapshot};
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule};
+use gemel_jobs::schedule::{ScheduledVolume, follow};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// The state of the schedules and of the clocks that drive them.
@@ -57,56 +58,19 @@ impl Cluster {
         drop(incarnation.member.propose(state.schedule_command(record.name, ScheduleChange::Set(schedule))));
     }
 
-    /// Takes and expires the snapshots that are due, as the serving node's control plane does. Returns the number of
-    /// scheduled snapshots left.
+    /// Runs one round of a volume's schedules. Returns the number of scheduled snapshots left.
     pub(in super::super) async fn follow_schedules(&self, volume: VolumeId) -> Option<usize> {
-        let schedules = self.record(volume)?.snapshot_schedules;
-        for schedule in rotation::due(&schedules, &self.listed(volume).await?.0, self.wall_ms(volume)?) {
-            self.take_by_schedule(volume, schedule).await?;
-        }
-        let (taken, period) = self.listed(volume).await?;
-        let node = self.server(volume)?;
-        let clocks = self.clocks(node)?;
-        let steady = self.snapshots.schedules.steady[node].get()?.1;
-        let may_go: Vec<ListedSnapshot> = {
-            let mut pasts = self.snapshots.schedules.pasts.borrow_mut();
-            let (of, past) = pasts.entry(volume).or_default();
-            if *of != period {
-                (*of, *past) = (period, ExpiryCutoff::default());
-            }
-            let time_for = |record: &SnapshotRecord| steady.since(record.taken_unix_ms);
-            rotation::expired_snapshots(&schedules, &taken, (past, clocks), time_for)
-                .into_iter()
-                .cloned()
-                .collect()
-        };
-        let mut left = taken.iter().filter(|(_, record)| every(record).is_some()).count();
-        for (version, record) in &may_go {
-            self.check_expiry(&taken, record);
-            let time_ms = record.protected_until_unix_ms.unwrap_or(0);
-            if self.drop_snapshot_at(volume, *version, time_ms).await {
-                self.count_event("snapshots expired by schedule");
-                left -= 1;
-            }
-        }
-        Some(left)
-    }
-
-    async fn take_by_schedule(&self, volume: VolumeId, schedule: SnapshotSchedule) -> Option<()> {
-        let taken_unix_ms = self.wall_ms(volume)?;
-        let scheduled = |record: SnapshotRecord| {
-            let mut all = self.snapshots.schedules.taken.borrow_mut();
-            all.insert(record.name.clone(), (self.true_ms(), schedule));
-            SnapshotRecord {
-                taken_unix_ms,
-                protected_until_unix_ms: schedule.protected_until_unix_ms(taken_unix_ms),
-                kind: SnapshotKind::Schedule { every_seconds: schedule.every_seconds },
-                ..record
-            }
-        };
-        self.take_snapshot_as(volume, scheduled).await?;
-        self.count_event("snapshots taken by schedule");
-        Some(())
+        let (schedules, period) = (self.record(volume)?.snapshot_schedules, self.served(volume)?.period);
+        let served =
+            Served { cluster: self, volume, node: self.server(volume)?, period, taken: RefCell::default() };
+        let (pasts, now_ms) = (&self.snapshots.schedules.pasts, served.clocks().ok()?.unix_ms);
+        let (_, mut past) =
+            pasts.borrow_mut().remove(&volume).filter(|(of, _)| *of == period).unwrap_or_default();
+        let followed = follow(&served, &schedules, &mut past, now_ms).await;
+        pasts.borrow_mut().insert(volume, (period, past));
+        followed
+            .ok()
+            .map(|()| served.taken.take().iter().filter(|(_, record)| every(record).is_some()).count())
     }
 
     /// The volume's snapshots, and the service period in which they were listed.
@@ -159,11 +123,6 @@ impl Cluster {
         Some(Clocks { unix_ms, steady_ms: now.unix_ms, uptime_ms })
     }
 
-    /// The wall clock of the node that serves a volume.
-    fn wall_ms(&self, volume: VolumeId) -> Option<u64> {
-        Some(self.clocks(self.server(volume)?)?.unix_ms)
-    }
-
     /// A node's wall clock, which dates all snapshots that it takes.
     pub(super) fn unix_ms(&self, node: usize) -> u64 {
         BEGIN_MS + self.true_ms() + self.snapshots.schedules.ahead_ms[node].get()
@@ -171,6 +130,73 @@ impl Cluster {
 
     fn true_ms(&self) -> u64 {
         self.clock.now().0 / 1000
+    }
+}
+
+/// A volume in one service period.
+struct Served<'a> {
+    cluster: &'a Cluster,
+    volume: VolumeId,
+    node: usize,
+    period: u64,
+    /// Its snapshots, for the oracle.
+    taken: RefCell<Vec<ListedSnapshot>>,
+}
+
+impl ScheduledVolume for Served<'_> {
+    type Error = ();
+
+    fn clocks(&self) -> Result<Clocks, ()> {
+        self.cluster.served(self.volume).filter(|own| own.period == self.period).ok_or(())?;
+        self.cluster.clocks(self.node).ok_or(())
+    }
+
+    fn time_for(&self, record: &SnapshotRecord) -> u64 {
+        self.cluster.snapshots.schedules.steady[self.node].get().unwrap().1.since(record.taken_unix_ms)
+    }
+
+    async fn list(&self) -> Result<Vec<ListedSnapshot>, ()> {
+        let (taken, _) =
+            self.cluster.listed(self.volume).await.filter(|own| own.1 == self.period).ok_or(())?;
+        self.taken.replace(taken.clone());
+        Ok(taken)
+    }
+
+    async fn take(&self, due: &[SnapshotSchedule], _: u64) -> Result<Vec<ListedSnapshot>, ()> {
+        let (cluster, known) = (self.cluster, self.taken.borrow().len());
+        for schedule in due {
+            let (taken_unix_ms, mut made) = (self.clocks()?.unix_ms, None);
+            let scheduled = |record: SnapshotRecord| {
+                cluster
+                    .snapshots
+                    .schedules
+                    .taken
+                    .borrow_mut()
+                    .insert(record.name.clone(), (cluster.true_ms(), *schedule));
+                let kind = SnapshotKind::Schedule { every_seconds: schedule.every_seconds };
+                let protected_until_unix_ms = schedule.protected_until_unix_ms(taken_unix_ms);
+                made.insert(SnapshotRecord { taken_unix_ms, protected_until_unix_ms, kind, ..record }).clone()
+            };
+            let version = cluster.take_snapshot_as(self.volume, scheduled).await.ok_or(())?;
+            self.taken.borrow_mut().push((version, made.unwrap()));
+            cluster.count_event("snapshots taken by schedule");
+        }
+        Ok(self.taken.borrow()[known..].to_vec())
+    }
+
+    async fn expire(&self, expired: Vec<&ListedSnapshot>) -> Result<(), ()> {
+        for (version, record) in expired {
+            self.cluster.check_expiry(&self.taken.borrow(), record);
+            if self
+                .cluster
+                .drop_snapshot_at(self.volume, *version, record.protected_until_unix_ms.unwrap_or(0))
+                .await
+            {
+                self.cluster.count_event("snapshots expired by schedule");
+                self.taken.borrow_mut().retain(|(other, _)| other != version);
+            }
+        }
+        Ok(())
     }
 }
 

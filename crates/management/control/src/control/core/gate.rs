@@ -234,7 +234,9 @@ impl Core {
     async fn judge(&self, gate: &Gate, change: &Change) -> Result<(), Refusal> {
         let is_dry_run = gate.is_own_dry_run || intent::is_dry_run();
         let lacks_quorum = || self.quorum().is_some_and(|quorum| !quorum.status().view.has_majority());
-        if is_dry_run && matches!(change, Change::Commands(_) | Change::Move(..)) && lacks_quorum() {
+        let needs_quorum =
+            matches!(change, Change::Commands(all) if !all.is_empty()) || matches!(change, Change::Move(..));
+        if is_dry_run && needs_quorum && lacks_quorum() {
             return Err(ProposalError::NotProposed.into());
         }
         if gate.purpose.intends_all() && !is_dry_run {

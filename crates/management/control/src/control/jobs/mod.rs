@@ -145,20 +145,7 @@ impl Jobs {
 
     /// The jobs that are stalled or paused, and the group rollbacks for which hosts wait.
     pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
-        let (board, now) = (self.board.lock(), ThreadRuntime.now());
-        let of_job = |job: &Job| match board.stall(job.id, now) {
-            _ if state.pace(job.id).is_paused => Some(Trouble::JobPaused(job.name())),
-            stall => stall.map(|(lasted, wait)| Trouble::JobStalled {
-                job: Box::new(job.clone()),
-                lasted,
-                wait: wait.clone(),
-            }),
-        };
-        let groups = gemel_jobs::group_rollback::jobs(state, &self.core.progress).map(|job| {
-            let lasted = now.since(self.core.progress.since(job.id).unwrap_or(now));
-            Trouble::GroupRollback(Box::new(job), lasted)
-        });
-        board.jobs().filter_map(of_job).chain(groups).collect()
+        Trouble::of_jobs(state, &self.board.lock(), &self.core.progress, ThreadRuntime.now())
     }
 
     /// Saves the cursors of rollbacks in the control state, so that the next primary resumes there.

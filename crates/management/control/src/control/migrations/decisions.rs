@@ -24,7 +24,7 @@ impl Migrations {
         let found = running(&state).find(|(record, _)| record.name.as_str() == volume);
         let (record, own) =
             found.ok_or_else(|| Refusal::NotFound(message!("migration-not-running", volume)))?;
-        self.until_attached(record.id).await;
+        self.until_attached(record.id).await?;
         let survey = self
             .data_plane
             .ask(|reply| Request::Migration(MigrationRequest::Survey(record.id, reply)))
@@ -78,6 +78,7 @@ impl Migrations {
         if is_written && !request.force {
             return Err(Refusal::Impossible(message!("migration-finish-written")));
         }
+        check_shown(request, is_written.then(|| message!("migration-plan-accepts-changes")).as_slice())?;
         self.core.approve_discard(record.id, (!is_complete).then_some(loss)).await?;
         if !request.dry_run {
             self.core.change(command.into()).await?;
@@ -113,9 +114,9 @@ impl Migrations {
             plan.settings.is_forced = force;
             plan.lines.push(message!("migration-plan-accepts-changes"));
         }
-        // Another path to the source may be able to read the area.
-        let is_same_path = plan.decisions.is_empty() && plan.settings.address == own.settings.address;
-        if let Some((_, area)) = own.bad_area.clone().filter(|_| force && is_same_path) {
+        // Another path may be able to read the area. Giving it up is never a side effect of another confirmation.
+        let is_only_trouble = plan.lines.is_empty() && plan.settings.address == own.settings.address;
+        if let Some((_, area)) = own.bad_area.clone().filter(|_| force && is_only_trouble) {
             let size = show(area.end - area.start);
             plan.lines.push(message!(
                 "migration-plan-gives-up",
@@ -137,7 +138,7 @@ impl Migrations {
         has_same_start: bool,
     ) -> Result<(), Refusal> {
         let (identity, volume) = (&plan.settings.identity, &plan.volume);
-        self.until_attached(id).await;
+        self.until_attached(id).await?;
         let disk = Box::new(Source::open(self.access(&plan.settings).await?, identity.clone()));
         let compare =
             |reply| Request::Migration(MigrationRequest::Compare(id, disk, identity.link().blocks, reply));
@@ -162,6 +163,18 @@ impl Migrations {
             Err(StepError::Store(error)) => error.to_message(),
         };
         Err(Refusal::Impossible(refusal))
+    }
+}
+
+/// Refuses a trouble that has appeared since the plan was confirmed. The amount that was compared may have grown.
+pub(super) fn check_shown(request: &MigrateVolumeRequest, accepted: &[Message]) -> Result<(), Refusal> {
+    let is_shown = |line: &Message| {
+        let identifier = line.arguments().iter().find(|(name, _)| name == "identifier");
+        request.confirmed_plan.contains(identifier.map_or(line, |(_, own)| own).as_str())
+    };
+    match accepted.iter().find(|line| !request.confirmed_plan.is_empty() && !is_shown(line)) {
+        Some(line) => Err(Refusal::Impossible(message!("migration-plan-outdated", line))),
+        None => Ok(()),
     }
 }
 

@@ -136,6 +136,7 @@ impl Migrations {
             }
             _ => {}
         }
+        decisions::check_shown(request, &plan.lines)?;
         self.core.check_all(
             plan.create.iter().chain(&plan.decisions).cloned().chain([set_command(&plan)]).collect(),
         )?;

@@ -36,11 +36,7 @@ impl Migrations {
         for (record, own) in in_use(state).filter(|(_, own)| own.is_active()) {
             let volume = || record.name.clone();
             troubles.push(Trouble::Migrating(volume(), own.settings.address.clone()));
-            let job = self.job(record, own);
-            // A missing copy has its own alert.
-            if job.wait.as_ref().is_some_and(|wait| wait.remedy != Remedy::RestoreMirror) {
-                troubles.push(Trouble::MigrationStopped(Box::new(job)));
-            }
+            troubles.extend(Trouble::of_migration(self.job(record, own)));
         }
         let (orphans, wanted) = (self.orphans.lock().clone(), self.wanted(state));
         let unknown = orphans.into_iter().filter(|id| !wanted.contains_key(id));

@@ -49,10 +49,16 @@ pub(crate) struct SourcePaths {
 
 impl Migrations {
     /// Waits briefly for [`Self::attach_sources`]. Until then, the pool does not list what it has of the volume.
-    pub(super) async fn until_attached(&self, volume: VolumeId) {
-        for _ in (0..50).take_while(|_| !self.sources.lock().contains_key(&volume)) {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    pub(super) async fn until_attached(&self, volume: VolumeId) -> Result<(), Refusal> {
+        let is_awaited = || {
+            self.wanted(&self.core.state()).contains_key(&volume)
+                && !self.sources.lock().contains_key(&volume)
+        };
+        for _ in (0..50).take_while(|_| is_awaited()) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
+        let failure = self.sources.lock().get(&volume).and_then(|own| own.source.clone().err());
+        failure.map_or(Ok(()), |reason| Err(Refusal::Broken(reason)))
     }
 
     /// Opens and closes sources as the control state says.

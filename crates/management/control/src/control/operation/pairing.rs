@@ -45,6 +45,18 @@ impl Operation {
         gemel_node::pairing::single_state(config, &self.core.state()).map_err(Refusal::Impossible)?;
         crate::control::gate::note(message!("pairing-plan-undo", node = config.node));
         crate::control::gate::note(message!("pairing-plan-restart"));
+        let state = self.core.state();
+        let mirrored = Vec::from_iter(crate::control::core::mirrored(&state));
+        if let Some(first) = mirrored.first() {
+            let volumes = gemel_node::volume_names::list(&Vec::from_iter(
+                mirrored.iter().map(|own| own.name.to_string()),
+            ));
+            if self.core.are_all_reachable() {
+                return Err(Refusal::Impossible(message!("pairing-undo-mirrored", volumes)));
+            }
+            // Without a majority, this node cannot know whether its last entries were committed.
+            self.core.approve_discard(first.id, Some(message!("pairing-undo-may-lose", volumes))).await?;
+        }
         gemel_rpc::intent::before_change().await;
         self.is_undoing_pair.store(true, Ordering::Relaxed);
         self.restart_wanted.notify_one();

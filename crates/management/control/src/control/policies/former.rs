@@ -13,33 +13,34 @@ use gemel_cluster::state::volume::VolumeRecord;
 
 impl Policies {
     /// Does so for the volumes that this node serves, until the task is cancelled.
-    pub async fn expire_former_policies(&self) {
+    pub async fn expire_former_policies(&self, runner: gemel_jobs::Runner<'_>) {
         let mut past = ExpiryCutoff::default();
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            let (state, mut commands) = (self.core.state(), Vec::new());
-            let is_own = |record: &VolumeRecord| {
-                record.primary == self.core.node && !record.is_deleted() && !state.is_replica(record.id)
-            };
-            for (id, former) in state.former_policies() {
-                if !state.volume_by_id(*id).is_some_and(is_own) {
-                    continue;
+        runner
+            .repeat(INTERVAL, async || {
+                let (state, mut commands) = (self.core.state(), Vec::new());
+                let is_own = |record: &VolumeRecord| {
+                    record.primary == self.core.node && !record.is_deleted() && !state.is_replica(record.id)
+                };
+                for (id, former) in state.former_policies() {
+                    if !state.volume_by_id(*id).is_some_and(is_own) {
+                        continue;
+                    }
+                    let next = advanced(former.clone(), &mut past, self.snapshots.clocks());
+                    if next != *former {
+                        commands.push(Command::Policies(PolicyCommand::ReplaceFormer {
+                            volume: *id,
+                            expected: former.clone(),
+                            next,
+                        }));
+                    }
                 }
-                let next = advanced(former.clone(), &mut past, self.snapshots.clocks());
-                if next != *former {
-                    commands.push(Command::Policies(PolicyCommand::ReplaceFormer {
-                        volume: *id,
-                        expected: former.clone(),
-                        next,
-                    }));
+                for some in commands.chunks(COMMANDS_AT_ONCE) {
+                    if let Err(refusal) = self.core.apply(some.to_vec()).await {
+                        tracing::debug!(%refusal, "cannot update former policies");
+                    }
                 }
-            }
-            for some in commands.chunks(COMMANDS_AT_ONCE) {
-                if let Err(refusal) = self.core.apply(some.to_vec()).await {
-                    tracing::debug!(%refusal, "cannot update former policies");
-                }
-            }
-        }
+            })
+            .await;
     }
 }
 

@@ -116,45 +116,48 @@ impl Retention {
     }
 
     /// Maintains the retention windows of the volumes that this node serves, until the task is cancelled.
-    pub async fn keep_windows(&self) {
+    pub async fn keep_windows(&self, runner: &gemel_jobs::Runner<'_>) {
         let mut all_progress: BTreeMap<VolumeId, Progress> = BTreeMap::new();
         // Also those of the other node: a window that was seen and is gone has been turned off, and not lost.
         let mut seen_windows = BTreeSet::new();
-        for tick in 0u64.. {
-            tokio::time::sleep(TICK).await;
-            let all: Vec<VolumeWindow> = self.core.look(|state| {
-                let has_had_one = |record: &&VolumeRecord| {
-                    seen_windows.contains(&record.id) || state.window_in_effect(record).is_some()
-                };
-                seen_windows = state.live_volumes().filter(has_had_one).map(|record| record.id).collect();
-                state
-                    .live_volumes()
-                    .filter(|record| record.primary == self.core.node && !state.is_replica(record.id))
-                    .map(|record| VolumeWindow::new(record, state.window_in_effect(record)))
-                    .collect()
-            });
-            all_progress.retain(|id, _| all.binary_search_by_key(id, |kept| kept.id).is_ok());
-            let report = if tick % TICKS_PER_CHECK == 0 { self.data_plane.report().await.ok() } else { None };
-            let is_due = |kept: &&VolumeWindow| kept.window_ms > 0 || report.is_some();
-            // Run concurrently, so that a volume that waits for the other node delays the rest by at most that one
-            // wait.
-            let turns = all.iter().filter(is_due).map(async |kept| {
-                let mut progress = all_progress.get(&kept.id).copied().unwrap_or_default();
-                if seen_windows.contains(&kept.id) {
-                    progress.finds_orphans(self.snapshots.clocks(), true, false);
-                }
-                progress.observe_quota(kept.quota_bytes);
-                self.keep_window(kept, &mut progress, report.as_deref()).await;
-                (kept.id, progress)
-            });
-            let turns = join_all(turns).await;
-            all_progress.extend(turns);
-            let (clocks, mut failures) = (self.snapshots.clocks(), self.point_failures.lock());
-            failures.retain(|id, _| all_progress.contains_key(id));
-            let faults =
-                all_progress.iter().filter_map(|(id, own)| Some((*id, own.fault(clocks, failures.get(id))?)));
-            *self.window_faults.lock() = faults.collect();
-        }
+        let mut ticks = (0..TICKS_PER_CHECK).cycle();
+        runner
+            .repeat(TICK, async || {
+                let all: Vec<VolumeWindow> = self.core.look(|state| {
+                    let has_had_one = |record: &&VolumeRecord| {
+                        seen_windows.contains(&record.id) || state.window_in_effect(record).is_some()
+                    };
+                    seen_windows = state.live_volumes().filter(has_had_one).map(|record| record.id).collect();
+                    state
+                        .live_volumes()
+                        .filter(|record| record.primary == self.core.node && !state.is_replica(record.id))
+                        .map(|record| VolumeWindow::new(record, state.window_in_effect(record)))
+                        .collect()
+                });
+                all_progress.retain(|id, _| all.binary_search_by_key(id, |kept| kept.id).is_ok());
+                let report = if ticks.next() == Some(0) { self.data_plane.report().await.ok() } else { None };
+                let is_due = |kept: &&VolumeWindow| kept.window_ms > 0 || report.is_some();
+                // Run concurrently, so that a volume that waits for the other node delays the rest by at most that one
+                // wait.
+                let turns = all.iter().filter(is_due).map(async |kept| {
+                    let mut progress = all_progress.get(&kept.id).copied().unwrap_or_default();
+                    if seen_windows.contains(&kept.id) {
+                        progress.finds_orphans(self.snapshots.clocks(), true, false);
+                    }
+                    progress.observe_quota(kept.quota_bytes);
+                    self.keep_window(kept, &mut progress, report.as_deref()).await;
+                    (kept.id, progress)
+                });
+                let turns = join_all(turns).await;
+                all_progress.extend(turns);
+                let (clocks, mut failures) = (self.snapshots.clocks(), self.point_failures.lock());
+                failures.retain(|id, _| all_progress.contains_key(id));
+                let faults = all_progress
+                    .iter()
+                    .filter_map(|(id, own)| Some((*id, own.fault(clocks, failures.get(id))?)));
+                *self.window_faults.lock() = faults.collect();
+            })
+            .await;
     }
 
     /// The windows that take no recovery points.

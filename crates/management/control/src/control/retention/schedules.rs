@@ -8,12 +8,14 @@ use futures::stream::FuturesUnordered;
 
 use super::Retention;
 use super::jobs::{Pacer, is_late, run_for_a_tick};
+use crate::control::snapshots::Snapshots;
 use crate::control::{Refusal, now_ms};
-use gemel_base::clocks::ExpiryCutoff;
+use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::rotation::{self, ListedSnapshot};
+use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
+use gemel_jobs::schedule::{ScheduledVolume, follow};
 use gemel_message::{Message, message};
 use gemel_model::conditions::troubles::Trouble;
 use gemel_rpc::management as messages;
@@ -142,7 +144,8 @@ impl Retention {
         mut followed: ScheduleState,
     ) -> (VolumeId, ScheduleState) {
         let looked_ms = now_ms();
-        followed.next_ms = match self.follow_schedules(id, &volume, &mut followed, looked_ms).await {
+        let served = Served { snapshots: &self.snapshots, id, volume: &volume };
+        followed.next_ms = match follow(&served, &followed.schedules, &mut followed.past, looked_ms).await {
             Ok(()) => {
                 (followed.failure, followed.due_since) = (None, None);
                 followed.schedules.next_unix_ms(looked_ms)
@@ -163,40 +166,52 @@ impl Retention {
         };
         (id, followed)
     }
+}
 
-    /// Takes the snapshots that are due, and deletes the scheduled snapshots that have expired.
-    async fn follow_schedules(
-        &self,
-        id: VolumeId,
-        volume: &VolumeName,
-        followed: &mut ScheduleState,
-        looked_ms: u64,
-    ) -> Result<(), Refusal> {
-        let ScheduleState { schedules, past, .. } = followed;
-        let listed = self.snapshots.list(id, volume).await?.into_iter();
-        let mut taken: Vec<ListedSnapshot> =
-            listed.map(|snapshot| (snapshot.version, snapshot.record)).collect();
-        let due = rotation::due(schedules, &taken, looked_ms);
-        if !due.is_empty() {
-            let names: Vec<String> =
-                due.iter().map(|schedule| snapshot_name(schedule.every_seconds, looked_ms)).collect();
-            // Hosts are quiesced once for all of them.
-            let taking = async {
-                for (schedule, name) in due.iter().zip(&names) {
-                    let kind = SnapshotKind::Schedule { every_seconds: schedule.every_seconds };
-                    let until_ms = schedule.protected_until_unix_ms(now_ms());
-                    let snapshot = self.snapshots.take(id, volume, name, (kind, until_ms)).await?;
-                    tracing::info!(%volume, name, "scheduled snapshot created");
-                    taken.push((snapshot.version, snapshot.record));
-                }
-                Ok::<_, Refusal>(())
-            };
-            self.snapshots.with_hosts_quiesced(&[volume], &names.join(" "), true, taking).await?;
-        }
-        let time_for = |record: &SnapshotRecord| self.snapshots.time_for(record);
-        let expired =
-            rotation::expired_snapshots(schedules, &taken, (past, self.snapshots.clocks()), time_for);
-        self.snapshots.drop_expired(id, volume, expired).await
+/// A volume that this node serves.
+struct Served<'a> {
+    snapshots: &'a Snapshots,
+    id: VolumeId,
+    volume: &'a VolumeName,
+}
+
+impl ScheduledVolume for Served<'_> {
+    type Error = Refusal;
+
+    fn clocks(&self) -> Result<Clocks, Refusal> {
+        Ok(self.snapshots.clocks())
+    }
+
+    fn time_for(&self, record: &SnapshotRecord) -> u64 {
+        self.snapshots.time_for(record)
+    }
+
+    async fn list(&self) -> Result<Vec<ListedSnapshot>, Refusal> {
+        let listed = self.snapshots.list(self.id, self.volume).await?.into_iter();
+        Ok(listed.map(|snapshot| (snapshot.version, snapshot.record)).collect())
+    }
+
+    /// Hosts are quiesced once for all of them.
+    async fn take(&self, due: &[SnapshotSchedule], looked_ms: u64) -> Result<Vec<ListedSnapshot>, Refusal> {
+        let Self { snapshots, id, volume } = *self;
+        let names =
+            Vec::from_iter(due.iter().map(|schedule| snapshot_name(schedule.every_seconds, looked_ms)));
+        let taking = async {
+            let mut taken = Vec::new();
+            for (schedule, name) in due.iter().zip(&names) {
+                let kind = SnapshotKind::Schedule { every_seconds: schedule.every_seconds };
+                let until_ms = schedule.protected_until_unix_ms(now_ms());
+                let snapshot = snapshots.take(id, volume, name, (kind, until_ms)).await?;
+                tracing::info!(%volume, name, "scheduled snapshot created");
+                taken.push((snapshot.version, snapshot.record));
+            }
+            Ok(taken)
+        };
+        snapshots.with_hosts_quiesced(&[volume], &names.join(" "), true, taking).await
+    }
+
+    async fn expire(&self, expired: Vec<&ListedSnapshot>) -> Result<(), Refusal> {
+        self.snapshots.drop_expired(self.id, self.volume, expired).await
     }
 }
 

@@ -19,10 +19,9 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_message::message;
-use gemel_node::damage::{AffectedData, VerifiedPart};
+use gemel_jobs::damage::VerifiedPart;
+use gemel_jobs::verification::{Verification, not_in_sync, obstacle};
 use gemel_node::engine::Request;
 use gemel_node::remembered::Remembered;
 use gemel_rpc::management as messages;
@@ -40,50 +39,6 @@ struct Records {
     /// The end of the last scrub after which all volumes were queued.
     scrub_unix_ms: Option<u64>,
     volumes: BTreeMap<VolumeId, Verification>,
-}
-
-/// The current or last verification of a volume.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct Verification {
-    started_unix_ms: u64,
-    /// Zero unless it has completed.
-    finished_unix_ms: u64,
-    is_background: bool,
-    /// It is running while this has a next block.
-    done: VerifiedPart,
-    /// What earlier verifications have found, and has not been seen equal since.
-    different: AffectedData,
-}
-
-impl Verification {
-    fn differences(&self) -> Option<&AffectedData> {
-        [&self.done.different, &self.different].into_iter().find(|data| !data.ranges.is_empty())
-    }
-
-    /// Ends it. Earlier differences stay, except in blocks that it has compared.
-    fn end(&mut self) {
-        self.update_differences(self.done.clone());
-        (self.done.next, self.done.different) = Default::default();
-    }
-
-    /// Takes the findings of a part that began no later than the first known difference.
-    fn update_differences(&mut self, mut part: VerifiedPart) {
-        if part.unreadable_blocks == 0 {
-            self.forget_differences_before(part.next.unwrap_or(u64::MAX));
-        }
-        part.different.ranges.append(&mut self.different.ranges);
-        part.different.ranges.sort_by_key(|blocks| blocks.start);
-        self.different.append(part.different);
-    }
-
-    fn forget_differences_before(&mut self, block: u64) {
-        self.different.ranges.retain(|blocks| blocks.end > block);
-        match self.different.ranges.first_mut() {
-            Some(first) => first.start = first.start.max(block),
-            None => self.different = AffectedData::default(),
-        }
-    }
 }
 
 impl Verifications {
@@ -138,18 +93,8 @@ impl Verifications {
         }
     }
 
-    /// Starts a verification, unless one is running. One in the background starts over if an administrator asks, who expects a
-    /// result about the present.
     fn start(&self, volume: VolumeId, is_background: bool) {
-        let mut records = self.records.lock();
-        let own = records.volumes.entry(volume).or_default();
-        if own.done.next.is_some() && own.is_background && !is_background {
-            own.end();
-        }
-        if own.done.next.is_none() {
-            (own.started_unix_ms, own.finished_unix_ms, own.is_background) = (now_ms(), 0, is_background);
-            own.done = VerifiedPart { next: Some(0), ..VerifiedPart::default() };
-        }
+        self.records.lock().volumes.entry(volume).or_default().start(is_background, now_ms());
     }
 
     /// Verifies the next part of a volume that this node serves.
@@ -157,18 +102,15 @@ impl Verifications {
         let record = self.record(volume)?;
         self.check_comparable(&record)?;
         let part = self.data_plane.ask(|reply| Request::Verify(volume, from, reply)).await?;
-        part.ok_or_else(|| not_in_sync(&record))
+        part.ok_or_else(|| Refusal::Impossible(not_in_sync(&record)))
     }
 
     fn check_comparable(&self, record: &VolumeRecord) -> Result<(), Refusal> {
-        if let Some(reason) = waits_for_migration(&self.core.state(), record) {
-            return Err(Refusal::Impossible(reason));
-        }
-        match record.redundancy {
-            Redundancy::Local => Ok(()),
-            Redundancy::Mirrored if record.in_sync.len() < 2 => Err(not_in_sync(record)),
+        match obstacle(&self.core.state(), record) {
+            Some(wait) => Err(Refusal::Impossible(wait.reason)),
+            None if record.redundancy == Redundancy::Local => Ok(()),
             // An earlier release closes the mirror connection on a request for hashes.
-            Redundancy::Mirrored => self.core.check_format(INTEGRITY_FORMAT),
+            None => self.core.check_format(INTEGRITY_FORMAT),
         }
     }
 
@@ -181,10 +123,6 @@ impl Verifications {
 fn coordinator<'a>(state: &'a ControlState, record: &'a VolumeRecord) -> &'a NodeName {
     let first = state.nodes().map(|(name, _)| name).min();
     first.filter(|_| record.redundancy == Redundancy::Mirrored).unwrap_or(&record.primary)
-}
-
-fn not_in_sync(record: &VolumeRecord) -> Refusal {
-    Refusal::Impossible(message!("verify-not-in-sync", volume = record.name))
 }
 
 #[cfg(test)]

@@ -7,10 +7,10 @@ use super::{Verification, Verifications};
 use crate::control::Refusal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_jobs::{Job, JobKind, Remedy};
-use gemel_message::{Message, ToMessage};
+use gemel_jobs::Job;
+use gemel_jobs::damage::AffectedData;
+use gemel_message::Message;
 use gemel_model::conditions::damage::{different, unreadable, within};
-use gemel_node::damage::AffectedData;
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
@@ -43,11 +43,7 @@ impl Verifications {
     }
 
     fn job_of(&self, record: &VolumeRecord, own: &Verification) -> Option<Job> {
-        let id = JobKind::Verification.of(record.id, own.started_unix_ms);
-        let job = Job::new(id, &record.name, "comparing").at(bytes(own.done.next?), record.size_bytes);
-        let obstacle =
-            self.check_comparable(record).err().map(|refusal| Remedy::None.because(refusal.to_message()));
-        Some(Job { wait: obstacle.or_else(|| self.core.progress.failure(id)), ..job })
+        own.job(&self.core.state(), record, &self.core.progress)
     }
 
     /// What this node knows: the data that it cannot read, and the verification if it coordinates that. Also returns
@@ -125,7 +121,7 @@ fn bytes(blocks: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gemel_node::damage::VolumeDamage;
+    use gemel_jobs::damage::VolumeDamage;
 
     #[test]
     fn a_map_counts_as_intact_only_if_the_damage_is_located_elsewhere() {

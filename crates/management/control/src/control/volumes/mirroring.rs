@@ -7,9 +7,9 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::redundancy::RedundancyCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_jobs::damage::{MAX_RANGES, VolumeDamage};
 use gemel_message::{Message, message};
 use gemel_model::impact::Change;
-use gemel_node::damage::{MAX_RANGES, VolumeDamage};
 use gemel_node::engine::Request;
 use gemel_pair::ReplicaState;
 use gemel_rpc::management::{Plan, Pool, SetMirrorRequest, Verification};
@@ -163,7 +163,7 @@ fn is_unreadable_too(own: &VolumeDamage, theirs: &Verification) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gemel_node::damage::AffectedData;
+    use gemel_jobs::damage::AffectedData;
     use gemel_rpc::management::{ByteRange, VolumeProblem};
 
     #[test]
