@@ -1,7 +1,7 @@
 //! What the Kubernetes driver and the Proxmox plugin wait for, with few volumes and with 1,000, and 50 disks at once.
 //!
 //! Build `gemel-csi` with the same profile first. With the argument `host`, an emulated Linux host attaches the 50 disks too.
-//! With the argument `rehearsal`, it measures only the recovery rehearsal of 200 machines.
+//! With the argument `rehearsal`, it measures only the recovery rehearsal and the switch of 200 machines.
 
 #![allow(clippy::unwrap_used)] // a failure here ends the benchmark
 
@@ -131,6 +131,25 @@ fn rehearsal() {
     );
     println!("ending it took {:.1?}", start.elapsed());
     assert!(elapsed < Duration::from_secs(60), "a rehearsal must take under a minute");
+    for (old, new, [to, from]) in [(&campus, &third, ["dr", "test"]), (&third, &campus, ["test", "dr"])] {
+        let start = Instant::now();
+        run(old, &format!("replication switch --label platform=pve --to {to}"));
+        run(new, &format!("replication switch --label platform=pve --from {from} --wait"));
+        run(old, "job wait switch:platform=pve");
+        let downtime = Duration::from_millis(phase_ms(new, "reversing") - phase_ms(old, "stopping"));
+        println!(
+            "the switch to {to} took {:.1?}; the machines were without their disks for {downtime:.1?}",
+            start.elapsed()
+        );
+        assert!(new.contents("disk-0") == data);
+    }
+}
+
+/// When a node's switch has entered a phase.
+fn phase_ms(node: &Service, phase: &str) -> u64 {
+    let events = node.json(&["event", "list", "--kind", "site-switch"]);
+    let event = events.iter().rfind(|own| own["evidence"].to_string().contains(phase)).unwrap();
+    event["time_ms"].as_u64().unwrap()
 }
 
 /// The first line of a command's JSON, without the time limit of the tests.

@@ -41,6 +41,23 @@ was_not_interrupted() {
     host '! dmesg | grep -E "EXT4-fs (error|warning)|Buffer I/O error"' || fail "the host has seen errors"
 }
 
+# Stops the database when the job says so, and starts it at the other site. The host stays logged in to both.
+switch_database() { # switch_database OLD-NODE NEW-NODE --to REMOTE
+    must on "$1" gemel replication switch --label app=epr "$3" "$4"
+    until_true "the switch does not ask for the stop" eval "on $1 gemel job show switch:app=epr | grep 'stop the machines'"
+    commits_go_on
+    stop_clients
+    must host 'systemctl stop "postgresql@*" srv-data.mount srv-wal.mount'
+    must on "$1" gemel replication switch --label app=epr "$3" "$4" --force --wait
+    must on "$2" gemel job wait switch:app=epr
+    write_fstab "$2"
+    reboot_host
+    start_clients
+    commits_go_on
+    has_commits "$place/commits"
+    is_consistent
+}
+
 stage "Ansible sets up the site"
 start_network site
 prepare_machines
@@ -138,4 +155,17 @@ start_clients
 commits_go_on
 has_commits "$place/commits"
 is_consistent
+
+stage "the database switches back"
+boot w 3
+boot a 1
+boot b 2
+until_true "the pair does not take the switch" gemel replication switch --label app=epr --from dr
+switch_database dr a --to main
+
+stage "the database switches to the third site"
+must on dr gemel replication switch --label app=epr --from main
+switch_database a dr --to dr
+until_true "the pair has an alert" gemel status
+until_true "the third site has an alert" on dr gemel status
 stage "passed, with $(wc -l <"$place/commits") recorded commits and $(sql 'SELECT count(*) FROM pgbench_history') of pgbench"

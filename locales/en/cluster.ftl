@@ -118,6 +118,8 @@ cluster-limit-reached =
     the limit of { $limit } { $what ->
         [nodes] nodes
         [rooms] rooms
+        [switches] running switches
+        [rehearsals] scheduled rehearsals
         [volumes] volumes
         [kept-volumes] volumes, including deleted ones that `gemel volume purge` has not removed,
         [policies] policies

@@ -39,3 +39,4 @@ job-source-slow = the source or the other node is slow to respond
 job-pair-in-use = this node lacks the current data of a volume. If the other node is lost and there is no quorum, run `gemel cluster backup`, and then `gemel cluster restore` with this node's disks
 verify-not-in-sync = volume { $volume } can be verified only while it is served and in sync, as is any volume that it is a clone of; see `gemel status`
 verify-slow-disks = the disks of a node are slow to read the data
+job-switch-handed-over = the disks are handed over. If the other site is lost, take them back with `gemel replication promote --label { $label }`

@@ -304,3 +304,11 @@ impact-node-silent = node { $node } has not reported, so its pool is left out
 change-would-lose = nothing was changed, because this would have other losses than those asked for: { $losses }. To accept them, add --accept-loss; in the REST API, accept_loss=true; in the console, choose Show the plan
 change-would-stop = the command would stop, unless these losses are accepted with --accept-loss
 impact-import-would-stop = This is an estimate. Without --accept-loss, the import stops before it costs a deleted volume or a recovery point.
+status-rehearsal-failed = the recovery rehearsal of { $label } failed at { $time }
+status-rehearsal-overdue = no recovery rehearsal of { $label } has passed since { $time }
+action-rehearse = end any earlier rehearsal, run `gemel replication rehearse --label { $label }`, and fix what its report names
+status-writes-left-behind = the other site has never received the last writes in { $snapshots }
+action-inspect-unsent = clone the snapshots to recover what you need, and then delete each: `gemel snapshot delete { $snapshot }`
+status-not-reversed = these volumes were promoted, and their policy cannot replicate them until they are reversed: { $volumes }
+action-reverse = run `gemel replication accept` at the other site, and `gemel replication reverse { $volume }` here; both also take `--label`
+replication-reason-loosened = its source has loosened the objective. If you agree, run `gemel remote set { $remote } --objective { $objective }`

@@ -117,6 +117,8 @@ cluster-limit-reached =
     la limite de { $limit } { $what ->
         [nodes] nœuds
         [rooms] salles
+        [switches] bascules en cours
+        [rehearsals] exercices planifiés
         [volumes] volumes
         [kept-volumes] volumes, y compris les volumes supprimés que `gemel volume purge` n’a pas retirés,
         [policies] politiques

@@ -39,3 +39,4 @@ job-source-slow = la source ou l’autre nœud tarde à répondre
 job-pair-in-use = ce nœud n’a pas les données actuelles d’un volume. Si l’autre nœud est perdu et qu’il n’y a pas de quorum, lancez `gemel cluster backup`, puis `gemel cluster restore` avec les disques de ce nœud
 verify-not-in-sync = le volume { $volume } ne peut être vérifié que s’il est servi et synchronisé, de même que tout volume dont il est un clone ; voir `gemel status`
 verify-slow-disks = les disques d’un nœud sont lents à lire les données
+job-switch-handed-over = les disques sont remis à l’autre site. S’il est perdu, reprenez-les avec `gemel replication promote --label { $label }`

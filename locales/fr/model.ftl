@@ -303,3 +303,11 @@ impact-node-silent = le nœud { $node } n’a pas répondu ; son pool n’est do
 change-would-lose = rien n’a été modifié, car cela entraînerait d’autres pertes que celles demandées : { $losses }. Pour les accepter, ajouter --accept-loss ; dans l’API REST, accept_loss=true ; dans la console, choisir « Afficher le plan »
 change-would-stop = la commande s’arrêterait, sauf si ces pertes sont acceptées avec --accept-loss
 impact-import-would-stop = C’est une estimation. Sans --accept-loss, l’importation s’arrête avant de coûter un volume supprimé ou un point de récupération.
+status-rehearsal-failed = l’exercice de reprise de { $label } a échoué à { $time }
+status-rehearsal-overdue = aucun exercice de reprise de { $label } n’a réussi depuis { $time }
+action-rehearse = terminez tout exercice précédent, lancez `gemel replication rehearse --label { $label }` et corrigez ce que son rapport indique
+status-writes-left-behind = l’autre site n’a jamais reçu les dernières écritures de { $snapshots }
+action-inspect-unsent = clonez les instantanés pour récupérer le nécessaire, puis supprimez chacun : `gemel snapshot delete { $snapshot }`
+status-not-reversed = ces volumes ont été promus, et leur politique ne peut pas les répliquer avant leur inversion : { $volumes }
+action-reverse = lancez `gemel replication accept` sur l’autre site et `gemel replication reverse { $volume }` ici ; les deux acceptent aussi `--label`
+replication-reason-loosened = sa source a assoupli l’objectif. Si vous êtes d’accord, lancez `gemel remote set { $remote } --objective { $objective }`

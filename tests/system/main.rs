@@ -102,6 +102,7 @@ mod scale;
 mod sealed_secrets;
 mod second_accident;
 mod server_setups;
+mod site_switch;
 mod snapshots;
 mod support_bundle;
 mod system_disk;

@@ -5,16 +5,16 @@ use serde_json::Value;
 use crate::replication::{noise, paired};
 use crate::support::service::{Service, wait_until};
 
-fn run(node: &Service, command: &str) -> Vec<Value> {
+pub fn run(node: &Service, command: &str) -> Vec<Value> {
     node.json(&Vec::from_iter(command.split(' ')))
 }
 
-fn by_label(node: &Service, command: &str) -> Vec<Value> {
+pub fn by_label(node: &Service, command: &str) -> Vec<Value> {
     run(node, &format!("replication {command} --label platform=pve --confirm platform=pve"))
 }
 
 /// Creates a disk. The second part of its name is its machine.
-fn create(node: &Service, name: &str, seed: u64) {
+pub fn create(node: &Service, name: &str, seed: u64) {
     node.fill(name, &noise(seed, 1 << 20));
     let machine = name.split('-').nth(1).unwrap();
     run(
@@ -23,13 +23,13 @@ fn create(node: &Service, name: &str, seed: u64) {
     );
 }
 
-fn protect(node: &Service) {
+pub fn protect(node: &Service) {
     run(node, "policy add far --replicate-to dr --group-by vm");
     run(node, "policy attach far --label platform=pve");
 }
 
 /// What the platform sees.
-fn disks(node: &Service) -> Vec<(String, Vec<u8>)> {
+pub fn disks(node: &Service) -> Vec<(String, Vec<u8>)> {
     let disk = |own: &Value| {
         (
             format!("{} {} {}", own["name"], own["labels"], own["description"]),
@@ -41,7 +41,7 @@ fn disks(node: &Service) -> Vec<(String, Vec<u8>)> {
     all
 }
 
-fn wait_for_plan(third: &Service, expected: &str) {
+pub fn wait_for_plan(third: &Service, expected: &str) {
     wait_until(expected, || {
         let plan = by_label(third, "promote --dry-run").remove(0);
         let states = |machine: &Value| {
@@ -197,7 +197,9 @@ fn a_rehearsal_leaves_replication_alone_and_gives_way_to_a_promotion() {
     third.fill("vm-1-a", &noise(4, 1 << 20));
     campus.fill("vm-1-a", &noise(5, 1 << 20));
     run(&campus, "replication run vm-1-a --wait");
-    assert_eq!(run(&third, REHEARSE)[0], report);
+    let age = |report: &Value| report["machines"][0]["age_seconds"].as_u64().unwrap();
+    assert_eq!(run(&third, REHEARSE)[0]["started_ms"], report["started_ms"]);
+    wait_until("the same clones count as older", || age(&run(&third, REHEARSE)[0]) > age(&report));
     assert!(has_data("vm-1-a", 4));
 
     run(&third, "access allow vm-1-a *");

@@ -46,7 +46,7 @@ pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     data
 }
 
-fn login(node: &Service, volume: &str) -> Session {
+pub fn login(node: &Service, volume: &str) -> Session {
     node.succeed(&["access", "allow", volume, "*"]);
     let settings = LoginSettings::normal("iqn.2026-11.io.gemel:host", &target_name(volume));
     Session::open(SocketAddr::from(([127, 0, 0, 1], node.iscsi)), settings).unwrap()

@@ -10,7 +10,7 @@ use gemel_message::{Message, message};
 pub struct Job {
     /// Which one it is.
     pub id: JobId,
-    /// The name of its volume or node. Empty for a job of the cluster.
+    /// The name of its volume or node, or the label of a switch. Empty for a job of the cluster.
     pub subject: String,
     /// What it does now, as a word of the API.
     pub phase: &'static str,
@@ -129,16 +129,19 @@ impl Job {
             (GroupRollback, Action::Cancel) if self.is_committed => message!("job-group-committed"),
             (Rebuild, Action::Cancel) if self.is_committed => message!("job-restores-redundancy"),
             (Import, Action::Cancel) if self.is_committed => message!("job-import-not-undoable"),
+            (Switch, Action::Cancel) if self.is_committed => {
+                message!("job-switch-handed-over", label = self.subject)
+            }
             (_, Action::Cancel) if self.is_committed => message!("job-past-return"),
             (Migration | Detach | Verification | Import | Shrink | Scrub, _)
             | (Restripe | Replication, Action::Pause)
             | (Restripe | Rollback | Resync, Action::Limit)
-            | (GroupRollback | Rebuild | Pairing, Action::Cancel) => return None,
+            | (GroupRollback | Rebuild | Pairing | Switch, Action::Cancel) => return None,
             (Rebuild, Action::Limit) => message!("job-has-priority"),
             (Resync | Rebuild, _) => message!("job-restores-redundancy"),
             (Rollback, Action::Pause) => message!("job-holds-up-points"),
             (Rollback, _) => message!("job-rollback-in-effect"),
-            (Replication, Action::Limit) => message!("job-has-bandwidth"),
+            (Switch, _) | (Replication, Action::Limit) => message!("job-has-bandwidth"),
             (Replication, _) => message!("job-starts-again", volume = self.subject),
             (Restripe, _) => message!("job-past-return"),
             (Unmirror | Compression, _) => message!("job-frees-space"),
@@ -163,7 +166,7 @@ impl Job {
             Remedy::Abandon => message!("action-group-rollback"),
         };
         match (self.id.kind, self.refusal(Action::Cancel)) {
-            (JobKind::Pairing, Some(reason)) => Message::clauses([advice, reason]),
+            (JobKind::Pairing | JobKind::Switch, Some(reason)) => Message::clauses([advice, reason]),
             // That would delete the volume.
             (JobKind::Migration, _) | (_, Some(_)) => advice,
             (_, None) => message!("action-or-cancel-job", advice, job),
@@ -208,7 +211,7 @@ pub fn parse_name(name: &str) -> Option<(JobKind, &str)> {
 }
 
 /// In the order of the kinds.
-const KINDS: [(JobKind, &str); JobKind::Pairing as usize + 1] = [
+const KINDS: [(JobKind, &str); JobKind::Switch as usize + 1] = [
     (JobKind::Migration, "migration"),
     (JobKind::Detach, "detach"),
     (JobKind::Verification, "verification"),
@@ -225,4 +228,5 @@ const KINDS: [(JobKind, &str); JobKind::Pairing as usize + 1] = [
     (JobKind::Compression, "compression"),
     (JobKind::Rotation, "rotation"),
     (JobKind::Pairing, "pairing"),
+    (JobKind::Switch, "switch"),
 ];

@@ -87,6 +87,7 @@ impl Backup {
                 REPLICATION_FORMAT..RESERVE_FORMAT => 7,
                 RESERVE_FORMAT => 8,
                 SITE_FORMAT => 9,
+                gemel_cluster::state::format::INTEGRITY_FORMAT => 10,
                 _ => FORMAT,
             },
             cluster: cluster.name.clone(),
@@ -230,6 +231,7 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
     commands.extend(state.is_rebalancing().then_some(Command::SetRebalance { is_on: true }));
     commands.extend(replication_commands(state).map(Command::Replicate));
     commands.extend(state.catalog_commands());
+    commands.extend(state.third_site_commands());
     commands.push(Command::ChangeSettings { settings: state.settings().clone() });
     commands.extend((!state.has_resync_reserve()).then_some(Command::SetResyncReserve { is_on: false }));
     Ok(commands)
@@ -317,7 +319,7 @@ struct Header {
 }
 
 /// The newest backup format. Older ones can still be read.
-const FORMAT: u32 = 10;
+const FORMAT: u32 = 11;
 
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,8 @@ use gemel_base::units::VolumeId;
 
 /// The activity of each volume that the node serves.
 // A lock because the status is built on another thread; held only to copy or change one value.
-#[derive(Clone, Debug, Default)]
-pub struct Activities(Arc<Mutex<BTreeMap<VolumeId, Activity>>>);
+#[derive(Clone, Default)]
+pub struct Activities(Arc<Mutex<BTreeMap<VolumeId, Activity>>>, Arc<gemel_jobs::Progress>);
 
 /// The activity of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +57,11 @@ impl Activities {
     #[must_use]
     pub fn of(&self, volume: VolumeId) -> Activity {
         self.0.lock().get(&volume).cloned().unwrap_or_default()
+    }
+
+    /// That of the switches.
+    pub(super) fn progress(&self) -> &gemel_jobs::Progress {
+        &self.1
     }
 
     pub(super) fn update(&self, volume: VolumeId, change: impl FnOnce(&mut Activity)) {

@@ -9,8 +9,7 @@ use super::names;
 use super::pairing::paired;
 use super::points::{self, cut_name};
 use super::roles::valid_schedule;
-use super::runs::Changes;
-use super::{BLOCK_BYTES, Event, Failure, FailureKind, Replicator, Site};
+use super::{Event, Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::ControlState;
@@ -61,19 +60,16 @@ impl<S: Site> Replicator<S> {
     /// Whether this cluster's administrator has handed a source back to the remote. That is so if this cluster stores the
     /// volume for the remote, the administrator has just asked to send it there, and nothing was written since it arrived.
     async fn is_handed_back(&self, record: &VolumeRecord, own: &Replication) -> Result<bool, Failure> {
-        let is_stored_for_remote = self.site.state(|state| {
-            let has_invited = state.remote(&own.remote).is_ok_and(|remote| remote.addresses.is_empty());
-            has_invited && own.id != Some(state.volume_uuid(record))
-        });
+        let is_stored_for_remote = self
+            .site
+            .state(|state| state.is_third_site_of(&own.remote) && own.id != Some(state.volume_uuid(record)));
         let is_recent = points::age_ms(own.since_unix_ms, self.now_ms()).is_some_and(|ms| ms < HAND_BACK_MS);
         let last = own.source().and_then(|source| source.last).filter(|_| is_stored_for_remote && is_recent);
         let Some(name) = last.map(cut_name) else { return Ok(false) };
-        let (volume, end) = (self.site.volume(record.id)?, record.size_bytes / BLOCK_BYTES);
+        let volume = self.site.volume(record.id)?;
         let snapshots = points::settled_snapshots(&volume).await?;
-        let Some((cut, _)) = snapshots.iter().find(|(_, snapshot)| snapshot.name == name) else {
-            return Ok(false);
-        };
-        Ok(Changes::new(&volume, None, Some(*cut), end).first_in(0..end).await?.is_none())
+        points::is_unchanged(&volume, record, snapshots.iter().find(|(_, snapshot)| snapshot.name == name))
+            .await
     }
 
     pub(super) async fn create_replica(
@@ -162,15 +158,37 @@ pub(super) fn find(
                 (false, false) => message!("replica-name-taken", volume, remote),
             }))
         }
+        None if !is_reversal
+            && is_automatic(state, remote, offer)
+            && let Some(other) = outlived_by(state, remote, offer) =>
+        {
+            Err(FailureKind::Diverged.because(message!("replica-promoted", volume = other.name)))
+        }
         // A cluster that only sends to a remote has not agreed to store its volumes.
         None if !known.addresses.is_empty()
             && known.policy.quota_bytes == 0
+            && !state
+                .switches()
+                .values()
+                .any(|own| own.is_running() && own.remote == *remote && own.disks.contains(&offer.id))
             && of_remote().any(|(record, own)| own.source().is_some() && !record.is_deleted()) =>
         {
             Err(refused(message!("replica-needs-quota", remote)))
         }
         None => Ok(None),
     }
+}
+
+/// A volume that still awaits its failback, if the offered one was purged after its promotion. A source that returns from a
+/// disaster must not bring that disk back.
+fn outlived_by<'a>(state: &'a ControlState, remote: &RemoteName, offer: &Offer) -> Option<&'a VolumeRecord> {
+    state
+        .catalog(remote)
+        .departures
+        .iter()
+        .find(|own| **own == (offer.id, gemel_cluster::state::catalog::Departure::Deleted))?;
+    let mut others = state.replications().filter(|(_, own)| own.remote == *remote);
+    Some(others.find(|(_, own)| own.role == ReplicationRole::Promoted)?.0)
 }
 
 /// The name of a new replica, if another volume has the offered one.

@@ -146,6 +146,10 @@ impl<S: Site> Replicator<S> {
         let stored = || self.site.state(|state| state.catalog(remote).digest);
         key()?;
         let own = self.announcer(remote);
+        // What an older format has stored lacks the settings, so it must not count as the same.
+        let has_settings = self.site.state(ControlState::format) >= gemel_cluster::state::format::JOBS_FORMAT;
+        let as_stored = |digest: u64| digest.rotate_left(has_settings.into());
+        let offered = as_stored(offered);
         if offered != stored() {
             // A refusal would also fail the source's cut. The sessions that can wait here are limited.
             self.runtime.sleep(own.received.take(1, self.runtime.now(), self.second)).await;
@@ -156,7 +160,7 @@ impl<S: Site> Replicator<S> {
         }
         if offered != expected {
             let (digest, all) = within(&*self.runtime, self.second * TIMEOUT_SECONDS, read(link)).await?;
-            let now_ms = self.now_ms();
+            let (digest, now_ms) = (as_stored(digest), self.now_ms());
             let changes = self.site.state(|state| all.changes(state, remote, now_ms))?;
             if key()? == first_key && stored() == expected {
                 own.received.take(

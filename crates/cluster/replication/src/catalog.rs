@@ -66,13 +66,17 @@ impl Announcement {
                 None => first.name.to_string(),
             };
             for record in records {
-                let id = state
-                    .replication(record.id)
-                    .and_then(|own| own.id)
-                    .unwrap_or_else(|| state.volume_uuid(record));
+                let id = super::records::identity(state, record);
+                // A disk that has arrived without its settings must not erase them on its way back.
+                let received = state.replication(record.id).and_then(|own| state.catalog_entry(own));
+                let has_settings = id == state.volume_uuid(record)
+                    || received.is_some_and(|entry| entry.settings.is_some())
+                        && state.role_history(record.id).arrived_after.is_some();
                 let entry = Entry {
                     machine: machine.clone(),
                     policy: policy.cloned(),
+                    settings: has_settings
+                        .then(|| gemel_cluster::state::catalog::DiskSettings::of(state, record)),
                     is_automatic,
                     ..entry_of(record)
                 };
@@ -107,6 +111,9 @@ impl Announcement {
         now_ms: u64,
     ) -> Result<BTreeMap<ClusterUuid, Option<Entry>>, Failure> {
         let (known, mut entries) = (&state.catalog(remote).entries, self.volumes);
+        if state.format() < gemel_cluster::state::format::JOBS_FORMAT {
+            entries.values_mut().for_each(|entry| entry.settings = None);
+        }
         for (id, (record, own)) in by_identity(state, remote) {
             let kept = match self.departures.get(&id) {
                 Some(departure) => {
@@ -169,7 +176,13 @@ pub(super) fn entry_of(record: &VolumeRecord) -> Entry {
         policy: None,
         is_automatic: true,
         departure: None,
+        settings: None,
     }
+}
+
+/// The entry of a disk that another has replaced.
+pub(super) fn as_deleted(entry: Entry, now_ms: u64) -> Entry {
+    Entry { departure: Some((Departure::Deleted, now_ms)), is_automatic: true, ..entry }
 }
 
 /// Whether a source's record comes from a backup, and so may be older than what the remote knows.

@@ -8,7 +8,7 @@
 //!
 //! A session that begins with `Announce` describes the source's volumes instead. The destination answers `Done` if it knows the digest,
 //! or else `Continue`. The source then sends one LZ4 block of JSON in frames with tag 3, and `Announce` again. A release that
-//! keeps no catalogue refuses the first frame as invalid.
+//! keeps no catalogue refuses the first frame as invalid. So does one that does not know `Switch`, whose answer is `Switching`.
 //!
 //! A frame begins with the protocol version and a tag, one byte each. Tag 0 is followed by a [`Control`] as JSON. Tags 1
 //! (survey) and 2 (data) are followed by the block that they reach (u64), a count (u32), and that many runs of first
@@ -100,6 +100,32 @@ pub enum Control {
     Holds(Holding),
     /// The destination ends the session.
     Refused(Failure),
+    /// Asks for the other site's half of a switch.
+    Switch {
+        /// Its label.
+        label: String,
+        /// Whether the answer must be current, and say what is missing.
+        is_final: bool,
+    },
+    /// The answer.
+    Switching(Option<SwitchStatus>),
+}
+
+/// One site's half of a switch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwitchStatus {
+    /// Its number.
+    pub id: u64,
+    /// That of the old site's half, from the new site.
+    pub partner: Option<u64>,
+    /// Its phase.
+    pub phase: gemel_cluster::state::third_site::SwitchPhase,
+    /// Its disks, each with the cut that its replica shows.
+    pub disks: std::collections::BTreeMap<ClusterUuid, Option<u32>>,
+    /// Why it cannot go on.
+    pub problem: Option<gemel_message::Message>,
+    /// Why the new site could not promote now.
+    pub missing: Option<gemel_message::Message>,
 }
 
 /// A volume, and what its source wants.
@@ -290,8 +316,8 @@ const CONTROL: u8 = 0;
 const SURVEY: u8 = 1;
 const DATA: u8 = 2;
 const PART: u8 = 3;
-/// An offer lists the members of its group, at 35 bytes each.
-pub const MAX_CONTROL_BYTES: usize = (8 << 10) + 35 * MAX_GROUP_VOLUMES;
+/// An offer lists the members of its group, and a switch its disks, at up to 46 bytes each.
+pub const MAX_CONTROL_BYTES: usize = (16 << 10) + 46 * MAX_GROUP_VOLUMES;
 const _: () =
     assert!(MAX_DATA_BLOCKS as usize * BLOCK_BYTES as usize + MAX_RUNS * 17 + 15 <= MAX_FRAME_BYTES);
 

@@ -41,6 +41,8 @@ mod runs;
 mod schedule;
 mod sender;
 mod site;
+pub mod switch;
+pub mod timeline;
 mod verification;
 
 use std::cell::RefCell;
@@ -86,12 +88,18 @@ pub struct Replicator<S> {
     recounts: leftovers::Recounts,
     announcers: RefCell<BTreeMap<RemoteName, Rc<announcing::Announcer>>>,
     failed_groups: RefCell<Vec<grouping::FailedGroup>>,
+    queued_swaps: RefCell<Vec<records::QueuedSwap>>,
+    amounts: timeline::Amounts,
+    switching: switch::Memory,
 }
 
 impl<S: Site> Replicator<S> {
     /// A replicator that reports to `activities`. `second` is the unit of its delays. Call [`Self::run`] next.
     pub fn new(site: S, runtime: RuntimeHandle, second: Duration, activities: Activities) -> Rc<Self> {
         Rc::new(Self {
+            switching: switch::Memory::new(site.clocks().unix_ms, runtime.now()),
+            queued_swaps: RefCell::default(),
+            amounts: timeline::Amounts::default(),
             site,
             runtime,
             second,

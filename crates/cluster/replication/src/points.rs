@@ -21,8 +21,16 @@ impl<S: Site> Replicator<S> {
     /// Deletes the volume's snapshots that replication no longer needs.
     pub(super) async fn tidy(&self, id: VolumeId) -> Result<(), Failure> {
         let volume = self.site.volume(id)?;
+        let unsent = self.site.state(|state| state.role_history(id).unsent);
         Box::pin(self.show_unrecorded_cut(id)).await?;
         let snapshots = volume.snapshots().await?;
+        if unsent.is_some_and(|(name, _)| snapshots.iter().all(|(_, own)| own.name != name)) {
+            self.site
+                .apply_batch(vec![
+                    gemel_cluster::state::third_site::ThirdSiteCommand::Unsent(id, None).into(),
+                ])
+                .await?;
+        }
         let (own, keep_seconds, origin) = self.site.state(|state| {
             let (_, own) = record_in(state, id)?;
             let keep_seconds = paired(state, &own.remote).ok().map(|remote| remote.policy.keep_seconds);
@@ -43,7 +51,10 @@ impl<S: Site> Replicator<S> {
             let end_ms = own.source().and_then(|source| source.last).map(|_| own.since_unix_ms);
             surplus.extend(expired_points(&snapshots, tiers, end_ms, clocks.unix_ms));
         }
-        for snapshot in surplus.into_iter().filter(|(version, _)| !own.needs((*version).into())) {
+        // A promotion may just have chosen an earlier point.
+        let is_needed =
+            |version| own.needs(version) || self.record(id).is_ok_and(|(_, now)| now.needs(version));
+        for snapshot in surplus.into_iter().filter(|(version, _)| !is_needed((*version).into())) {
             volume.drop_snapshot(snapshot).await?;
         }
         Ok(())
@@ -118,7 +129,10 @@ fn unused_cuts<'a>(own: &Replication, snapshots: &'a [Snapshot], now_ms: u64) ->
             };
             cuts.filter(is_unused).collect()
         }
-        _ if own.shown().is_some_and(|shown| shown.cut.is_some()) => cuts.collect(),
+        // After a switch, the cut that it has handed over is the base.
+        _ if let Some(shown) = own.shown().and_then(|shown| shown.cut) => {
+            cuts.filter(|(_, cut)| !cut.name.ends_with(&format!("-{shown:08x}"))).collect()
+        }
         _ => Vec::new(),
     }
 }
@@ -165,6 +179,23 @@ pub(super) async fn settled_snapshots(volume: &impl SiteVolume) -> Result<Vec<Sn
         true => Err(SnapshotError::RollingBack.into()),
         false => Ok(snapshots),
     }
+}
+
+/// Whether a volume still has the contents of a snapshot, if there is one.
+pub(super) async fn is_unchanged(
+    volume: &impl SiteVolume,
+    record: &gemel_cluster::state::volume::VolumeRecord,
+    snapshot: Option<&Snapshot>,
+) -> Result<bool, Failure> {
+    let (Some((version, _)), end) = (snapshot, record.size_bytes / super::BLOCK_BYTES) else {
+        return Ok(false);
+    };
+    Ok(super::runs::Changes::new(volume, None, Some(*version), end).first_in(0..end).await?.is_none())
+}
+
+/// The record of a recovery point with the contents of one of this cluster's own cuts.
+pub(super) fn point_of_own_cut(cut: Cut, random: u64, now_ms: u64) -> SnapshotRecord {
+    record(random, name(RECEIVED, cut.unix_ms, cut.id), now_ms)
 }
 
 pub(super) fn cut_name(cut: Cut) -> String {

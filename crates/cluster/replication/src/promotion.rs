@@ -10,9 +10,12 @@ use super::records::superseded;
 use super::runs::{Changes, QUERY_BLOCKS, Run};
 use super::{BLOCK_BYTES, Event, Failure, Replicator, Site, SiteVolume};
 use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::state::Command;
+use gemel_cluster::state::format::JOBS_FORMAT;
 use gemel_cluster::state::replication::{
     ReceivedPoint, ReplicaState, Replication, ReplicationCommand, ReplicationRole,
 };
+use gemel_cluster::state::third_site::ThirdSiteCommand;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_volume::Absence;
@@ -21,9 +24,9 @@ use gemel_volume::snapshot::SnapshotKind;
 impl<S: Site> Replicator<S> {
     /// Refuses if hosts or an import use a volume.
     pub(super) async fn check_unused(&self, record: &VolumeRecord) -> Result<(), Failure> {
-        match self.site.sessions(record.id).await? {
-            0 if record.import.is_none() => Ok(()),
-            _ => Err(refused(message!("replica-in-use", volume = record.name))),
+        match self.site.in_use(&[record.id].into()).await?.is_empty() {
+            true => Ok(()),
+            false => Err(refused(message!("replica-in-use", volume = record.name))),
         }
     }
 
@@ -33,11 +36,9 @@ impl<S: Site> Replicator<S> {
         &self,
         record: &VolumeRecord,
         expected: Option<u64>,
-        own: Replication,
+        mut own: Replication,
     ) -> Result<(), Failure> {
-        let role =
-            ReplicationRole::Replica(ReplicaState { has_unsaved_contents: true, ..ReplicaState::default() });
-        let own = Replication { since_unix_ms: self.now_ms(), role, ..own };
+        super::roles::make_replica(&mut own, self.now_ms());
         self.site.apply(ReplicationCommand::Swap([(record.id, (expected, Some(own)))].into())).await
     }
 
@@ -52,38 +53,89 @@ impl<S: Site> Replicator<S> {
         let (replicated_unix_ms, max_pause_ms) =
             (points::oldest_cut_ms(&snapshots), own.objective_seconds.saturating_mul(1000));
         volume.begin_gap(Absence { replicated_unix_ms, max_pause_ms }).await?;
-        // Even an unchanged cut is no substitute: it is deleted later, and the remote may not have it.
-        let newest = snapshots.pop();
-        let (version, snapshot) = match newest.filter(|_| mutant::is(Mutant::ContentsNotSaved)) {
-            Some(newest) => newest,
-            None => {
-                let saved = points::new_record(SAVED, self.runtime.random(), self.now_ms());
-                let version = volume.take_snapshot(saved.clone()).await?;
-                self.site.log(id, Event::ContentsSaved(saved.name.clone()));
-                (version, saved)
-            }
+        let (history, is_switched, is_third_site, format) = self.site.state(|state| {
+            (
+                state.role_history(id),
+                state.switch_of(id).is_some(),
+                state.is_third_site_of(&own.remote),
+                state.format(),
+            )
+        });
+        let theirs = match history.last_sent {
+            Some(cut) => snapshots.iter().find(|(_, own)| own.name == points::cut_name(cut)),
+            None => snapshots.iter().rfind(|(_, own)| points::is_recovery_point(own)),
         };
-        let point = ReceivedPoint {
-            name: snapshot.name,
-            version: version.into(),
-            cut: None,
-            unix_ms: own.since_unix_ms,
+        // A damaged map must not keep a volume from being replaced.
+        let is_unchanged = match points::is_unchanged(&volume, &record, theirs).await {
+            Err(failure) if failure.kind.is_transient() => return Err(failure),
+            found => found == Ok(true) || theirs.is_none() && history.is_handed_over,
         };
-        self.modify(id, |state, group| {
-            self.check_served(state, &record)?;
-            // The volume may have been promoted and written in the meantime.
-            let is_same = group.get(&id).is_some_and(|now| now.since_unix_ms == own.since_unix_ms);
-            *Some(replica_in(group, id)?).filter(|_| is_same).ok_or_else(superseded)? =
-                ReplicaState { shown: Some(point.clone()), ..ReplicaState::default() };
-            Ok(())
-        })
+        let has_unsent =
+            !is_unchanged && (theirs.is_some() || history.last_sent.is_some()) && format >= JOBS_FORMAT;
+        // Even an unchanged cut is no substitute: it is deleted later, and the remote may not have it. In a switch, it becomes a
+        // recovery point, which expires by itself.
+        let sent = history.last_sent.filter(|_| is_unchanged && (is_switched || history.is_handed_over));
+        let saved = match sent {
+            Some(cut) => points::point_of_own_cut(cut, self.runtime.random(), self.now_ms()),
+            None => points::new_record(SAVED, self.runtime.random(), self.now_ms()),
+        };
+        snapshots.retain(|(_, own)| own.name == saved.name || mutant::is(Mutant::ContentsNotSaved));
+        let (version, name) = match snapshots.pop() {
+            Some((version, known)) => (version, known.name),
+            None => (volume.take_snapshot(saved.clone()).await?, saved.name),
+        };
+        if sent.is_none() {
+            self.site.log(id, Event::ContentsSaved(name.clone()));
+        }
+        let is_unexpected = history.is_handed_over || is_third_site && history.last_sent.is_some();
+        let unsent = has_unsent
+            .then(|| Command::from(ThirdSiteCommand::Unsent(id, Some((name.clone(), is_unexpected)))));
+        let cut = sent.filter(|_| history.is_handed_over).map(|cut| cut.id);
+        let shown = Some(ReceivedPoint { name, version: version.into(), cut, unix_ms: own.since_unix_ms });
+        let replica = ReplicaState { shown, ..ReplicaState::default() };
+        self.site.state(|state| self.check_served(state, &record))?;
+        if unsent.is_none()
+            && self
+                .swap_with_others(
+                    id,
+                    Replication { role: ReplicationRole::Replica(replica.clone()), ..own.clone() },
+                )
+                .await
+        {
+            return Ok(());
+        }
+        self.modify_with(
+            |_| Ok(vec![id]),
+            |state, group| {
+                self.check_served(state, &record)?;
+                // The volume may have been promoted and written in the meantime.
+                let is_same = group.get(&id).is_some_and(|now| now.since_unix_ms == own.since_unix_ms);
+                *Some(replica_in(group, id)?).filter(|_| is_same).ok_or_else(superseded)? = replica.clone();
+                Ok(((), Vec::from_iter(unsent.clone())))
+            },
+        )
         .await
     }
 
     /// Resets a replica to the recovery point that it shows, and makes it writable.
     pub(super) async fn finish_promotion(&self, id: VolumeId) -> Result<(), Failure> {
         let (_writer, _) = self.claim(id).await;
-        let (record, volume) = (self.record(id)?.0, self.site.volume(id)?);
+        self.site.fit_quota(id).await?;
+        let ((record, own), volume) = (self.record(id)?, self.site.volume(id)?);
+        // Most replicas need no reset.
+        if let (ReplicationRole::Promoting(point), Ok(snapshots)) =
+            (&own.role, points::settled_snapshots(&volume).await)
+            && points::is_unchanged(
+                &volume,
+                &record,
+                snapshots.iter().find(|(version, _)| *version == point.version.into()),
+            )
+            .await?
+            && self.site.state(|state| self.check_served(state, &record)).is_ok()
+            && self.swap_with_others(id, Replication { role: ReplicationRole::Promoted, ..own.clone() }).await
+        {
+            return Ok(());
+        }
         let set_role = async |promotes: bool| {
             self.modify(id, |state, group| {
                 self.check_served(state, &record)?;

@@ -87,6 +87,9 @@ impl<S: Site> Replicator<S> {
         }
         let offer = match first.0 {
             Frame::Control(Control::Offer(offer)) => offer,
+            Frame::Control(Control::Switch { label, is_final }) => {
+                return Box::pin(self.switch_status(remote, &label, is_final)).await.map(Control::Switching);
+            }
             Frame::Control(Control::Announce(digest)) => {
                 return Box::pin(self.receive_announcement(remote, digest, link))
                     .await

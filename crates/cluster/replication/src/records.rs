@@ -19,7 +19,31 @@ use gemel_message::message;
 /// The records of the volumes that are replicated together.
 pub(super) type Group = BTreeMap<VolumeId, Replication>;
 
+/// A volume's next record, which has the revision that it replaces, and who waits for the outcome.
+pub(super) type QueuedSwap = (VolumeId, Replication, futures::channel::oneshot::Sender<bool>);
+
 impl<S: Site> Replicator<S> {
+    /// Replaces one record in a command that other volumes share, as when hundreds are promoted. Returns whether that is known to
+    /// have succeeded. The caller must not be dropped.
+    pub(super) async fn swap_with_others(&self, volume: VolumeId, own: Replication) -> bool {
+        let (done, outcome) = futures::channel::oneshot::channel();
+        self.queued_swaps.borrow_mut().push((volume, own, done));
+        if self.queued_swaps.borrow().len() == 1 {
+            self.runtime.sleep(self.second / 50).await;
+            let mut queued = self.queued_swaps.take();
+            self.site.state(|state| {
+                queued.retain(|(id, own, _)| {
+                    state.replication(*id).is_some_and(|now| now.revision == own.revision)
+                })
+            });
+            let swap =
+                queued.iter().map(|(id, own, _)| (*id, (Some(own.revision), Some(own.clone())))).collect();
+            let is_applied = Box::pin(self.site.apply(ReplicationCommand::Swap(swap))).await.is_ok();
+            queued.into_iter().for_each(|(.., done)| _ = done.send(is_applied));
+        }
+        outcome.await == Ok(true)
+    }
+
     /// Changes the records of a volume's group. `change` runs again if they have changed in the meantime, and may remove
     /// records.
     pub(super) async fn modify<T>(
@@ -93,7 +117,11 @@ impl<S: Site> Replicator<S> {
             let applied = match others.is_empty() {
                 true => Box::pin(self.site.apply(swap)).await,
                 false => {
-                    Box::pin(self.site.apply_batch([vec![Command::Replicate(swap)], others].concat())).await
+                    // A switch enters its phase first, or the new roles would cancel it.
+                    let (first, rest) =
+                        others.into_iter().partition(|own| matches!(own, Command::ThirdSite(_)));
+                    Box::pin(self.site.apply_batch([first, vec![Command::Replicate(swap)], rest].concat()))
+                        .await
                 }
             };
             match applied {
@@ -160,6 +188,11 @@ pub(super) fn by_identity<'a>(
         }
     }
     found
+}
+
+/// What identifies a volume at both sites.
+pub(super) fn identity(state: &ControlState, record: &VolumeRecord) -> ClusterUuid {
+    state.replication(record.id).and_then(|own| own.id).unwrap_or_else(|| state.volume_uuid(record))
 }
 
 /// The failure of a step whose record no longer asks for it.

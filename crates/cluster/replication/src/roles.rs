@@ -322,7 +322,8 @@ impl<S: Site> Replicator<S> {
             Some(known) => {
                 // Without an identity, it is open to a new source.
                 own.id = known.id.filter(|_| is_accepted(&known));
-                own.role = known.role;
+                (own.role, own.every_seconds, own.objective_seconds) =
+                    (known.role, known.every_seconds, known.objective_seconds);
                 self.site.apply(ReplicationCommand::Swap([(record.id, (expected, Some(own)))].into())).await
             }
             None => self.become_replica(&record, expected, own).await,
@@ -410,14 +411,22 @@ fn chosen_objective(own: &Replication) -> Option<u64> {
     (own.objective_seconds != own.every_seconds.saturating_mul(2)).then_some(own.objective_seconds)
 }
 
-/// The commands that give a volume its source's labels and description, if its promotion is about to begin. A platform must not
+/// The commands that give a volume its source's labels, description and settings, if its promotion is about to begin. A platform must not
 /// see a disk that it has deleted, unless that is the one that was asked for.
-pub(super) fn description(state: &ControlState, id: VolumeId, is_named: bool) -> Option<[Command; 2]> {
+pub(super) fn description(state: &ControlState, id: VolumeId, is_named: bool) -> Option<Vec<Command>> {
     let (record, own) = (state.volume_by_id(id)?, state.replication(id)?);
     let has_point = own.shown().is_some_and(|point| point.cut.is_some()) || awaited_copy(state, id).is_some();
     let entry = state.catalog_entry(own).filter(|entry| is_named || !entry.is_deleted())?;
     // This cluster's own labels may put the volume in a scope or under a policy.
-    (has_point && !is_promoting(state, id)).then(|| entry.additions_to(record).commands(record, &record.name))
+    (has_point && !is_promoting(state, id))
+        .then(|| entry.additions_to(record).commands(state, record, &record.name))
+}
+
+/// Makes a writable volume a replica. Its primary then keeps its contents in a snapshot.
+pub(super) fn make_replica(own: &mut Replication, now_ms: u64) {
+    own.role =
+        ReplicationRole::Replica(ReplicaState { has_unsaved_contents: true, ..ReplicaState::default() });
+    own.since_unix_ms = now_ms;
 }
 
 pub(super) fn check_group_size(count: usize) -> Result<(), Failure> {

@@ -83,7 +83,7 @@ impl<S: Site> Replicator<S> {
                 self.runtime.sleep(self.second / 2).await;
             }
         };
-        futures::future::join4(working, tidying, relieving, announcing).await;
+        futures::future::join5(working, tidying, relieving, announcing, Box::pin(self.run_switches())).await;
     }
 
     /// Asks the remote about the volumes that have another name there, because an announcement may have changed it.
@@ -374,8 +374,10 @@ impl<S: Site> Replicator<S> {
             }
             let tidied = self.workers.borrow().get(&id).map(|worker| worker.tidied).unwrap_or_default();
             if (tidied.0 != revision || self.runtime.now() >= tidied.1) && self.tidy(id).await.is_ok() {
-                self.workers.borrow_mut().entry(id).or_default().tidied =
-                    (revision, self.after(CHECK_SECONDS));
+                // The alert about unsent writes ends soon after their snapshot is deleted.
+                let seconds =
+                    self.site.state(|state| state.role_history(id).unsent.map_or(CHECK_SECONDS, |_| 3));
+                self.workers.borrow_mut().entry(id).or_default().tidied = (revision, self.after(seconds));
             }
         }
     }
@@ -410,7 +412,10 @@ fn next_work(
         }
         ReplicationRole::Promoted => return None,
     };
-    let is_due = |last: Cut| !(last.unix_ms..last.unix_ms + own.every_seconds * 1000).contains(&now_ms);
+    let is_due = |last: Cut| {
+        !state.is_closed_by_switch(record.id)
+            && !(last.unix_ms..last.unix_ms + own.every_seconds * 1000).contains(&now_ms)
+    };
     let is_wanted = source.is_requested
         || !source.is_paused && (source.pending.is_some() || source.last.is_none_or(is_due));
     if !is_wanted {

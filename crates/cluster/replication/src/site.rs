@@ -3,6 +3,7 @@
 
 #![allow(async_fn_in_trait)] // replication runs on one thread
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -29,6 +30,8 @@ pub trait Site: 'static {
     fn minute_of_day(&self) -> u32;
     /// Reads the node's copy of the control state.
     fn state<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T;
+    /// The same copy, to keep.
+    fn shared_state(&self) -> std::sync::Arc<ControlState>;
     /// Applies a command durably. On success, it is in [`Self::state`], a new replica is being served, and hosts see
     /// the change.
     async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure>;
@@ -51,8 +54,21 @@ pub trait Site: 'static {
     async fn recovery_point_times(&self, id: VolumeId) -> Result<Vec<u64>, Failure>;
     /// Takes a group snapshot, whichever nodes serve the volumes.
     async fn snapshot_group(&self, volumes: &[VolumeId], name: &str) -> Result<(), Failure>;
-    /// The number of host sessions to a volume, on all nodes.
-    async fn sessions(&self, id: VolumeId) -> Result<u64, Failure>;
+    /// Those of these volumes that hosts are logged in to, on any node, or that an import uses.
+    async fn in_use(&self, volumes: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure>;
+    /// Waits until nothing can change the volumes that [`Self::state`] shows as closed.
+    async fn await_closed(&self) -> Result<(), Failure>;
+    /// Raises the quota of a volume that is being promoted, if its recovery points would leave hosts no room.
+    async fn fit_quota(&self, _: VolumeId) -> Result<(), Failure> {
+        Ok(())
+    }
+    /// Logs that a switch has entered a phase.
+    fn log_switch(
+        &self,
+        label: &str,
+        remote: &RemoteName,
+        phase: gemel_cluster::state::third_site::SwitchPhase,
+    );
     /// The bytes that a remote may still write, given its quota and the pool.
     async fn room(&self, remote: &RemoteName) -> Result<u64, Failure>;
     /// Makes [`Self::room`] reflect all space that has been freed. This reads the pool's whole map.

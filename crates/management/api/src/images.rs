@@ -3,8 +3,11 @@
 use std::pin::Pin;
 
 use futures::{Stream, TryStreamExt};
+use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+
+use gemel_base::units::VolumeId;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::management::{ManagementService, explain_connection_error};
@@ -75,6 +78,38 @@ impl ManagementService {
         }
         let answers = self.control.imports.write_volume(first, Box::pin(pieces)).await.map_err(status)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+    }
+
+    /// Those of these volumes that have sessions, on all reachable nodes. Unless it asks for exactly one, which every release
+    /// answers, each node first applies the access rules that this one knows.
+    pub(super) async fn with_sessions(
+        &self,
+        volumes: &BTreeSet<VolumeId>,
+    ) -> Result<BTreeSet<VolumeId>, Status> {
+        let state = self.control.core.state();
+        if let Some(only) =
+            volumes.first().filter(|_| volumes.len() == 1).and_then(|id| state.volume_by_id(*id))
+        {
+            return Ok((self.sessions_of(only.name.as_str()).await? > 0)
+                .then_some(only.id)
+                .into_iter()
+                .collect());
+        }
+        let wanted = gemel_rpc::management::GetGroupSourcesRequest {
+            volume_ids: volumes.iter().map(|id| id.0).collect(),
+            applied_index: state.applied_index(),
+            ..Default::default()
+        };
+        let mut found = self.control.groups.own_sources(&wanted).await.map_err(status)?.sources;
+        for node in Vec::from_iter(self.reachable_others()) {
+            found.extend(
+                self.send(&node, wanted.clone())
+                    .await?
+                    .into_iter()
+                    .flat_map(|theirs| theirs.into_inner().sources),
+            );
+        }
+        Ok(found.iter().filter(|own| own.sessions > 0).map(|own| VolumeId(own.volume_id)).collect())
     }
 
     /// Refuses if hosts are logged in to the volume on any reachable node.

@@ -23,6 +23,7 @@ mod recovery;
 mod rehearsal;
 mod replication;
 mod snapshots;
+mod timeline;
 mod verification;
 mod volume_lifecycle;
 mod volumes;

@@ -92,7 +92,8 @@ impl Named {
     }
 }
 
-async fn wait(name: &str, client: &mut Client, output: Output) -> Result<(), CliError> {
+/// Shows a job's progress until it ends.
+pub(crate) async fn wait(name: &str, client: &mut Client, output: Output) -> Result<(), CliError> {
     let (mut bar, mut seen_at) = (Bar::default(), None::<Instant>);
     let job = loop {
         match client.get_job(GetJobRequest { name: name.to_owned() }).await {

@@ -49,6 +49,7 @@ mod show;
 mod shrink;
 mod snapshot;
 mod support;
+mod switch;
 mod test_host;
 #[cfg(test)]
 mod tests;

@@ -32,7 +32,7 @@ pub(super) async fn run(
     output: Output,
     options: ManifestOptions,
 ) -> Result<(), CliError> {
-    if !is_name(&options.storage_class) {
+    if !claims::is_name(&options.storage_class) {
         return Err(CliError::usage("--storage-class must be a Kubernetes name, such as gemel"));
     }
     let request = ListVolumesRequest { labels: [options.label.clone()].into(), ..Default::default() };
@@ -67,7 +67,7 @@ fn manifests(volumes: &[Volume], options: &ManifestOptions) -> Manifests {
         volumes.iter().filter(|own| !own.snapshot_export && !own.labels.contains_key(claims::DELETED))
     {
         let role = volume.replication.as_ref().map(|own| own.role.as_str());
-        match claim_of(volume) {
+        match claims::claim_of(&volume.labels, &volume.description) {
             Some((namespace, _)) if options.namespace.as_ref().is_some_and(|only| *only != namespace) => {}
             _ if matches!(role, Some("replica" | "promoting")) => {
                 all.warnings.push(format!("{} is a replica, and is left out", volume.name))
@@ -95,19 +95,6 @@ fn manifests(volumes: &[Volume], options: &ManifestOptions) -> Manifests {
     all
 }
 
-/// The namespace and the name, unchecked. An earlier release of the driver has recorded them only in the description.
-fn claim_of(volume: &Volume) -> Option<(String, String)> {
-    let label = |key: &str| volume.labels.get(key).map(String::as_str);
-    if let Some((namespace, name)) = label(claims::NAMESPACE).zip(label(claims::CLAIM)) {
-        return Some((
-            namespace.to_owned(),
-            format!("{name}{}", label(claims::CLAIM_REST).unwrap_or_default()),
-        ));
-    }
-    let (namespace, name) = volume.description.strip_prefix(claims::DESCRIPTION_PREFIX)?.split_once('/')?;
-    Some((namespace.to_owned(), name.to_owned()))
-}
-
 /// A PersistentVolume and its claim, each reserved for the other.
 fn objects_of(
     volume: &Volume,
@@ -116,18 +103,10 @@ fn objects_of(
     options: &ManifestOptions,
 ) -> Result<[Value; 2], &'static str> {
     let label = |key: &str| volume.labels.get(key).map(String::as_str);
-    if !is_name(claim) || !is_name(namespace) || namespace.len() > 63 || namespace.contains('.') {
-        return Err("the namespace or the name of its claim is invalid");
-    }
+    claims::check(&volume.labels, namespace, claim)?;
     let mode = label(claims::VOLUME_MODE).unwrap_or("Filesystem");
     let mut access = Vec::from_iter(label(claims::ACCESS_MODES).unwrap_or("ReadWriteOnce").split(' '));
     let file_system = label(claims::FILE_SYSTEM).filter(|_| mode != "Block");
-    if !["Block", "Filesystem"].contains(&mode)
-        || !access.iter().all(|own| ACCESS_MODES.contains(own))
-        || file_system.is_some_and(|own| !FILE_SYSTEMS.contains(&own))
-    {
-        return Err("its volume mode, access mode or file system is unknown");
-    }
     // Kubernetes allows no other mode beside this one.
     if access.contains(&"ReadWriteOncePod") {
         access = vec!["ReadWriteOncePod"];
@@ -135,7 +114,8 @@ fn objects_of(
     let requested = label(claims::REQUESTED_BYTES).and_then(|bytes| bytes.parse::<u64>().ok());
     let requested =
         requested.filter(|bytes| (1..=volume.size_bytes).contains(bytes)).unwrap_or(volume.size_bytes);
-    let name = if is_name(&volume.name) { volume.name.clone() } else { format!("gemel-{}", volume.wwid) };
+    let name =
+        if claims::is_name(&volume.name) { volume.name.clone() } else { format!("gemel-{}", volume.wwid) };
     let mut csi = json!({ "driver": DRIVER, "volumeHandle": volume.wwid });
     if let Some(file_system) = file_system {
         csi["fsType"] = json!(file_system);
@@ -169,14 +149,6 @@ fn objects_of(
     Ok([persistent_volume, claim])
 }
 
-/// Whether this is what Kubernetes calls a DNS subdomain name.
-fn is_name(text: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_part =
-        |part: &str| !part.is_empty() && part.trim_matches('-') == part && part.bytes().all(is_allowed);
-    text.len() <= 253 && text.split('.').all(is_part)
-}
-
 /// An object as a block mapping. Strings and lists are written as JSON, which is also YAML.
 fn yaml(object: &Value, depth: usize) -> String {
     let indent = "  ".repeat(depth);
@@ -188,8 +160,6 @@ fn yaml(object: &Value, depth: usize) -> String {
 }
 
 const DRIVER: &str = "csi.gemel.io";
-const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
-const ACCESS_MODES: [&str; 4] = ["ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"];
 
 #[cfg(test)]
 mod tests {

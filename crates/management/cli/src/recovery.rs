@@ -34,6 +34,22 @@ pub struct PromoteOptions {
     /// With --label: use the names and labels that the disks had this long ago, such as before an attack.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "volume")]
     labels_age: Option<Duration>,
+    /// Use the data, names and labels of this time, such as before an attack: a UTC time (2027-01-31T14:03:05) or an age (3days).
+    #[arg(long, value_name = "TIME", value_parser = crate::snapshot::point_in_time, conflicts_with = "labels_age")]
+    pub(super) at: Option<std::time::SystemTime>,
+}
+
+#[derive(Debug, Args)]
+pub struct PointsOptions {
+    /// The machines whose disks have this label at the source.
+    #[arg(long, value_name = "KEY=VALUE")]
+    label: String,
+    /// Only the volumes of this remote.
+    #[arg(long, value_name = "REMOTE")]
+    from: Option<String>,
+    /// Choose the machines by their labels of this time, if an intruder has changed those.
+    #[arg(long, value_name = "TIME", value_parser = crate::snapshot::point_in_time)]
+    at: Option<std::time::SystemTime>,
 }
 
 #[derive(Debug, Args)]
@@ -54,14 +70,17 @@ pub struct PruneOptions {
 pub(super) async fn promote(
     client: &mut Client,
     output: Output,
-    label: String,
-    PromoteOptions { dry_run, partial, from, deleted_within, labels_age }: PromoteOptions,
+    [label, volume]: [String; 2],
+    PromoteOptions { dry_run, partial, from, deleted_within, labels_age, at }: PromoteOptions,
     confirm: Option<String>,
 ) -> Result<(), CliError> {
     let (remote, deleted_within_seconds) =
         (from.unwrap_or_default(), deleted_within.map(|time| time.as_secs()));
     let labels_age_seconds = labels_age.map(|time| time.as_secs());
+    let at_ms = time_for(client, at).await?;
     let wanted = GetRecoveryPlanRequest {
+        at_ms,
+        volume: volume.clone(),
         label: label.clone(),
         remote: remote.clone(),
         deleted_within_seconds,
@@ -77,14 +96,21 @@ pub(super) async fn promote(
             "disks are missing, so nothing was promoted. Rename any volume that is in the way, or promote the rest with --partial",
         ));
     }
-    prompt::confirm_by_name(&label, confirm, || {
+    prompt::confirm_by_name(&format!("{label}{volume}"), confirm, || {
         format!(
             "{}The ready disks become writable. Make sure that no host uses their source.",
             show(&planned)
         )
     })?;
-    let request =
-        PromoteByLabelRequest { label, remote, deleted_within_seconds, partial, labels_age_seconds };
+    let request = PromoteByLabelRequest {
+        label,
+        remote,
+        deleted_within_seconds,
+        partial,
+        labels_age_seconds,
+        at_ms,
+        volume,
+    };
     let mut plan = client.promote_by_label(request).await?.into_inner();
     let disks = plan.machines.iter_mut().flat_map(|machine| &mut machine.disks);
     let (mut slow, mut watch) =
@@ -101,6 +127,60 @@ pub(super) async fn promote(
     warn_of_living_source(client, |remote| plan.machines.iter().any(|machine| machine.remote == remote))
         .await?;
     output.one(&plan, show)
+}
+
+/// The time for a request. An older release would ignore it, and use the newest data.
+pub(super) async fn time_for(
+    client: &mut Client,
+    at: Option<std::time::SystemTime>,
+) -> Result<Option<u64>, CliError> {
+    crate::client::require_format(client, at.map(|_| gemel_cluster::state::format::JOBS_FORMAT)).await?;
+    Ok(at.map(gemel_service::unix_ms))
+}
+
+pub(super) async fn points(
+    client: &mut Client,
+    output: Output,
+    PointsOptions { label, from, at }: PointsOptions,
+) -> Result<(), CliError> {
+    let request = gemel_rpc::management::GetRecoveryTimelineRequest {
+        label,
+        remote: from.unwrap_or_default(),
+        at_ms: time_for(client, at).await?,
+    };
+    let (mut fewest, mut counted_at) = (usize::MAX, std::time::Instant::now());
+    let machines = loop {
+        let machines = client.get_recovery_timeline(request.clone()).await?.into_inner().machines;
+        let left =
+            machines.iter().flat_map(|own| &own.points).filter(|own| own.changed_bytes.is_none()).count();
+        if left == 0 || counted_at.elapsed() > COUNT_TIMEOUT {
+            break machines;
+        }
+        if left < fewest {
+            (fewest, counted_at) = (left, std::time::Instant::now());
+            gemel_service::terminal::notice(&format!("counting the changes of {left} recovery points"));
+        }
+        tokio::time::sleep(POLL_INTERVAL * 4).await;
+    };
+    output.list(&machines, |machines| {
+        let rows = machines.iter().flat_map(|machine| {
+            let most = machine.points.iter().skip(1).filter_map(|own| own.changed_bytes).fold(1, u64::max);
+            machine.points.iter().enumerate().map(move |(index, own)| {
+                let bar = if index == 0 {
+                    "(all data)".to_owned()
+                } else {
+                    "#".repeat((own.changed_bytes.unwrap_or(0) * 30 / most) as usize)
+                };
+                vec![
+                    format!("{}:{}", machine.remote, machine.name),
+                    show_seconds(own.arrived_ms),
+                    own.changed_bytes.map_or("?".to_owned(), gemel_rpc::size::show),
+                    bar,
+                ]
+            })
+        });
+        table(&["MACHINE", "ARRIVED", "CHANGED", ""], rows)
+    })
 }
 
 pub(super) async fn reverse(
@@ -216,7 +296,7 @@ pub(super) fn reason(disk: &RecoveryDisk) -> &str {
         "other-point" => "its recovery point is of another instant than the rest of the machine",
         "name-taken" => "another volume has this name",
         "blocked" => "another disk of the machine cannot have its name",
-        "not-sent" => "the remote does not send it; --partial makes it writable as it was",
+        "not-sent" => "nothing has arrived since it became a replica; --partial makes it writable as it was",
         "not-cloned" => "it became ready after the rehearsal began, or its clone was deleted",
         "deleted" => "the source has deleted it",
         "stopped" => {
@@ -227,4 +307,5 @@ pub(super) fn reason(disk: &RecoveryDisk) -> &str {
     }
 }
 
+const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

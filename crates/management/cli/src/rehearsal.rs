@@ -24,6 +24,12 @@ pub struct RehearseOptions {
     /// Fail if a machine's data is older than this (default: the objective of its replication).
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "end")]
     max_age: Option<Duration>,
+    /// Use the data, names and labels of this time: a UTC time (2027-01-31T14:03:05) or an age (3days).
+    #[arg(long, value_name = "TIME", value_parser = crate::snapshot::point_in_time, conflicts_with = "end")]
+    at: Option<std::time::SystemTime>,
+    /// Rehearse at this interval from now on, and raise an alert unless that passes; off removes the schedule.
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_duration(if text == "off" { "0s" } else { text }), conflicts_with_all = ["end", "at"])]
+    every: Option<Duration>,
     /// Delete the clones permanently.
     #[arg(long)]
     end: bool,
@@ -37,7 +43,7 @@ pub(super) async fn run(
     output: Output,
     options: RehearseOptions,
 ) -> Result<(), CliError> {
-    let RehearseOptions { label, from, max_age, end, force } = options;
+    let RehearseOptions { label, from, max_age, at, every, end, force } = options;
     if end {
         prompt::confirm_at_terminal(&label, None, || {
             "The clones of the rehearsal are deleted permanently, with all that was written to them."
@@ -50,8 +56,29 @@ pub(super) async fn run(
         });
     }
     let (remote, max_age_seconds) = (from.unwrap_or_default(), max_age.map(|age| age.as_secs()));
-    let report =
-        client.start_rehearsal(StartRehearsalRequest { label, remote, max_age_seconds }).await?.into_inner();
+    if let Some(every) = every {
+        let request = gemel_rpc::management::ScheduleRehearsalRequest {
+            label,
+            remote,
+            every_seconds: every.as_secs(),
+            max_age_seconds,
+        };
+        return output.one(client.schedule_rehearsal(request).await?.get_ref(), |own| {
+            match own.every_seconds {
+                0 => format!("{} is no longer rehearsed on a schedule.\n", own.label),
+                seconds => format!(
+                    "{} is rehearsed now, and then every {}. The results are in the event log.\n",
+                    own.label,
+                    show_duration(seconds)
+                ),
+            }
+        });
+    }
+    let at_ms = crate::recovery::time_for(client, at).await?;
+    let report = client
+        .start_rehearsal(StartRehearsalRequest { label, remote, max_age_seconds, at_ms })
+        .await?
+        .into_inner();
     output.one(&report, show)?;
     if report.passed {
         return Ok(());
@@ -83,8 +110,10 @@ fn show(report: &Rehearsal) -> String {
     let notes = String::from_iter(absent.map(|disk| {
         format!("{} {}: {}\n", if disk.missing { "Missing:" } else { "Left out:" }, disk.name, reason(disk))
     }));
+    let notes = report.problems.iter().fold(notes, |notes, own| format!("{notes}Problem: {}\n", own.message));
+    let time = report.at_ms.map(|ms| format!(" as of {}", show_seconds(ms))).unwrap_or_default();
     format!(
-        "Recovery rehearsal of {label} on cluster {cluster}\nStarted: {started}\n\
+        "Recovery rehearsal of {label}{time} on cluster {cluster}\nStarted: {started}\n\
          Result:  {verdict} (machines ok: {complete}, too old: {late_machines}; disks missing: {missing_disks})\n\n{listed}{notes}"
     )
 }

@@ -57,6 +57,9 @@ pub enum RemoteVerb {
         /// several; the last one that applies wins.
         #[arg(long, value_name = "[HOURS=]RATE")]
         bandwidth: Vec<String>,
+        /// Raise an alert when one of its replicas is older than this, whatever it says; 0s for the objective that each began with.
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        objective: Option<Duration>,
         /// Its new addresses.
         #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
         address: Vec<String>,
@@ -108,11 +111,24 @@ pub async fn run(client: &mut Client, output: Output, verb: RemoteVerb) -> Resul
             name,
             limits: Limits { quota: quota_bytes, keep },
             bandwidth,
+            objective,
             address: addresses,
         } => {
             let bandwidth = (!bandwidth.is_empty()).then(|| bandwidth.join(","));
             let keep_seconds = keep.map(|keep| keep.as_secs());
             let request = SetRemoteRequest { name, quota_bytes, keep_seconds, bandwidth, addresses };
+            let is_only_objective = objective.is_some()
+                && request == SetRemoteRequest { name: request.name.clone(), ..Default::default() };
+            if let Some(objective) = objective {
+                let wanted = gemel_rpc::management::SetRemoteObjectiveRequest {
+                    name: request.name.clone(),
+                    objective_seconds: objective.as_secs(),
+                };
+                let remote = client.set_remote_objective(wanted).await?;
+                if is_only_objective {
+                    return output.row(remote.get_ref(), remotes);
+                }
+            }
             output.row(client.set_remote(request).await?.get_ref(), remotes)
         }
         RemoteVerb::Remove { name } => {

@@ -79,6 +79,12 @@ pub enum ReplicationVerb {
     },
     /// Delete the replicas of volumes that their source has deleted.
     Prune(PruneOptions),
+    /// Move machines to another site or back, without losing a write. Each site's administrator runs this once.
+    ///
+    /// It sends ahead while the machines run, says when to stop them, sends the rest, promotes, and reverses the replication.
+    Switch(crate::switch::SwitchOptions),
+    /// List each machine's recovery points, with the amount that changed.
+    Points(recovery::PointsOptions),
     /// Test the recovery of a platform on clones, while replication continues.
     ///
     /// Reports the age of each machine's data, and what is missing. Exits with 65 if a disk is missing or too old.
@@ -198,8 +204,19 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
         ReplicationVerb::Prune(options) => return recovery::prune(client, output, options).await,
         ReplicationVerb::Rehearse(options) => return rehearsal::run(client, output, options).await,
         ReplicationVerb::Manifests(options) => return manifests::run(client, output, options).await,
-        ReplicationVerb::Promote { label: Some(label), options, confirm, .. } => {
-            return recovery::promote(client, output, label, options, confirm).await;
+        ReplicationVerb::Switch(options) => return crate::switch::run(client, output, options).await,
+        ReplicationVerb::Points(options) => return recovery::points(client, output, options).await,
+        ReplicationVerb::Promote { label, volume, options, confirm }
+            if label.is_some() || options.at.is_some() =>
+        {
+            return recovery::promote(
+                client,
+                output,
+                [label, volume].map(Option::unwrap_or_default),
+                options,
+                confirm,
+            )
+            .await;
         }
         ReplicationVerb::Reverse { label: Some(label), to, confirm, wait, .. } => {
             recovery::reverse(client, label, to, confirm, wait).await?

@@ -133,7 +133,9 @@ fn unconfirmed<'a>(
         "attach_policy" if has("detach") => text("name"),
         "set_maintenance" if is_loss => text("node"),
         "promote_replica" | "reverse_replication" | "accept_replication" => text("volume"),
-        "promote_by_label" | "reverse_by_label" | "accept_by_label" | "end_rehearsal" => text("label"),
+        "promote_by_label" | "reverse_by_label" | "accept_by_label" | "end_rehearsal" | "switch_site" => {
+            text("label")
+        }
         "remove_remote" | "prune_replicas" => text("name"),
         "fail_disk" => text("disk"),
         "replace_disk" if has("force") => text("path"),

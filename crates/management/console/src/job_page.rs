@@ -85,8 +85,8 @@ fn state_label(job: &Job) -> &'static str {
         ("paused", _) => "console-job-paused",
         ("stalled", _) => "console-job-stalled",
         ("waiting", _) | (_, "preparing") => "console-job-waiting",
-        (_, "copying") => "console-migration-copying",
-        (_, "finishing") => "console-migration-finishing",
+        (_, "copying" | "receiving" | "reversing") => "console-migration-copying",
+        (_, "finishing" | "promoting") => "console-migration-finishing",
         _ => "console-job-checking",
     }
 }

@@ -44,6 +44,7 @@ mod sign_in;
 mod snapshot_part;
 mod status_page;
 mod success;
+mod timeline_card;
 mod top_page;
 mod user_pages;
 mod verification_part;

@@ -40,6 +40,7 @@ pub(crate) fn checks(checks: &Checks) -> String {
     for (name, subject, help) in [
         ("snapshot_age_seconds", Some("volume"), "Age of the newest snapshot of a volume with a schedule."),
         ("scrub_age_seconds", None, "Time since the last complete scrub."),
+        ("rehearsal_age_seconds", Some("label"), "Time since the last recovery rehearsal that has passed."),
         ("token_left_seconds", None, "Time until the next API token expires."),
         ("alert_recipients", None, "Recipients of alerts by mail or webhook."),
     ] {

@@ -17,22 +17,36 @@ use gemel_rpc::management::{
 /// The card, with the plan for the label in the page's query.
 pub async fn recovery(page: &Page, remotes: &[Remote]) -> Markup {
     let (label, title) = (page.query.get("label").trim(), page.label("console-recover-by-label"));
+    let at = page.query.get("at").trim();
     let form = html! {
         form.search method="get" action=(page.path()) {
             input type="search" name="label" value=(label) placeholder="platform=pve" aria-label=(title);
+            input type="search" name="at" value=(at) placeholder=(page.label("console-recover-at")) aria-label=(page.label("console-recover-at"));
             button { (page.label("console-show-plan")) }
         }
     };
     if label.is_empty() {
         return card(title, "", form);
     }
-    let request = GetRecoveryPlanRequest { label: label.to_owned(), ..Default::default() };
+    let at_ms = gemel_rpc::schema::read("GetRecoveryPlanRequest", [("at_ms", at)]);
+    let at_ms = match at_ms {
+        Ok(fields) => fields.get("at_ms").and_then(serde_json::Value::as_u64),
+        Err(error) => {
+            return card(
+                title,
+                "",
+                html! { (form) p.danger { (page.text(&gemel_message::ToMessage::to_message(&error))) } },
+            );
+        }
+    };
+    let request = GetRecoveryPlanRequest { label: label.to_owned(), at_ms, ..Default::default() };
     match page.service().get_recovery_plan(Request::new(request)).await {
         Ok(plan) => {
             let (rehearsed, plan) = (rehearsal(page, label).await, plan.into_inner());
             let planned =
-                card(title, steps(page, &plan, remotes), html! { (form) (disks(page, &plan.machines)) });
-            html! { (rehearsed) (planned) }
+                card(title, steps(page, &plan, remotes, at), html! { (form) (disks(page, &plan.machines)) });
+            let points = super::timeline_card::timeline(page, label, at_ms).await;
+            html! { (rehearsed) (planned) (points) }
         }
         Err(refusal) => {
             card(title, "", html! { (form) p.danger { (page.text(&gemel_rpc::error::message(&refusal))) } })
@@ -57,6 +71,7 @@ async fn rehearsal(page: &Page, label: &str) -> Markup {
     let body = html! {
         @if let Some(started_ms) = report.started_ms {
             p { (report.label) " · " (time(started_ms)) " · " strong { (page.label(verdict)) } }
+            @for own in &report.problems { p.danger { (page.language.render_field(&own.message, &own.message_text)) } }
             (disks(page, &report.machines))
         } @else {
             p { (page.label("console-rehearsal-withdrawn")) }
@@ -65,21 +80,34 @@ async fn rehearsal(page: &Page, label: &str) -> Markup {
     card(page.label("console-rehearsal"), html! { (end) }, body)
 }
 
-fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote]) -> Markup {
+fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote], at: &str) -> Markup {
     let label = &plan.label;
     let dialog = |call, opener, submit| {
         page.dialog(call, opener, submit).for_administrators().acting_on("label", label)
+    };
+    let switch = |field, title| {
+        let choice =
+            Field::choice(field, "console-remote", remotes.iter().map(|remote| (&remote.name, &remote.name)));
+        super::plan_page::dialog(page, "switch_site", title)
+            .for_administrators()
+            .acting_on("label", label)
+            .help("console-switch-help")
+            .field(choice)
+            .then("/jobs")
     };
     let remote =
         || remote_choice(remotes).value(plan.machines.first().map_or("", |machine| machine.remote.as_str()));
     html! {
         @if !plan.machines.is_empty() {
-            (dialog("start_rehearsal", "console-rehearse", "console-rehearse").help("console-rehearse-help"))
-            (dialog("promote_by_label", "console-promote-title", "console-promote")
+            (dialog("start_rehearsal", "console-rehearse", "console-rehearse").help("console-rehearse-help").hidden("at_ms", at))
+            (dialog("schedule_rehearsal", "console-schedule-rehearsal", "console-save").field(Field::text("every_seconds", "console-rehearse-every").value("7d")))
+            (dialog("promote_by_label", "console-promote-title", "console-promote").hidden("at_ms", at)
                 .fields((plan.missing_disks > 0).then(|| Field::check("partial", "console-promote-partial")))
                 .danger(label, "console-promote-by-label-warning"))
         }
         @if !remotes.is_empty() {
+            (switch("to", "console-switch-to").field(Field::check("force", "console-switch-force")))
+            (switch("from", "console-switch-from"))
             (dialog("reverse_by_label", "console-reverse-title", "console-reverse").field(remote()).danger(label, "console-reverse-warning"))
             (dialog("accept_by_label", "console-accept-by-label-title", "console-save")
                 .field(remote()).danger(label, "console-accept-by-label-warning"))

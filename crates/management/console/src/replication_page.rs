@@ -159,6 +159,8 @@ fn remote_row(page: &Page, remote: &Remote) -> Vec<Markup> {
     let buttons = row_actions(html! {
         (dialog("set_remote", "console-remote-limits-title", "console-save").help("console-remote-limits-help")
             .fields(limits(Some(remote))).field(Field::text("bandwidth", "console-bandwidth-limits").value(bandwidth)))
+        (dialog("set_remote_objective", "console-remote-objective-title", "console-save").help("console-remote-objective-help")
+            .field(Field::text("objective_seconds", "console-objective")))
         (dialog("prune_replicas", "console-prune", "console-prune").danger(name, "console-prune-warning"))
         (dialog("remove_remote", "console-remove-title", "console-remove").danger(name, "console-remove-remote-warning"))
     });

@@ -129,6 +129,12 @@ kinds! {
     ReplicasOrphaned = ("replicas-orphaned", "replication", Other),
     /// The clones of a recovery rehearsal exist.
     Rehearsal = ("rehearsal", "other", Other),
+    /// A scheduled rehearsal has failed, or none has passed for too long.
+    RehearsalOverdue = ("rehearsal-overdue", "replication", Other),
+    /// A volume became a replica with writes that its remote has never received.
+    WritesLeftBehind = ("writes-left-behind", "replication", Other),
+    /// A policy wants a promoted volume replicated, and nothing sends it.
+    NotReversed = ("not-reversed", "replication", Other),
     /// Long work other than a resync or a rebuild makes no progress.
     WorkStalled = ("work-stalled", "other", Other),
     /// An administrator has paused a job.

@@ -45,7 +45,9 @@ pub fn strictest(state: &ControlState, chosen: &PolicyReplication, group: &[&Vol
 pub(crate) fn objective(state: &ControlState, record: &VolumeRecord, own: &Replication) -> u64 {
     let wishes = replication_wishes(state, record)
         .filter(|(_, wish)| own.source().is_some() && wish.remote == own.remote);
-    wishes.map(|(_, wish)| settings(wish).usable_schedule(Some(own)).1).fold(own.objective_seconds, u64::min)
+    wishes
+        .map(|(_, wish)| settings(wish).usable_schedule(Some(own)).1)
+        .fold(state.objective_seconds(record.id, own), u64::min)
 }
 
 /// The volumes that have one value of a label, on one platform.

@@ -20,8 +20,8 @@ pub struct VolumeAccess {
 /// The access to a volume.
 #[must_use]
 pub fn volume_access(state: &ControlState, record: &VolumeRecord) -> VolumeAccess {
-    let Restrictions { is_closed, is_replica, pinned } = Restrictions::of(state, record);
-    let write_access = match is_replica {
+    let Restrictions { is_closed, is_read_only, pinned } = Restrictions::of(state, record);
+    let write_access = match is_read_only {
         true => Some([("*".to_owned(), false)].into()),
         false => (!record.read_only.is_empty()).then(|| state.write_access(record)),
     };
@@ -50,7 +50,7 @@ pub fn has_same_access(before: (&ControlState, &VolumeRecord), now: (&ControlSta
 #[derive(PartialEq)]
 struct Restrictions {
     is_closed: bool,
-    is_replica: bool,
+    is_read_only: bool,
     pinned: Option<Version>,
 }
 
@@ -59,7 +59,8 @@ impl Restrictions {
         let replication = state.replication(record.id);
         let pinned = replication.and_then(|own| Some(own.shown()?.version.into()));
         let has_no_point = replication.is_some_and(|own| own.is_read_only()) && pinned.is_none();
-        let is_closed = record.is_being_imported() || record.is_deleted() || has_no_point;
-        Self { is_closed, is_replica: state.is_replica(record.id), pinned }
+        let is_leaving = state.is_closed_by_switch(record.id);
+        let is_closed = record.is_being_imported() || record.is_deleted() || has_no_point || is_leaving;
+        Self { is_closed, is_read_only: state.is_replica(record.id) || is_leaving, pinned }
     }
 }

@@ -1,6 +1,8 @@
 //! What the Kubernetes driver and the array agree on: the labels that describe a volume's claim, and which snapshots keep
 //! the volume of a deleted claim.
 
+use std::collections::BTreeMap;
+
 /// The claim's namespace.
 pub const NAMESPACE: &str = "csi.gemel.io/namespace";
 /// The first [`CLAIM_CHARS`] characters of the claim's name.
@@ -34,3 +36,47 @@ pub fn keeps_volume(kind: &str, name: &str) -> bool {
         ["replication-", "export-", "clone-", "before-import-"].iter().any(|own| name.starts_with(own));
     kind == "manual" && !is_temporary
 }
+
+/// The namespace and the name, unchecked. An earlier release of the driver has recorded them only in the description.
+#[must_use]
+pub fn claim_of(labels: &BTreeMap<String, String>, description: &str) -> Option<(String, String)> {
+    let label = |key: &str| labels.get(key).map(String::as_str);
+    if let Some((namespace, name)) = label(NAMESPACE).zip(label(CLAIM)) {
+        return Some((namespace.to_owned(), format!("{name}{}", label(CLAIM_REST).unwrap_or_default())));
+    }
+    let (namespace, name) = description.strip_prefix(DESCRIPTION_PREFIX)?.split_once('/')?;
+    Some((namespace.to_owned(), name.to_owned()))
+}
+
+/// Checks that Kubernetes would take a claim. Its labels may come from a remote.
+///
+/// # Errors
+/// The reason.
+pub fn check(labels: &BTreeMap<String, String>, namespace: &str, claim: &str) -> Result<(), &'static str> {
+    let label = |key: &str| labels.get(key).map(String::as_str);
+    if !is_name(claim) || !is_name(namespace) || namespace.len() > 63 || namespace.contains('.') {
+        return Err("the namespace or the name of its claim is invalid");
+    }
+    let has_mode = match label(VOLUME_MODE) {
+        None | Some("Filesystem") => label(FILE_SYSTEM).is_none_or(|own| FILE_SYSTEMS.contains(&own)),
+        mode => mode == Some("Block"),
+    };
+    match has_mode
+        && label(ACCESS_MODES).is_none_or(|all| all.split(' ').all(|own| KNOWN_ACCESS_MODES.contains(&own)))
+    {
+        true => Ok(()),
+        false => Err("its volume mode, access mode or file system is unknown"),
+    }
+}
+
+/// Whether this is what Kubernetes calls a DNS subdomain name.
+#[must_use]
+pub fn is_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_part =
+        |part: &str| !part.is_empty() && part.trim_matches('-') == part && part.bytes().all(is_allowed);
+    text.len() <= 253 && text.split('.').all(is_part)
+}
+
+const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
+const KNOWN_ACCESS_MODES: [&str; 4] = ["ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"];

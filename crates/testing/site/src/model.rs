@@ -103,9 +103,12 @@ impl Model {
                 history.set(history.current.clone().cut_at(volume.size_bytes()), ended_ms);
             }
         }
-        for volume in after.volumes.values() {
-            volume.snapshots.iter().for_each(|snapshot| self.add_snapshot(volume, snapshot, after.now_ms));
-        }
+        // During a switch, data goes to the other site and back between two views.
+        let mut all = Vec::from_iter(
+            after.volumes.values().flat_map(|volume| volume.snapshots.iter().map(move |own| (volume, own))),
+        );
+        all.sort_by_key(|(_, snapshot)| snapshot.number("taken_ms"));
+        all.into_iter().for_each(|(volume, snapshot)| self.add_snapshot(volume, snapshot, after.now_ms));
     }
 
     /// Of a snapshot, or of the volume if `snapshot` is empty.
@@ -163,7 +166,12 @@ impl Model {
         if self.of(volume).snapshots.get(name).is_some_and(|(known_ms, _)| *known_ms == taken_ms) {
             return;
         }
-        let contents = if let Some(time) = name.strip_prefix("received-") {
+        // A switch keeps a source's own last cut as a recovery point, under the name that it has at the other site.
+        let is_own = self
+            .volumes
+            .values()
+            .any(|other| other.cluster != volume.cluster && other.snapshots.contains_key(name));
+        let contents = if let Some(time) = name.strip_prefix("received-").filter(|_| !is_own) {
             let contents = self.sent_to(volume, time_ms(time));
             self.of(volume).set(contents.clone(), now_ms);
             contents

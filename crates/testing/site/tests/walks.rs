@@ -42,6 +42,7 @@ fn fixed_seeds_have_every_subject() {
         "replication rehearse, --end",
         "replication promote --label, replication accept --label",
         "--group-by, --force --label",
+        "replication switch, --to campus, read db",
     ];
     for sequence in sequences {
         let has_it = |(seed, count): &(u64, usize)| {

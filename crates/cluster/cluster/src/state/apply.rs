@@ -158,6 +158,8 @@ impl ControlState {
             }
             Command::SetPace(job, pace) => Ok(self.set_pace(job, pace)),
             Command::DiscardRemoteIdentity {} => Ok(self.discard_remote_identity()),
+            Command::ThirdSite(command) => self.change_third_site(*command),
+            Command::AddRoster(roster) => Ok(self.add_roster(roster)),
             Command::Policies(command) => self.change_policies(command),
             Command::Scopes(command) => self.change_scopes(command),
             Command::SetSecondFactor { user, secret } => self.set_second_factor(user, secret),

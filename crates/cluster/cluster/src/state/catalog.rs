@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::deletion::RETIRED_LABEL;
 use super::format::INTEGRITY_FORMAT;
+use super::limits::VolumeLimits;
 use super::naming::{MAX_DESCRIPTION_CHARS, MAX_LABELS, is_label, is_line};
 use super::replication::Replication;
+use super::schedule::{SnapshotSchedule, SnapshotSchedules};
 use super::volume::VolumeRecord;
 use super::{Category, ClusterUuid, Command, ControlState, Outcome, Rejection, is_zero};
 use crate::name::{PolicyName, RemoteName, VolumeName};
@@ -56,6 +58,67 @@ pub struct Entry {
     /// Why it is no longer sent, and when this cluster learnt that, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub departure: Option<(Departure, u64)>,
+    /// Its settings there. Since format 23.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub settings: Option<DiskSettings>,
+}
+
+/// The settings that go with a disk to another site. Zero means no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskSettings {
+    #[serde(skip_serializing_if = "is_zero")]
+    iops: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    bytes_per_second: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    quota_bytes: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    schedules: Vec<SnapshotSchedule>,
+    /// `None` if it was never compressed.
+    #[serde(skip_serializing_if = "is_zero")]
+    compress: Option<bool>,
+}
+
+impl DiskSettings {
+    /// Those of a volume.
+    #[must_use]
+    pub fn of(state: &ControlState, record: &VolumeRecord) -> Self {
+        let VolumeLimits { iops, bytes_per_second, quota_bytes, .. } = record.limits;
+        let compress = state.compressed_volumes().get(&record.id).copied();
+        Self {
+            iops,
+            bytes_per_second,
+            quota_bytes,
+            schedules: record.snapshot_schedules.iter().collect(),
+            compress,
+        }
+    }
+
+    /// The commands that give them to a volume that is called `name` by then. A remote has chosen the values, so those that this
+    /// cluster would reject are left out.
+    #[must_use]
+    pub fn commands(&self, state: &ControlState, record: &VolumeRecord, name: &VolumeName) -> Vec<Command> {
+        let (&Self { iops, bytes_per_second, quota_bytes, .. }, own) = (self, Self::of(state, record));
+        let (limits, mut commands) =
+            (VolumeLimits { iops, bytes_per_second, quota_bytes, ..record.limits }, Vec::new());
+        if limits != record.limits && limits.check().is_ok() {
+            commands.push(Command::SetVolumeLimits { volume: name.clone(), limits });
+        }
+        if let Some(is_on) = self.compress.filter(|is_on| *is_on != own.compress.unwrap_or(false)) {
+            commands.push(Command::SetCompression { volume: Some(name.clone()), is_on });
+        }
+        let schedules = self.schedules.iter().fold(SnapshotSchedules::default(), |all, own| all.with(*own));
+        if self.schedules != own.schedules && schedules.check(name).is_ok() {
+            commands.push(Command::SetSnapshotSchedule { volume: name.clone(), schedule: None });
+            commands.extend(
+                schedules
+                    .iter()
+                    .map(|schedule| Command::AddSnapshotSchedule { volume: name.clone(), schedule }),
+            );
+        }
+        commands
+    }
 }
 
 /// Why a volume is no longer sent.
@@ -87,6 +150,8 @@ pub enum CatalogCommand {
     },
     /// Restores a catalogue from a backup.
     Restore(RemoteName, Catalog),
+    /// Sets entries that this cluster knows better than the remote, until the remote describes them again. Since format 23.
+    Record(RemoteName, BTreeMap<ClusterUuid, Entry>),
     /// Gives a volume this name, whichever it has now. Later commands of a batch can then rely on the name.
     Name(VolumeId, VolumeName),
 }
@@ -138,6 +203,7 @@ impl Entry {
             && self.labels.iter().all(|(key, value)| !value.is_empty() && is_label(key, value))
             && is_line(&self.description, MAX_DESCRIPTION_CHARS)
             && is_line(&self.machine, MAX_MACHINE_CHARS)
+            && self.settings.as_ref().is_none_or(|own| own.schedules.len() <= MAX_ANNOUNCED_SCHEDULES)
     }
 
     fn text_bytes(&self) -> usize {
@@ -160,20 +226,24 @@ impl Entry {
         Self { labels, description, ..self.clone() }
     }
 
-    /// The commands that give a volume `name`, and the source's labels and description. Its other labels stay, as far as they fit.
+    /// The commands that give a volume `name`, and the source's labels, description and settings. Its other labels stay, as far as they fit.
     /// It is retired only if the source is.
     #[must_use]
-    pub fn commands(&self, record: &VolumeRecord, name: &VolumeName) -> [Command; 2] {
+    pub fn commands(&self, state: &ControlState, record: &VolumeRecord, name: &VolumeName) -> Vec<Command> {
         let own = record.labels.keys().filter(|key| !self.labels.contains_key(*key));
         let surplus =
             own.skip(MAX_LABELS.saturating_sub(self.labels.len())).map(|key| (key.clone(), String::new()));
         let revived = record.labels.get_key_value(RETIRED_LABEL).map(|(key, _)| (key.clone(), String::new()));
         let labels = revived.into_iter().chain(self.labels.clone()).chain(surplus).collect();
         let description = Some(self.description.clone()).filter(|text| !text.is_empty());
-        [
+        let described = [
             CatalogCommand::Name(record.id, name.clone()).into(),
             Command::DescribeVolume { volume: name.clone(), description, labels },
-        ]
+        ];
+        described
+            .into_iter()
+            .chain(self.settings.iter().flat_map(|own| own.commands(state, record, name)))
+            .collect()
     }
 }
 
@@ -206,6 +276,11 @@ impl ControlState {
                 return self.rename_volume(&name, new_name);
             }
             CatalogCommand::Restore(remote, catalog) => (remote, catalog),
+            CatalogCommand::Record(remote, entries) => {
+                let mut catalog = Catalog { digest: 0, ..self.catalog(&remote).clone() };
+                catalog.entries.extend(entries);
+                (remote, catalog)
+            }
             CatalogCommand::Update { remote, expected, digest, changes, unix_ms } => {
                 let keep_ms = self.remote(&remote)?.policy.keep_seconds.saturating_mul(1000);
                 let mut catalog = self.catalog(&remote).clone();
@@ -253,6 +328,8 @@ impl ControlState {
 
 /// A label, and the name of a volume.
 const MAX_MACHINE_CHARS: usize = 384;
+/// More than a volume can have.
+const MAX_ANNOUNCED_SCHEDULES: usize = 16;
 /// As many as a remote has replicas.
 const MAX_DEPARTURES: usize = 2048;
 /// The earlier entries of one replica, and their text. One is always kept.

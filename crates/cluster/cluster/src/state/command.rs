@@ -585,6 +585,10 @@ pub enum Command {
     SetPace(super::job::JobId, super::job::Pace),
     /// Discards the key that remotes know, and the tokens that name it. Since format 23.
     DiscardRemoteIdentity {},
+    /// Changes switches, objectives or the records of rehearsals. Since format 23.
+    ThirdSite(Box<super::third_site::ThirdSiteCommand>),
+    /// Records the volumes of a group snapshot. Since format 23.
+    AddRoster(super::roster::Roster),
     /// Changes protection policies. Since format 21.
     Policies(PolicyCommand),
     /// Changes the scopes of tokens. Since format 21.

@@ -173,6 +173,7 @@ impl ControlState {
             self.set_departure(&own, Some(super::catalog::Departure::Deleted));
         }
         self.drop_unused_catalogs();
+        self.work.third_site.histories.remove(&id);
         self.retire_luns(id, None);
         self.compression.volumes.remove(&id);
         self.work.rollbacks.remove(&id);

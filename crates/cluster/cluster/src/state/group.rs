@@ -242,7 +242,11 @@ impl ControlState {
                 .filter(|own| !own.is_deleted())
                 .ok_or(Rejection::NoSuchVolumeId(*id))?;
             record.check_epoch(record.epoch)?;
-            if record.import.is_some() || record.is_snapshot_export || self.is_replica(*id) {
+            if record.import.is_some()
+                || record.is_snapshot_export
+                || self.is_replica(*id)
+                || self.is_closed_by_switch(*id)
+            {
                 return Err(
                     Category::Conflict.because(message!("group-member-read-only", volume = record.name))
                 );

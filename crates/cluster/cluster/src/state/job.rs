@@ -26,6 +26,7 @@ pub enum JobKind {
     Compression,
     Rotation,
     Pairing,
+    Switch,
 }
 
 /// Identifies a job.

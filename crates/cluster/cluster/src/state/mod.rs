@@ -46,6 +46,7 @@ mod rejection;
 pub mod remote;
 pub mod replication;
 pub mod retention;
+pub mod roster;
 pub mod schedule;
 pub mod scope;
 pub mod secret;
@@ -53,6 +54,7 @@ mod sector;
 mod shared_records;
 #[cfg(test)]
 mod tests;
+pub mod third_site;
 pub mod tier;
 pub mod user;
 pub mod volume;

@@ -300,6 +300,7 @@ impl ControlState {
             }
         }
         for (id, (_, new)) in changes {
+            self.note_role(id, new.as_ref());
             if new.as_ref().is_some_and(Replication::is_read_only) {
                 self.formatting.remove(&id);
             }

@@ -179,11 +179,12 @@ impl ControlState {
         self.scopes.foreign_chap.contains(entry)
     }
 
-    /// Whether a volume is in a scope. The export of a snapshot belongs to its volume's scope.
+    /// Whether a volume is in a scope. The export of a snapshot belongs to its volume's scope. A replica belongs to none.
     #[must_use]
     pub fn is_in_scope(&self, scope: &Scope, record: &VolumeRecord) -> bool {
         let origin = record.origin.as_ref().filter(|_| record.is_snapshot_export);
-        scope.contains(origin.and_then(|origin| self.volume_by_id(origin.volume)).unwrap_or(record))
+        let record = origin.and_then(|origin| self.volume_by_id(origin.volume)).unwrap_or(record);
+        scope.contains(record) && !self.is_replica(record.id)
     }
 
     /// The limit that an administrator has set for the number of a scope's volumes.
@@ -244,8 +245,9 @@ impl ControlState {
     /// The sum of the sizes in a scope, with its claims. Before format 22, deleted volumes that clones need count too.
     #[must_use]
     pub fn scope_bytes(&self, scope: &Scope) -> u64 {
-        let own =
-            self.volumes_in_use().filter(|record| scope.contains(record) && self.counts_by_size(record));
+        let own = self.volumes_in_use().filter(|record| {
+            scope.contains(record) && !self.is_replica(record.id) && self.counts_by_size(record)
+        });
         let (deleted, live): (Vec<_>, Vec<_>) = own.partition(|record| record.is_deleted());
         let mut sizes: BTreeMap<_, _> = live.iter().map(|record| (&record.name, record.size_bytes)).collect();
         for claim in self.scopes.claims.values().filter(|claim| claim.scope.label() == scope.label()) {
@@ -266,7 +268,9 @@ impl ControlState {
         usage: impl Fn(&VolumeRecord) -> Usage,
     ) -> u64 {
         let (mut paid, mut extra_bytes) = (BTreeMap::from_iter(heir), 0);
-        let own = Vec::from_iter(self.volumes_in_use().filter(|record| scope.contains(record)));
+        let own = Vec::from_iter(
+            self.volumes_in_use().filter(|record| scope.contains(record) && !self.is_replica(record.id)),
+        );
         // A clone has a higher number than its origin.
         for record in own.into_iter().rev() {
             let Usage { used_bytes, snapshot_bytes } = usage(record);

@@ -60,6 +60,7 @@ impl ControlState {
             let replications =
                 one.replications.iter().filter(|(id, own)| other.replications.get(id) != Some(own));
             changed.extend(replications.map(|(id, _)| id));
+            changed.extend(one.closed_volumes().flatten().filter(|id| !other.is_closed_by_switch(**id)));
         }
         changed
     }

@@ -46,6 +46,12 @@ pub(super) struct Work {
     /// At most one for each kind and subject. Since format 23.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) paces: Vec<(JobId, Pace)>,
+    /// Since format 23.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) third_site: super::third_site::ThirdSite,
+    /// By a rising number. Since format 23.
+    #[serde(skip_serializing_if = "is_zero", with = "super::shared_records")]
+    pub(super) rosters: BTreeMap<u64, std::sync::Arc<super::roster::Roster>>,
 }
 
 impl ControlState {

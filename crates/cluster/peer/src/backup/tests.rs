@@ -180,6 +180,26 @@ fn a_restore_keeps_holds_former_policies_and_the_settings_of_scopes() {
 }
 
 #[test]
+fn a_restore_keeps_objectives_and_rehearsals_and_drops_switches() {
+    let before =
+        ControlState::decode(include_bytes!("../../../cluster/src/state/fixtures/state-23.json")).unwrap();
+    let authority = Authority::create(ClusterUuid([7; 16])).unwrap();
+    let new = Backup::new(&before, Vec::new(), &authority).unwrap();
+    let keyless =
+        Backup { authority_certificate: String::new(), authority_key: String::new(), ..new.clone() };
+    let stored = Backup::decode(include_str!("../fixtures/backup-11.json"))
+        .unwrap_or_else(|_| panic!("{}", serde_json::to_string(&keyless).unwrap()));
+    for backup in [new.clone(), Backup { format: stored.format, commands: stored.commands, ..new }] {
+        let after = backup.state().unwrap();
+        assert!(
+            after.third_site_commands().eq(before.third_site_commands())
+                && after.catalog_commands().eq(before.catalog_commands())
+        );
+        assert_eq!((backup.format, after.rehearsals().len(), after.switches().len()), (11, 1, 0));
+    }
+}
+
+#[test]
 fn a_restore_keeps_remotes_and_replicas_and_pauses_sources() {
     let before =
         ControlState::decode(include_bytes!("../../../cluster/src/state/fixtures/state-19.json")).unwrap();

@@ -11,13 +11,13 @@ use crate::grouping::{
 };
 use crate::names::spare;
 use crate::pairing::paired;
-use crate::records::{Group, superseded};
+use crate::records::{Group, identity, superseded};
 use crate::roles::{is_promoting, valid_schedule};
 use crate::{Failure, FailureKind, Replicator, Settings, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::replication::{ReplicaState, Replication, ReplicationRole, SourceState};
+use gemel_cluster::state::replication::{Replication, ReplicationRole, SourceState};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 
@@ -42,7 +42,7 @@ impl<S: Site> Replicator<S> {
         let all: Vec<_> = self.site.state(|state| {
             paired(state, remote)?;
             let is_own = |id: &VolumeId| state.replication(*id).is_some_and(|own| own.remote == *remote);
-            Ok::<_, Failure>(selected(state, selection)?.into_iter().filter(is_own).collect())
+            Ok::<_, Failure>(chosen(state, selection)?.0.into_iter().filter(is_own).collect())
         })?;
         if all.is_empty() {
             return Err(FailureKind::NotFound.because(message!(
@@ -62,11 +62,8 @@ impl<S: Site> Replicator<S> {
         let now_ms = self.now_ms();
         let accept = |_: &ControlState, records: &mut Group| {
             for own in records.values_mut().filter(|own| !own.is_read_only()) {
-                own.role = ReplicationRole::Replica(ReplicaState {
-                    has_unsaved_contents: true,
-                    ..ReplicaState::default()
-                });
-                (own.since_unix_ms, own.group) = (now_ms, automatic_number(self.runtime.random()));
+                crate::roles::make_replica(own, now_ms);
+                own.group = automatic_number(self.runtime.random());
             }
             Ok(())
         };
@@ -83,16 +80,32 @@ impl<S: Site> Replicator<S> {
         selection: &Selection,
         to: Option<RemoteName>,
     ) -> Result<Vec<VolumeId>, Failure> {
-        let (remote, machines) = self.site.state(|state| {
-            let mut all = selected(state, selection)?;
+        let (remote, all) = self.site.state(|state| {
+            let (mut all, _) = chosen(state, selection)?;
             let remote = destination(state, (&all, selection), to)?;
             all.retain(|id| {
                 state
                     .replication(*id)
                     .is_none_or(|own| own.role == ReplicationRole::Promoted || is_sent_to(own, &remote))
             });
-            Ok::<_, Failure>((remote, machines(state, &all)))
+            Ok::<_, Failure>((remote, all))
         })?;
+        self.send_back(&all, &remote, true).await
+    }
+
+    /// Makes volumes sources, machine by machine. Machines that are sent already get a transfer if `repeats`.
+    pub(crate) async fn send_back(
+        &self,
+        volumes: &BTreeSet<VolumeId>,
+        remote: &RemoteName,
+        repeats: bool,
+    ) -> Result<Vec<VolumeId>, Failure> {
+        let machines = self.site.state(|state| {
+            let is_due =
+                |id: &VolumeId| repeats || state.replication(*id).is_none_or(|own| own.source().is_none());
+            let all = if volumes.iter().any(is_due) { machines(state, volumes) } else { BTreeMap::new() };
+            Vec::from_iter(all.into_iter().filter(|(_, disks)| disks.iter().any(is_due)))
+        });
         let (mut sent, mut refusals) = (Vec::new(), Vec::new());
         for (bond, volumes) in machines {
             let (mut members, mut newcomers) = (BTreeSet::new(), Newcomers::new());
@@ -101,9 +114,9 @@ impl<S: Site> Replicator<S> {
                 let prepared = match known {
                     Some(own) if own.source().is_some() => Ok(None),
                     Some(own) => {
-                        self.reversed(&record, &own, &remote).await.map(|new| Some((Some(own.revision), new)))
+                        self.reversed(&record, &own, remote).await.map(|new| Some((Some(own.revision), new)))
                     }
-                    None => self.new_source(&record, &remote).await.map(|new| Some((None, new))),
+                    None => self.new_source(&record, remote).await.map(|new| Some((None, new))),
                 };
                 match prepared {
                     Ok(new) => {
@@ -115,13 +128,13 @@ impl<S: Site> Replicator<S> {
                 }
             }
             let is_chosen = matches!(bond, Bond::Group(number) if !is_automatic(number));
-            match self.send_machine(&members, &newcomers, &remote, !is_chosen).await {
+            match self.send_machine(&members, &newcomers, remote, !is_chosen).await {
                 Ok(()) => sent.extend(members),
                 Err(failure) => refusals.push(failure),
             }
         }
         // Deletions arrive before anyone can promote there.
-        self.until_current(|| self.announce(&remote)).await?;
+        self.until_current(|| self.announce(remote)).await?;
         let count = refusals.len();
         refusals
             .into_iter()
@@ -177,10 +190,10 @@ impl<S: Site> Replicator<S> {
     }
 
     /// Repeats a step that a transfer or the other node has overtaken.
-    async fn until_current<F: Future<Output = Result<(), Failure>>>(
+    pub(crate) async fn until_current<T>(
         &self,
-        step: impl Fn() -> F,
-    ) -> Result<(), Failure> {
+        step: impl AsyncFn() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let mut attempts = 1;
         loop {
             match step().await {
@@ -195,17 +208,79 @@ impl<S: Site> Replicator<S> {
 }
 
 /// The volumes with the label, and those that an administrator has grouped with them. Fails during their promotion.
-fn selected(state: &ControlState, selection: &Selection) -> Result<BTreeSet<VolumeId>, Failure> {
-    let is_disk = |record: &&VolumeRecord| {
-        state.replication(record.id).is_some()
-            || !(record.is_snapshot_export || record.is_scratch() || record.is_retired())
-    };
+pub(crate) fn selected(state: &ControlState, selection: &Selection) -> Result<BTreeSet<VolumeId>, Failure> {
+    let is_disk = |record: &&VolumeRecord| is_disk(state, record);
     let labelled = || state.live_volumes().filter(|record| selection.matches(&record.labels)).filter(is_disk);
     if let Some(record) = labelled().find(|record| is_promoting(state, record.id)) {
         return Err(FailureKind::Stale.because(message!("replica-promoting", volume = record.name)));
     }
     let all: BTreeSet<_> = labelled().map(|record| record.id).collect();
     Ok(&all | &companions(state, &all))
+}
+
+fn is_disk(state: &ControlState, record: &VolumeRecord) -> bool {
+    state.replication(record.id).is_some()
+        || !(record.is_snapshot_export || record.is_scratch() || record.is_retired())
+}
+
+/// The selected volumes that go to the other site, and those that stay: a third site's own machines, which were there before the
+/// others were promoted.
+pub(crate) fn chosen(
+    state: &ControlState,
+    selection: &Selection,
+) -> Result<(BTreeSet<VolumeId>, BTreeSet<VolumeId>), Failure> {
+    let all = selected(state, selection)?;
+    let is_visiting = |id: &VolumeId| {
+        state.volume_by_id(*id).is_some_and(|record| identity(state, record) != state.volume_uuid(record))
+    };
+    let arrived_after = |id: &VolumeId| state.role_history(*id).arrived_after;
+    let at_third_site = |id: &&VolumeId| {
+        is_visiting(id) && state.replication(**id).is_some_and(|own| state.is_third_site_of(&own.remote))
+    };
+    let Some(last_own) = all.iter().filter(at_third_site).filter_map(arrived_after).min() else {
+        return Ok((all, BTreeSet::new()));
+    };
+    let moves = |id: &VolumeId| {
+        id.0 > last_own || is_visiting(id) || arrived_after(id).is_some() || state.is_replica(*id)
+    };
+    let moving = whole_machines(state, selection, &all.iter().copied().filter(moves).collect());
+    Ok(all.into_iter().partition(|id| moving.contains(id)))
+}
+
+/// The warning about the selected volumes that a reversal leaves out.
+#[must_use]
+pub fn left_out(state: &ControlState, selection: &Selection) -> Option<gemel_message::Message> {
+    let (_, staying) = chosen(state, selection).ok().filter(|(_, staying)| !staying.is_empty())?;
+    Some(message!("switch-plan-stays", volumes = crate::switch::names(state, &staying)))
+}
+
+/// These volumes, and the other writable disks of their machines.
+pub(crate) fn whole_machines(
+    state: &ControlState,
+    selection: &Selection,
+    volumes: &BTreeSet<VolumeId>,
+) -> BTreeSet<VolumeId> {
+    let records = || volumes.iter().filter_map(|id| state.volume_by_id(*id));
+    let of_policies = state.policies().values().filter_map(|policy| policy.rules.group_by.as_deref());
+    let keys = BTreeSet::from_iter(
+        records().filter_map(|record| machine_key(state, record)).chain(of_policies).chain(["pve-vm"]),
+    );
+    let labels = BTreeSet::from_iter(
+        records().flat_map(|record| keys.iter().filter_map(|key| record.labels.get_key_value(*key))),
+    );
+    let group =
+        |id| state.replication(id).filter(|own| !own.is_read_only()).map(|own| (&own.remote, own.group));
+    let groups = BTreeSet::from_iter(volumes.iter().copied().filter_map(group));
+    let is_member = |record: &&VolumeRecord| {
+        let has_machine =
+            || selection.matches(&record.labels) && record.labels.iter().any(|label| labels.contains(&label));
+        !volumes.contains(&record.id)
+            && !state.is_replica(record.id)
+            && !record.is_retired()
+            && is_disk(state, record)
+            && (group(record.id).is_some_and(|own| groups.contains(&own)) || has_machine())
+    };
+    state.live_volumes().filter(is_member).map(|record| record.id).chain(volumes.iter().copied()).collect()
 }
 
 /// The remote that the volumes go back to.

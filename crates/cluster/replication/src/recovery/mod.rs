@@ -5,7 +5,7 @@
 //! - no two ready disks have the same name, and none has the name of a volume that cannot give way;
 //! - every disk that the source has announced is listed, with the reason if it is left out.
 
-mod failback;
+pub mod failback;
 pub mod orphans;
 mod promotion;
 pub mod rehearsal;
@@ -39,6 +39,10 @@ pub struct Selection {
     pub catalog_at_ms: Option<u64>,
     /// Accepts disks whose last recovery points differ, because all will be rolled back to an earlier one.
     pub may_mix_points: bool,
+    /// Uses the last of these points that had arrived by `catalog_at_ms`, in place of the newest.
+    pub timelines: Option<crate::timeline::Timelines>,
+    /// Only these disks, whatever their labels, and the deleted ones that have the label.
+    pub only: Option<BTreeSet<ClusterUuid>>,
 }
 
 /// What a promotion would do.
@@ -93,7 +97,7 @@ pub enum DiskState {
     NameTaken,
     /// It has the chosen point, but another disk of the machine cannot have its name.
     Blocked,
-    /// It was accepted, and the remote does not send it. A partial promotion makes it writable again, as it was.
+    /// It was accepted, and nothing has arrived from the remote. A partial promotion makes it writable again, as it was.
     NotSent,
     /// The source has deleted it.
     Deleted,
@@ -104,6 +108,13 @@ pub enum DiskState {
 }
 
 impl Selection {
+    /// The selection of a label, given as `KEY=VALUE`.
+    #[must_use]
+    pub fn of(label: &str) -> Self {
+        let (key, value) = label.split_once('=').unwrap_or_default();
+        Self { key: key.to_owned(), value: value.to_owned(), ..Self::default() }
+    }
+
     /// The label as `KEY=VALUE`.
     #[must_use]
     pub fn label(&self) -> String {
@@ -177,15 +188,26 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
     let mut plan = Plan::default();
     for remote in BTreeSet::from_iter(remotes).into_iter().filter(|remote| selection.allows(remote)) {
         let mut disks = disks_of(state, remote, selection);
+        let is_listed =
+            |disk: &Disk| selection.only.as_ref().zip(disk.id).is_some_and(|(only, id)| only.contains(&id));
+        if selection.only.is_some() {
+            disks.retain(|disk| {
+                is_listed(disk) || disk.state == DiskState::Deleted && selection.matches(&disk.entry.labels)
+            });
+        }
+        keep_unreplaced(state, &mut disks);
         mark_replaced(&mut disks);
         let mut machines: BTreeMap<(String, Option<PolicyName>), Vec<Disk>> = BTreeMap::new();
         for disk in disks {
             machines.entry((disk.entry.machine.clone(), disk.entry.policy.clone())).or_default().push(disk);
         }
         for ((name, _), mut disks) in machines {
-            if disks.iter().all(|disk| disk.state.is_former() || !selection.matches(&disk.entry.labels)) {
+            if selection.only.is_none()
+                && disks.iter().all(|disk| disk.state.is_former() || !selection.matches(&disk.entry.labels))
+            {
                 disks.retain(|disk| selection.matches(&disk.entry.labels));
             }
+            go_back(&mut disks, selection);
             let point_unix_ms = choose_point(&mut disks, selection.may_mix_points);
             if !disks.is_empty() {
                 plan.machines.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
@@ -209,6 +231,8 @@ fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) ->
     // A disk that was deleted after its promotion is not missing.
     let is_absent = |id: &ClusterUuid| match local.get(id) {
         Some((record, own)) => record.is_deleted() && own.role != ReplicationRole::Promoted,
+        // An intruder may have invented it since the selected time.
+        None if selection.timelines.is_some() => false,
         None => catalog.departures.iter().all(|(departed, _)| departed != id),
     };
     let absent = catalog.entries.iter().filter(|(id, entry)| entry.departure.is_none() && is_absent(id));
@@ -237,7 +261,20 @@ fn disk_of(
         None => state.catalog_entry(own),
     };
     let copy = awaited_copy(state, record.id);
-    let point = point_of(record.id).or_else(|| copy.and_then(point_of));
+    let history = state.role_history(record.id);
+    // A volume that a switch has just handed over has that cut as its contents.
+    let handed_over = history
+        .last_sent
+        .filter(|_| history.is_handed_over && own.replica().is_some_and(|own| own.has_unsaved_contents));
+    let handed_over = handed_over.map(|cut| ReceivedPoint {
+        name: String::new(),
+        version: Default::default(),
+        cut: Some(cut.id),
+        unix_ms: own.since_unix_ms,
+    });
+    let point = point_of(record.id)
+        .or_else(|| copy.and_then(point_of))
+        .or(handed_over.map(|point| (record.id, point)));
     let departure = known.and_then(|entry| entry.departure);
     let departure = departure
         .filter(|(_, ms)| point.is_none() || selection.deleted_since_ms.is_none_or(|since| *ms < since));
@@ -245,6 +282,10 @@ fn disk_of(
         (ReplicationRole::Promoted, _) => DiskState::Promoted,
         (ReplicationRole::Promoting(_), _) => DiskState::Promoting,
         _ if is_taking_copy(state, record.id) => DiskState::Promoting,
+        _ if state.is_closed_by_switch(record.id) => DiskState::Promoting,
+        (ReplicationRole::Source(_), _) if copy.is_none() && is_running_here(state, record, own) => {
+            DiskState::Promoted
+        }
         (ReplicationRole::Source(_), _) if known.is_none() && copy.is_none() => return None,
         // The remote has deleted its copy, and follows this volume again.
         (ReplicationRole::Source(source), Some((_, ms)))
@@ -255,14 +296,11 @@ fn disk_of(
         (_, Some((Departure::Deleted, _))) => DiskState::Deleted,
         (_, Some((Departure::Stopped, _))) => DiskState::Stopped,
         _ if point.is_some() => DiskState::Ready,
-        (ReplicationRole::Replica(replica), _)
-            if known.is_none() && (replica.has_unsaved_contents || replica.shown.is_some()) =>
-        {
-            DiskState::NotSent
-        }
+        _ if has_own_contents(own) => DiskState::NotSent,
         _ => DiskState::NoPoint,
     };
     let entry = match known {
+        Some(known) if disk_state == DiskState::NotSent => as_it_was(state, record, known),
         Some(known) if !disk_state.has_begun() => known.clone(),
         Some(known) => {
             Entry { machine: known.machine.clone(), policy: known.policy.clone(), ..entry_of(record) }
@@ -273,6 +311,69 @@ fn disk_of(
         }
     };
     Some(Disk { id: own.id, entry, volume: Some(record.id), point, state: disk_state })
+}
+
+/// Whether a switch shows that a source is the copy in use, or the source stands in for a volume of the remote.
+fn is_running_here(state: &ControlState, record: &VolumeRecord, own: &Replication) -> bool {
+    let stands_in = state.is_third_site_of(&own.remote) && own.id != Some(state.volume_uuid(record));
+    stands_in || state.switch_of(record.id).is_some()
+}
+
+/// Whether a replica shows what it had when it was accepted.
+fn has_own_contents(own: &Replication) -> bool {
+    own.replica().is_some_and(|own| {
+        own.has_unsaved_contents || own.shown.as_ref().is_some_and(|own| own.cut.is_none())
+    })
+}
+
+/// The entry of a volume that keeps its own contents.
+fn as_it_was(state: &ControlState, record: &VolumeRecord, known: &Entry) -> Entry {
+    let name = if crate::names::has_spare_name(state, record) { &known.name } else { &record.name };
+    let labels = if record.labels.is_empty() { &known.labels } else { &record.labels };
+    Entry {
+        name: name.clone(),
+        labels: labels.clone(),
+        machine: known.machine.clone(),
+        policy: known.policy.clone(),
+        ..entry_of(record)
+    }
+}
+
+/// A failback may be interrupted before the successor of a deleted disk has arrived. Its machine then needs the old disk.
+fn keep_unreplaced(state: &ControlState, disks: &mut [Disk]) {
+    let absent = BTreeSet::from_iter(
+        disks.iter().filter(|disk| disk.state == DiskState::NoPoint).map(|disk| disk.entry.name.clone()),
+    );
+    for disk in
+        disks.iter_mut().filter(|disk| disk.state == DiskState::Deleted && absent.contains(&disk.entry.name))
+    {
+        if disk.volume.and_then(|id| state.replication(id)).is_some_and(has_own_contents) {
+            disk.state = DiskState::NotSent;
+        }
+    }
+}
+
+/// Gives a machine's disks the newest cut that all had by the selected time. Without one, each gets its own last point.
+///
+/// The time of arrival counts, because an intruder can backdate a point.
+fn go_back(disks: &mut [Disk], selection: &Selection) {
+    let Some((timelines, at_ms)) = selection.timelines.as_ref().zip(selection.catalog_at_ms) else { return };
+    let earlier = |disk: &Disk| {
+        let all = disk.volume.and_then(|id| timelines.get(&id)).into_iter().flatten();
+        Vec::from_iter(all.take_while(|own| own.unix_ms <= at_ms).map(|own| &own.point))
+    };
+    let is_wanted = |disk: &Disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent);
+    let all = Vec::from_iter(
+        disks.iter().filter(|disk| is_wanted(disk)).map(earlier).filter(|points| !points.is_empty()),
+    );
+    let cuts = Vec::from_iter(all.iter().map(|points| BTreeSet::from_iter(points.iter().map(|own| own.cut))));
+    let common =
+        all.iter().take(1).flatten().map(|own| own.cut).rfind(|cut| cuts.iter().all(|own| own.contains(cut)));
+    for disk in disks.iter_mut().filter(|disk| is_wanted(disk)) {
+        let point = earlier(disk).into_iter().rfind(|own| common.is_none_or(|cut| own.cut == cut));
+        disk.point = disk.volume.zip(point.cloned());
+        disk.state = if disk.point.is_some() { DiskState::Ready } else { DiskState::NoPoint };
+    }
 }
 
 /// Sorts one remote's disks by name, and leaves each name to the current disk that has data.

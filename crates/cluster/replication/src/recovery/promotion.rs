@@ -12,7 +12,7 @@ use crate::roles::begin_promotion;
 use crate::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::catalog::CatalogCommand;
-use gemel_cluster::state::replication::{ReplicaState, ReplicationRole};
+use gemel_cluster::state::third_site::SwitchPhase;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
@@ -23,6 +23,16 @@ impl<S: Site> Replicator<S> {
     /// # Errors
     /// If a disk is missing, unless `is_partial`, or if hosts use a source that would change. Nothing has changed.
     pub async fn promote_selection(&self, selection: &Selection, is_partial: bool) -> Result<Plan, Failure> {
+        self.promote_selection_with(selection, is_partial, None).await
+    }
+
+    /// The same, together with the command of the switch that does it.
+    pub(crate) async fn promote_selection_with(
+        &self,
+        selection: &Selection,
+        is_partial: bool,
+        switch: Option<Command>,
+    ) -> Result<Plan, Failure> {
         let select = |state: &ControlState| {
             let (cleared, _) = clear_selection(state, selection)?;
             let state: &ControlState = &cleared;
@@ -49,6 +59,11 @@ impl<S: Site> Replicator<S> {
             let (cleared, mut commands) = clear_selection(state, selection)?;
             let plan = plan(&cleared, selection);
             commands.extend(begin(&cleared, (&plan, selection), records, now_ms)?);
+            let switches = BTreeMap::from_iter(plan.disks().filter_map(|disk| state.switch_of(disk.volume?)));
+            let overruled = switches.into_iter().filter(|(_, own)| own.is_leaving());
+            commands.extend(
+                overruled.map(|(label, own)| own.enter(label, SwitchPhase::Cancelled)).chain(switch.clone()),
+            );
             Ok((plan, commands))
         })
         .await
@@ -59,6 +74,10 @@ fn check(plan: &Plan, selection: &Selection, is_partial: bool) -> Result<(), Fai
     let label = selection.label();
     if plan.disks().all(|disk| disk.state.is_former()) {
         return Err(FailureKind::NotFound.because(message!("recovery-no-replicas", label)));
+    }
+    let is_too_late = selection.timelines.is_some() && !(is_partial && plan.disks().any(is_promoted));
+    if let Some(disk) = plan.disks().find(|disk| disk.state.has_begun() && is_too_late) {
+        return Err(refused(message!("recovery-promoted-already", volume = disk.entry.name)));
     }
     let missing = || plan.disks().filter(|disk| disk.state.is_missing());
     let (count, is_any) =
@@ -94,18 +113,19 @@ pub(super) fn begin(
             commands.push(Command::DescribeVolume { volume, description: None, labels });
         }
         if let Some(own) = records.get_mut(&id).filter(|own| own.source().is_some()) {
-            own.role = ReplicationRole::Replica(ReplicaState {
-                has_unsaved_contents: true,
-                ..ReplicaState::default()
-            });
-            own.since_unix_ms = now_ms;
+            crate::roles::make_replica(own, now_ms);
         }
     }
     for (id, disk) in promoted {
+        if let (Some(_), Some((_, point))) = (&selection.timelines, &disk.point) {
+            let replica =
+                crate::receiver::replica_in(records, id).ok().filter(|own| !own.has_unsaved_contents);
+            replica.ok_or_else(superseded)?.shown = Some(point.clone());
+        }
         if !begin_promotion(state, records, id, now_ms) {
             return Err(superseded());
         }
-        commands.extend(disk.entry.commands(record_in(state, id)?.0, &disk.entry.name));
+        commands.extend(disk.entry.commands(state, record_in(state, id)?.0, &disk.entry.name));
     }
     Ok(commands)
 }
@@ -118,7 +138,9 @@ fn set_aside<'a>(
     selection: &Selection,
 ) -> BTreeMap<VolumeId, &'a VolumeRecord> {
     let found = plan.disks().filter_map(|disk| match disk.state {
-        DiskState::Ready => state.volume(&disk.entry.name).filter(|holder| Some(holder.id) != disk.volume),
+        DiskState::Ready | DiskState::NotSent => {
+            state.volume(&disk.entry.name).filter(|holder| Some(holder.id) != disk.volume)
+        }
         DiskState::Deleted => state
             .volume_by_id(disk.volume?)
             .filter(|record| !has_spare_name(state, record) || selection.matches(&record.labels)),

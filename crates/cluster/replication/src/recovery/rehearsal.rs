@@ -75,6 +75,17 @@ pub fn members(state: &ControlState) -> Vec<Member<'_>> {
     found.into_values().filter(|member| !member.record.is_deleted()).collect()
 }
 
+/// Whether all machines with this label run here, so that there is nothing to rehearse.
+#[must_use]
+pub fn is_pointless(state: &ControlState, label: &str) -> bool {
+    let selection = Selection::of(label);
+    let has_arrived = |record: &VolumeRecord| {
+        selection.matches(&record.labels) && state.role_history(record.id).arrived_after.is_some()
+    };
+    state.replications().any(|(record, _)| has_arrived(record))
+        && plan_as_is(state, &selection).disks().all(|disk| disk.state.has_begun() || disk.state.is_former())
+}
+
 /// The clones that begin a rehearsal. None if it has begun.
 ///
 /// # Errors
@@ -82,7 +93,7 @@ pub fn members(state: &ControlState) -> Vec<Member<'_>> {
 pub fn planned_clones(state: &ControlState, selection: &Selection) -> Result<Vec<PlannedClone>, Failure> {
     let (plan, label) = (plan_as_is(state, selection), selection.label());
     let running = overlapping(state, &plan, selection);
-    if running.contains(label.as_str()) {
+    if running.contains(label.as_str()) && selection.timelines.is_none() {
         return Ok(Vec::new());
     }
     if let Some(other) = running.first() {
@@ -92,7 +103,9 @@ pub fn planned_clones(state: &ControlState, selection: &Selection) -> Result<Vec
         return Err(FailureKind::NotFound.because(message!("recovery-no-replicas", label)));
     }
     let has_copy = |disk: &Disk| disk.point.as_ref().is_some_and(|(holder, _)| Some(*holder) != disk.volume);
-    if let Some(disk) = plan.disks().find(|disk| disk.state.has_begun() || has_copy(disk)) {
+    // A machine that has moved here and is sent back is left out.
+    let is_sent = |disk: &Disk| disk.volume.and_then(|id| state.replication(id)?.source()).is_some();
+    if let Some(disk) = plan.disks().find(|disk| disk.state.has_begun() && !is_sent(disk) || has_copy(disk)) {
         return Err(refused(message!("rehearsal-after-promotion", volume = disk.entry.name)));
     }
     let ready = plan.disks().filter(|disk| disk.state == DiskState::Ready);

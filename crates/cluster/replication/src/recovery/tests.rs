@@ -141,6 +141,7 @@ fn announcement(volumes: &[(u8, &str)], deleted: &[u8]) -> Announcement {
         policy: None,
         is_automatic: true,
         departure: None,
+        settings: None,
     };
     Announcement {
         volumes: volumes.iter().map(|(id, name)| (ClusterUuid([*id; 16]), entry(name))).collect(),
@@ -351,4 +352,36 @@ fn an_orphan_ages_from_its_failback() {
     assert_eq!(orphans::orphaned_ms(&third.0, own), Some(100));
     let accepted = Replication { since_unix_ms: 900, ..own.clone() };
     assert_eq!(orphans::orphaned_ms(&third.0, &accepted), Some(900));
+}
+
+#[test]
+fn a_replica_is_in_no_scope_whatever_its_labels() {
+    let mut third = Third::with(&[(1, "replica", 1)]);
+    third.create("own");
+    let scope = gemel_cluster::state::scope::Scope {
+        key: "platform".to_owned(),
+        value: "pve".to_owned(),
+        quota_bytes: None,
+    };
+    for name in ["replica", "own"] {
+        third.apply(Command::DescribeVolume {
+            volume: name.parse().unwrap(),
+            description: None,
+            labels: [(scope.key.clone(), scope.value.clone())].into(),
+        });
+    }
+    assert_eq!(Vec::from_iter(third.0.volumes().map(|own| third.0.is_in_scope(&scope, own))), [false, true]);
+    assert_eq!(third.0.scope_bytes(&scope), 1 << 20);
+}
+
+#[test]
+fn invalid_settings_of_a_source_do_not_prevent_a_promotion() {
+    let third = Third::with(&[(1, "x", 1)]);
+    let text = r#"{"iops":1,"schedules":[{"every_seconds":0,"keep":1}],"compress":true}"#;
+    let settings: gemel_cluster::state::catalog::DiskSettings = serde_json::from_str(text).unwrap();
+    let record = third.0.volumes().next().unwrap();
+    assert_eq!(
+        settings.commands(&third.0, record, &record.name),
+        [Command::SetCompression { volume: Some(record.name.clone()), is_on: true }]
+    );
 }

@@ -27,7 +27,13 @@ impl Call for messages::ListJobsRequest {
         }
         // Where both nodes work, the one counts that needs help, or else is behind.
         jobs.sort_by_cached_key(|job| {
-            (job.name.clone(), job.phase.is_empty(), job.advice.is_empty(), job.done_bytes)
+            (
+                job.name.clone(),
+                job.phase.is_empty(),
+                job.advice.is_empty(),
+                job.kind == "switch" && job.waiting.is_empty(),
+                job.done_bytes,
+            )
         });
         jobs.dedup_by(|one, other| one.name == other.name);
         if !is_forwarded(&request) {

@@ -138,7 +138,7 @@ impl Call for messages::AttachPolicyRequest {
 }
 
 impl ManagementService {
-    /// Carries out the policies for the volumes that this node serves, until the task is cancelled.
+    /// Carries out the policies for the volumes that this node serves, and scheduled rehearsals, until the task is cancelled.
     pub async fn follow_policies(self: Arc<Self>) {
         let schedules = async {
             let take_group = async |request, mark| {
@@ -174,7 +174,8 @@ impl ManagementService {
                 })
                 .await;
         };
-        tokio::join!(schedules, replications);
+        let runner = self.control.runner();
+        tokio::join!(schedules, replications, runner.every(2.0, "rehearse", || self.rehearse_due()));
     }
 }
 

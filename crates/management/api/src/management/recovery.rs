@@ -17,9 +17,7 @@ impl Call for messages::GetRecoveryPlanRequest {
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, remote, deleted_within_seconds, labels_age_seconds } = request.into_inner();
-        let mut selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
-        selection.catalog_at_ms = labels_age_seconds.map(ago_ms);
+        let selection = service.select(request.get_ref()).await.map_err(status)?;
         let state = service.control.core.state();
         answer(Ok(plan_message(&state, &selection, &plan(&state, &selection))))
     }
@@ -33,19 +31,28 @@ impl Call for messages::PromoteByLabelRequest {
     fn audit(&self) -> Option<String> {
         let options = option("from", &self.remote)
             + &seconds("deleted-within", self.deleted_within_seconds)
-            + &seconds("labels-age", self.labels_age_seconds);
+            + &seconds("labels-age", self.labels_age_seconds)
+            + &option("at", &self.at_ms.map(gemel_rpc::time::show_seconds).unwrap_or_default());
         audited(format!(
-            "replication promote --label {}{options}{}",
-            self.label,
+            "replication promote {}{options}{}",
+            if self.volume.is_empty() { format!("--label {}", self.label) } else { self.volume.clone() },
             flag(self.partial, "partial")
         ))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, remote, deleted_within_seconds, partial, labels_age_seconds } =
+        let Self { label, remote, deleted_within_seconds, partial, labels_age_seconds, at_ms, volume } =
             request.into_inner();
-        let mut selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
-        selection.catalog_at_ms = labels_age_seconds.map(ago_ms);
+        let wanted = messages::GetRecoveryPlanRequest {
+            label,
+            remote,
+            deleted_within_seconds,
+            labels_age_seconds,
+            at_ms,
+            volume,
+        };
+        let (mut selection, label) =
+            (service.select(&wanted).await.map_err(status)?, wanted.label + &wanted.volume);
         selection.may_mix_points = partial && labels_age_seconds.is_some();
         service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         let chosen = selection.clone();
@@ -77,6 +84,14 @@ impl Call for messages::ReverseByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/reverse")];
     const ROLE: Role = Role::Administrator;
     const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
+
+    fn warnings(&self, state: &ControlState) -> Vec<gemel_message::Message> {
+        Vec::from_iter(
+            selection(&self.label, "", None)
+                .ok()
+                .and_then(|own| gemel_replication::recovery::failback::left_out(state, &own)),
+        )
+    }
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication reverse --label {}{}", self.label, option("to", &self.remote)))
@@ -117,7 +132,43 @@ impl Call for messages::AcceptByLabelRequest {
             message!("replication-accepted-by-label", count = accepted.len(), label, remote),
             &remote,
         );
-        list_of(service, &accepted).await
+        Ok(super::replication::with_unsent_writes(service, list_of(service, &accepted).await?).await)
+    }
+}
+
+impl Call for messages::SwitchSiteRequest {
+    const ROUTES: &[Route] = &[post("/recovery/switch")];
+    const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
+
+    fn audit(&self) -> Option<String> {
+        let options = option("to", &self.to) + &option("from", &self.from);
+        audited(format!("replication switch --label {}{options}{}", self.label, flag(self.force, "force")))
+            .filter(|_| !self.dry_run)
+    }
+
+    fn job(&self) -> Option<(gemel_jobs::JobKind, &str)> {
+        Some((gemel_jobs::JobKind::Switch, &self.label))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let Self { label, to, from, force, dry_run } = request.into_inner();
+        if to.is_empty() == from.is_empty() || force && to.is_empty() {
+            return Err(status(Refusal::Invalid(message!("switch-direction-required"))));
+        }
+        service.control.core.check_format(gemel_cluster::state::format::JOBS_FORMAT).map_err(status)?;
+        service.control.core.refresh().await.map_err(status)?;
+        let wanted = gemel_replication::switch::SwitchRequest {
+            selection: selection(&label, "", None).map_err(status)?,
+            is_leaving: from.is_empty(),
+            remote: (to + &from).parse().map_err(invalid_name)?,
+            is_forced: force,
+        };
+        let lines = service.replication.call(async move |replicator| match dry_run {
+            true => Ok(replicator.plan_switch(&wanted)?.0),
+            false => replicator.start_switch(&wanted).await,
+        });
+        answer(lines.await.map(|lines| gemel_rpc::text::plan(lines, !dry_run)))
     }
 }
 
@@ -163,6 +214,41 @@ impl Call for messages::PruneReplicasRequest {
             });
         }
         answer(Ok(messages::PruneReplicasResponse { replicas }))
+    }
+}
+
+impl ManagementService {
+    /// The selection of a request, with the recovery points that it needs.
+    pub(super) async fn select(
+        &self,
+        wanted: &messages::GetRecoveryPlanRequest,
+    ) -> Result<Selection, Refusal> {
+        let state = self.control.core.state();
+        let mut selection = match wanted.volume.is_empty() || !wanted.label.is_empty() {
+            true => selection(&wanted.label, &wanted.remote, wanted.deleted_within_seconds)?,
+            false => {
+                let volume: gemel_cluster::name::VolumeName = wanted.volume.parse()?;
+                let record = gemel_replication::recovery::rehearsal::renamed_replica(&state, &volume)
+                    .or(state.volume(&volume));
+                let own = record
+                    .and_then(|record| state.replication(record.id))
+                    .ok_or_else(|| Refusal::NotFound(message!("volume-not-replicated", volume)))?;
+                let only = Some(state.replication_group(own).filter_map(|(_, own)| own.id).collect());
+                Selection { remote: Some(own.remote.clone()), only, ..Selection::default() }
+            }
+        };
+        selection.catalog_at_ms = wanted.at_ms.or(wanted.labels_age_seconds.map(ago_ms));
+        if let Some(at_ms) = wanted.at_ms {
+            // A local time that is taken for UTC would give the newest data.
+            if at_ms > now_ms() + 2000 || wanted.labels_age_seconds.is_some() {
+                return Err(Refusal::Invalid(message!(
+                    "recovery-time-invalid",
+                    now = gemel_rpc::time::show_seconds(now_ms())
+                )));
+            }
+            selection.timelines = Some(self.timelines(&plan(&state, &selection), false).await?);
+        }
+        Ok(selection)
     }
 }
 

@@ -6,11 +6,15 @@ use super::recovery::{machine_message, selection};
 use super::*;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::format::JOBS_FORMAT;
+use gemel_cluster::state::third_site::{RehearsalRecord, RehearsalSchedule, ThirdSiteCommand};
 use gemel_control::control::groups::clones::{Moment, NewClone, Prelude};
 use gemel_control::control::{identity, now_ms};
 use gemel_replication::age_ms;
+use gemel_replication::recovery::rehearsal::is_pointless;
 use gemel_replication::recovery::rehearsal::{Member, make_way, members, planned_clones, withdrawal};
 use gemel_replication::recovery::{DiskState, Machine, Selection, plan};
+use gemel_rpc::claims;
 use gemel_rpc::time::show_duration;
 
 impl Call for messages::GetRehearsalRequest {
@@ -20,7 +24,14 @@ impl Call for messages::GetRehearsalRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote, max_age_seconds } = request.into_inner();
         let selection = selection(&label, &remote, None).map_err(status)?;
-        answer(Ok(report(&service.control.core.state(), &selection, max_age_seconds)))
+        let state = service.control.core.state();
+        let is_running = members(&state).iter().any(|own| own.label == selection.label());
+        let at_ms = record_of(&state, &selection.label()).at_unix_ms.filter(|_| is_running);
+        let selection = service
+            .select(&messages::GetRecoveryPlanRequest { label, remote, at_ms, ..Default::default() })
+            .await
+            .map_err(status)?;
+        answer(Ok(report(&state, &selection, max_age_seconds, at_ms)))
     }
 }
 
@@ -30,17 +41,150 @@ impl Call for messages::StartRehearsalRequest {
     const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
 
     fn audit(&self) -> Option<String> {
-        let options = option("from", &self.remote) + &seconds("max-age", self.max_age_seconds);
+        let options = option("from", &self.remote)
+            + &seconds("max-age", self.max_age_seconds)
+            + &option("at", &self.at_ms.map(gemel_rpc::time::show_seconds).unwrap_or_default());
         audited(format!("replication rehearse --label {}{options}", self.label))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, remote, max_age_seconds } = request.into_inner();
-        let selection = selection(&label, &remote, None).map_err(status)?;
-        create_clones(service, selection.clone()).await.map_err(status)?;
-        let report = report(&service.control.core.state(), &selection, max_age_seconds);
-        log_report(service, &report);
-        answer(Ok(report))
+        answer(service.rehearse(request.into_inner(), false).await)
+    }
+}
+
+impl Call for messages::ScheduleRehearsalRequest {
+    const ROUTES: &[Route] = &[post("/recovery/rehearsal/schedule")];
+    const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+
+    fn audit(&self) -> Option<String> {
+        let options = option("from", &self.remote)
+            + &seconds("every", Some(self.every_seconds))
+            + &seconds("max-age", self.max_age_seconds);
+        audited(format!("replication rehearse --label {}{options}", self.label))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let Self { label, remote, every_seconds, max_age_seconds } = request.into_inner();
+        let (selection, core) = (selection(&label, &remote, None).map_err(status)?, &service.control.core);
+        core.check_format(JOBS_FORMAT).map_err(status)?;
+        if every_seconds > 0 && !(60..=366 * 86_400).contains(&every_seconds) {
+            return Err(status(Refusal::Invalid(message!("rehearsal-interval-invalid"))));
+        }
+        if every_seconds > 0 && plan(&core.state(), &selection).machines.is_empty() {
+            return Err(status(Refusal::NotFound(message!("rehearsal-label-unknown", label))));
+        }
+        let schedule = RehearsalSchedule {
+            since_unix_ms: now_ms(),
+            every_seconds,
+            max_age_seconds,
+            remote: selection.remote.clone(),
+        };
+        service
+            .change_record(&selection.label(), |own| {
+                (own.schedule, own.last) = ((every_seconds > 0).then_some(schedule), None)
+            })
+            .await
+            .map_err(status)?;
+        answer(Ok(report(&core.state(), &selection, max_age_seconds, None)))
+    }
+}
+
+impl ManagementService {
+    /// Runs the scheduled rehearsals that are due, on the first node that is up. An administrator's rehearsal is left alone.
+    pub(super) async fn rehearse_due(&self) -> Result<(), tonic::Status> {
+        let (core, state, mut outcome) = (&self.control.core, self.control.core.state(), Ok(()));
+        if state.nodes().map(|(name, _)| name).find(|name| core.is_reachable(name)) != Some(core.node()) {
+            return Ok(());
+        }
+        for (label, own) in state.rehearsals() {
+            let is_due = |schedule: &&RehearsalSchedule| {
+                own.last.is_none_or(|(last_ms, has_passed)| {
+                    let seconds = if has_passed {
+                        schedule.every_seconds
+                    } else {
+                        schedule.every_seconds.min(RETRY_SECONDS)
+                    };
+                    age_ms(last_ms, now_ms()).is_none_or(|ms| ms / 1000 >= seconds)
+                })
+            };
+            if let Some(schedule) = own.schedule.as_ref().filter(is_due)
+                && members(&core.state()).is_empty()
+                && !is_pointless(&state, label)
+                && !state.switches().values().any(|own| own.is_running())
+            {
+                let remote = schedule.remote.as_ref().map(ToString::to_string).unwrap_or_default();
+                let request = messages::StartRehearsalRequest {
+                    label: label.clone(),
+                    remote,
+                    max_age_seconds: schedule.max_age_seconds,
+                    at_ms: None,
+                };
+                match self.rehearse(request, true).await {
+                    Ok(_) | Err(Refusal::Elsewhere(_) | Refusal::Unknown(_) | Refusal::Stale(_)) => {}
+                    Err(reason) => {
+                        self.change_record(label, |own| own.last = Some((now_ms(), false)))
+                            .await
+                            .map_err(status)?;
+                        core.events.log_warning(
+                            "rehearsal-failed",
+                            message!("rehearsal-failed-because", label, reason),
+                            &[("label", label.clone())],
+                        );
+                    }
+                }
+            }
+            if record_of(&core.state(), label).is_unattended {
+                let end = Request::new(messages::EndRehearsalRequest { label: label.clone(), force: false });
+                outcome = messages::EndRehearsalRequest::run(self, end).await.and(outcome);
+            }
+        }
+        outcome
+    }
+
+    /// Begins a rehearsal unless it runs, and reports on it as of now.
+    async fn rehearse(
+        &self,
+        request: messages::StartRehearsalRequest,
+        is_unattended: bool,
+    ) -> Result<messages::Rehearsal, Refusal> {
+        let messages::StartRehearsalRequest { label, remote, max_age_seconds, at_ms } = request;
+        let selection = self
+            .select(&messages::GetRecoveryPlanRequest { label, remote, at_ms, ..Default::default() })
+            .await?;
+        let (core, label) = (&self.control.core, selection.label());
+        core.check_format(if at_ms.is_some() { JOBS_FORMAT } else { INTEGRITY_FORMAT })?;
+        core.refresh().await?;
+        let known = record_of(&core.state(), &label);
+        if known.is_unattended && !is_unattended {
+            return Err(Refusal::Impossible(message!("rehearsal-scheduled-running", label)));
+        }
+        if known.at_unix_ms.is_some() && members(&core.state()).iter().any(|own| own.label == label) {
+            return Err(Refusal::Impossible(message!("rehearsal-of-earlier-time", label)));
+        }
+        create_clones(self, selection.clone(), is_unattended).await?;
+        let mut report =
+            report(&core.state(), &selection, max_age_seconds, Some(at_ms.unwrap_or_else(now_ms)));
+        if at_ms.is_none() {
+            let began_ms = report.started_ms.filter(|_| report.passed).unwrap_or_else(now_ms);
+            report.last_passed_ms = report.passed.then_some(began_ms).or(known.passed_unix_ms);
+            self.change_record(&label, |own| {
+                (own.last, own.passed_unix_ms) = (Some((began_ms, report.passed)), report.last_passed_ms)
+            })
+            .await?;
+        }
+        log_report(self, &report);
+        Ok(report)
+    }
+
+    /// Does nothing in a format that has no such records.
+    async fn change_record(
+        &self,
+        label: &str,
+        change: impl FnOnce(&mut RehearsalRecord),
+    ) -> Result<(), Refusal> {
+        let Some(command) = changed_record(&self.control.core.state(), label, change) else { return Ok(()) };
+        self.control.remotes.apply_replication_batch(vec![command]).await
     }
 }
 
@@ -58,11 +202,13 @@ impl Call for messages::EndRehearsalRequest {
         let (label, core) = (selection(&label, "", None).map_err(status)?.label(), &service.control.core);
         core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         core.refresh().await.map_err(status)?;
-        let mapped = names_of(&core.state(), &label, |own| !own.record.access.is_empty());
-        for volume in mapped {
-            if !force && service.sessions_of(&volume).await? > 0 {
-                return Err(failed_precondition(message!("rehearsal-in-use", volume)));
-            }
+        let state = core.state();
+        let mapped = members(&state)
+            .into_iter()
+            .filter(|own| !force && own.label == label && !own.record.access.is_empty());
+        let used = service.with_sessions(&mapped.map(|own| own.record.id).collect()).await?;
+        if let Some(record) = used.last().and_then(|id| state.volume_by_id(*id)) {
+            return Err(failed_precondition(message!("rehearsal-in-use", volume = record.name)));
         }
         core.announce_destruction(&names_of(&core.state(), &label, |_| true));
         let commands = withdrawal(&core.state(), &BTreeSet::from([label.as_str()]));
@@ -71,9 +217,12 @@ impl Call for messages::EndRehearsalRequest {
             // The other node deletes its clones by their new names. If it does not know them, that fails.
             let _ = service.confirm_on_other(None).await;
         }
-        let withdrawn = names_of(&core.state(), &label, |own| own.point_unix_ms.is_none());
-        let (count, mut failure) = (withdrawn.len(), None);
-        for name in withdrawn {
+        let withdrawn = || names_of(&core.state(), &label, |own| own.point_unix_ms.is_none());
+        let (count, mut failure) = (withdrawn().len(), None);
+        if count > 0 {
+            service.control.volumes.purge_plain_volumes(&withdrawn()).await.map_err(status)?;
+        }
+        for name in withdrawn() {
             let request = messages::DeleteVolumeRequest { name, force: true, purge: true, deferred: true };
             let deleted = messages::DeleteVolumeRequest::run(service, Request::new(request)).await;
             failure = failure.or(deleted.err());
@@ -81,6 +230,10 @@ impl Call for messages::EndRehearsalRequest {
         if let Some(failure) = failure {
             return Err(failure);
         }
+        service
+            .change_record(&label, |own| (own.at_unix_ms, own.is_unattended) = (None, false))
+            .await
+            .map_err(status)?;
         if count > 0 {
             let message = message!("rehearsal-ended", label, count);
             core.events.log_info("rehearsal-ended", message, &[("label", label.clone())]);
@@ -89,10 +242,27 @@ impl Call for messages::EndRehearsalRequest {
     }
 }
 
-async fn create_clones(service: &ManagementService, selection: Selection) -> Result<(), Refusal> {
+fn record_of(state: &ControlState, label: &str) -> RehearsalRecord {
+    state.rehearsals().get(label).cloned().unwrap_or_default()
+}
+
+fn changed_record(
+    state: &ControlState,
+    label: &str,
+    change: impl FnOnce(&mut RehearsalRecord),
+) -> Option<gemel_cluster::state::Command> {
+    let mut own = record_of(state, label);
+    change(&mut own);
+    (state.format() >= JOBS_FORMAT && own != record_of(state, label))
+        .then(|| ThirdSiteCommand::Rehearsal(label.to_owned(), own).into())
+}
+
+async fn create_clones(
+    service: &ManagementService,
+    selection: Selection,
+    is_unattended: bool,
+) -> Result<(), Refusal> {
     let control = &service.control;
-    control.core.check_format(INTEGRITY_FORMAT)?;
-    control.core.refresh().await?;
     let planned = planned_clones(&control.core.state(), &selection)?;
     if planned.is_empty() {
         return Ok(());
@@ -104,8 +274,12 @@ async fn create_clones(service: &ManagementService, selection: Selection) -> Res
         labels: own.labels,
         description: own.description,
     }));
-    let prelude: Box<Prelude> =
-        Box::new(move |state: &ControlState| make_way(state, &selection, &planned).map_err(Refusal::from));
+    let prelude: Box<Prelude> = Box::new(move |state: &ControlState| {
+        let record = changed_record(state, &selection.label(), |own| {
+            (own.at_unix_ms, own.is_unattended) = (selection.catalog_at_ms, is_unattended)
+        });
+        Ok(make_way(state, &selection, &planned)?.into_iter().chain(record).collect())
+    });
     control.groups.clone_all_after(prelude, clones, Moment::Named, (*service.others).clone()).await?;
     // The clones exist whatever the answer.
     let _ = service.confirm_on_other(None).await;
@@ -118,25 +292,37 @@ fn names_of(state: &ControlState, label: &str, is_wanted: fn(&Member<'_>) -> boo
     wanted.map(|own| own.record.name.to_string()).collect()
 }
 
-/// Ages count until the start of the rehearsal, so that a later report has the same.
-fn report(state: &ControlState, selection: &Selection, max_age_seconds: Option<u64>) -> messages::Rehearsal {
+/// Ages count until `at_ms`, or else until the start of the rehearsal.
+fn report(
+    state: &ControlState,
+    selection: &Selection,
+    max_age_seconds: Option<u64>,
+    at_ms: Option<u64>,
+) -> messages::Rehearsal {
     let (label, mut all) = (selection.label(), members(state));
     all.retain(|own| own.label == label);
     let clones = BTreeMap::from_iter(
         all.iter().filter(|own| own.point_unix_ms.is_some()).map(|own| (own.origin, *own)),
     );
     let started_ms = clones.values().map(|own| own.record.created_unix_ms).min();
-    let (plan, at_ms) = (plan(state, selection), started_ms.unwrap_or_else(now_ms));
-    let machines = Vec::from_iter(
-        plan.machines.iter().map(|own| machine_report(state, own, &clones, at_ms, max_age_seconds)),
-    );
+    let (plan, at_ms) = (plan(state, selection), at_ms.or(started_ms).unwrap_or_else(now_ms));
+    let (known, problems) = (record_of(state, &label), platform_problems(state, selection, &all));
+    let machines = Vec::from_iter(plan.machines.iter().map(|own| {
+        machine_report(state, own, &clones, (at_ms, selection.timelines.is_some()), max_age_seconds)
+    }));
     let missing_disks = machines.iter().flat_map(|own| &own.disks).filter(|disk| disk.missing).count() as u32;
     let late_machines = machines.iter().filter(|own| own.late).count() as u32;
     messages::Rehearsal {
         label,
         cluster: state.cluster().map(|cluster| cluster.name.to_string()).unwrap_or_default(),
         started_ms,
-        passed: machines.iter().any(|own| own.point_ms.is_some()) && missing_disks + late_machines == 0,
+        passed: machines.iter().any(|own| own.point_ms.is_some())
+            && missing_disks + late_machines == 0
+            && problems.is_empty(),
+        problems: gemel_rpc::text::plan(problems, false).lines,
+        at_ms: selection.catalog_at_ms,
+        last_passed_ms: known.passed_unix_ms,
+        every_seconds: known.schedule.map_or(0, |own| own.every_seconds),
         machines,
         missing_disks,
         late_machines,
@@ -144,12 +330,63 @@ fn report(state: &ControlState, selection: &Selection, max_age_seconds: Option<u
     }
 }
 
+/// What would keep Kubernetes or Proxmox from using the clones, beside the volumes that the platform has here already.
+fn platform_problems(
+    state: &ControlState,
+    selection: &Selection,
+    clones: &[Member<'_>],
+) -> Vec<gemel_message::Message> {
+    let clones = BTreeSet::from_iter(clones.iter().map(|own| own.record.id));
+    let visible = state.live_volumes().filter(|own| {
+        own.labels.get(&selection.key) == Some(&selection.value)
+            && !state.is_replica(own.id)
+            && !own.is_snapshot_export
+            && !own.labels.contains_key(claims::DELETED)
+    });
+    let (mut problems, mut holders, mut residents) =
+        (Vec::new(), BTreeMap::new(), BTreeMap::<u32, &gemel_cluster::name::VolumeName>::new());
+    // Older volumes come first.
+    for record in visible {
+        let (volume, claim) = (&record.name, claims::claim_of(&record.labels, &record.description));
+        if claim
+            .as_ref()
+            .is_some_and(|(namespace, name)| claims::check(&record.labels, namespace, name).is_err())
+        {
+            problems.push(message!("rehearsal-claim-invalid", volume));
+        }
+        let (disk, guest) = proxmox_disk(volume.as_str()).unzip();
+        for name in claim.map(|(namespace, name)| format!("{namespace}/{name}")).into_iter().chain(disk) {
+            problems.extend(
+                holders
+                    .insert(name.clone(), volume)
+                    .map(|other| message!("rehearsal-name-twice", volume, other, name)),
+            );
+        }
+        match guest {
+            Some(guest) if clones.contains(&record.id) => problems.extend(
+                residents
+                    .get(&guest)
+                    .copied()
+                    .map(|other| message!("rehearsal-guest-taken", volume, other, guest)),
+            ),
+            guest => residents.extend(guest.map(|guest| (guest, volume))),
+        }
+    }
+    problems
+}
+
+/// The name that Proxmox sees of `PREFIX.[TAG.]vm-GUEST-…`, and its guest.
+fn proxmox_disk(volume: &str) -> Option<(String, u32)> {
+    let name = &volume[volume.find(".vm-").or(volume.find(".base-"))? + 1..];
+    Some((format!("{}:{name}", volume.split_once('.')?.0), name.split('-').nth(1)?.parse().ok()?))
+}
+
 /// `clones` is by origin.
 fn machine_report(
     state: &ControlState,
     machine: &Machine,
     clones: &BTreeMap<VolumeId, Member<'_>>,
-    at_ms: u64,
+    (at_ms, is_earlier): (u64, bool),
     max_age_seconds: Option<u64>,
 ) -> messages::RecoveryMachine {
     let (mut report, mut points, mut objectives) =
@@ -161,7 +398,9 @@ fn machine_report(
             shown.snapshot =
                 clone.record.origin.as_ref().map(|origin| origin.snapshot_name.clone()).unwrap_or_default();
             points.extend(clone.point_unix_ms);
-            objectives.extend(state.replication(clone.origin).map(|own| own.objective_seconds));
+            objectives.extend(
+                state.replication(clone.origin).map(|own| state.objective_seconds(clone.origin, own)),
+            );
         } else if disk.state == DiskState::Ready {
             (shown.state, shown.missing) = ("not-cloned".to_owned(), true);
         } else if disk.state == DiskState::Stopped {
@@ -172,7 +411,10 @@ fn machine_report(
     report.point_ms = points.into_iter().min();
     report.age_seconds = report.point_ms.and_then(|unix_ms| age_ms(unix_ms, at_ms)).map(|ms| ms / 1000);
     report.objective_seconds = max_age_seconds.or(objectives.into_iter().min());
+    // Older points are thinned out, so an earlier time has no objective of its own.
+    report.objective_seconds = report.objective_seconds.filter(|_| max_age_seconds.is_some() || !is_earlier);
     report.late = report.point_ms.is_some()
+        && report.objective_seconds.is_some()
         && (report.age_seconds.is_none() || report.age_seconds > report.objective_seconds);
     report
 }
@@ -181,7 +423,19 @@ fn log_report(service: &ManagementService, report: &messages::Rehearsal) {
     let (events, label) = (&service.control.core.events, &report.label);
     let machines = report.machines.iter().filter(|own| own.point_ms.is_some()).count();
     let evidence = [("label", label.clone())];
-    if report.passed {
+    if let Some(problem) = report.problems.first() {
+        events.log_warning(
+            "rehearsal-failed",
+            message!("rehearsal-failed-because", label, reason = problem.message),
+            &evidence,
+        );
+    } else if let Some(at_ms) = report.at_ms {
+        events.log_info(
+            "rehearsal-started",
+            message!("rehearsal-started-at", label, time = gemel_rpc::time::show_seconds(at_ms)),
+            &evidence,
+        );
+    } else if report.passed {
         let age = show_duration(report.machines.iter().filter_map(|own| own.age_seconds).max().unwrap_or(0));
         events.log_info("rehearsal-passed", message!("rehearsal-passed", label, machines, age), &evidence);
     } else {
@@ -193,3 +447,6 @@ fn log_report(service: &ManagementService, report: &messages::Rehearsal) {
         );
     }
 }
+
+/// A scheduled rehearsal that has failed is repeated after this time.
+const RETRY_SECONDS: u64 = 3600;

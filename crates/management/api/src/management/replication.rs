@@ -111,6 +111,29 @@ impl Call for messages::SetRemoteRequest {
     }
 }
 
+impl Call for messages::SetRemoteObjectiveRequest {
+    const ROUTES: &[Route] = &[post("/remotes/{name}/objective")];
+    const ROLE: Role = Role::Administrator;
+    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("remote set {}{}", self.name, seconds("objective", Some(self.objective_seconds))))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let Self { name, objective_seconds } = request.into_inner();
+        if (1..=60).contains(&objective_seconds) {
+            return Err(error::status(Code::InvalidArgument, message!("remote-objective-invalid")));
+        }
+        let known = remote(service, &name).await.map_err(status)?;
+        let command = gemel_cluster::state::third_site::ThirdSiteCommand::Objective(
+            name.parse().map_err(invalid_name)?,
+            Some(objective_seconds).filter(|seconds| *seconds > 0),
+        );
+        answer(service.control.remotes.apply_replication_batch(vec![command.into()]).await.map(|()| known))
+    }
+}
+
 impl Call for messages::RemoveRemoteRequest {
     const ROUTES: &[Route] = &[delete("/remotes/{name}")];
     const ROLE: Role = Role::Administrator;
@@ -368,8 +391,41 @@ impl Call for messages::AcceptReplicationRequest {
             act(service, &volume, async move |replicator, volume| replicator.accept(&volume, &from).await)
                 .await?;
         log_change(service, message!("replication-accepted", volume, remote), &remote);
-        Ok(listed)
+        Ok(with_unsent_writes(service, listed).await)
     }
+}
+
+/// Waits for a while until accepted volumes have saved their contents, and warns of writes that the remote lacks.
+pub(super) async fn with_unsent_writes(
+    service: &ManagementService,
+    mut listed: Response<messages::ListReplicationsResponse>,
+) -> Response<messages::ListReplicationsResponse> {
+    let (core, deadline) = (&service.control.core, tokio::time::Instant::now() + PROMOTION_WAIT);
+    let volumes = Vec::from_iter(
+        listed
+            .get_ref()
+            .replications
+            .iter()
+            .filter_map(|own| Some((core.state().volume(&own.volume.parse().ok()?)?.id, &own.volume))),
+    );
+    let is_unsaved = |state: &ControlState| {
+        volumes
+            .iter()
+            .filter_map(|(id, _)| state.replication(*id)?.replica())
+            .any(|own| own.has_unsaved_contents)
+    };
+    while core.look(is_unsaved) && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(PROMOTION_WAIT / 500).await;
+    }
+    let names = Vec::from_iter(
+        volumes
+            .iter()
+            .filter_map(|(id, name)| Some(format!("{name}@{}", core.state().role_history(*id).unsent?.0))),
+    );
+    let warning = (!names.is_empty())
+        .then(|| message!("accept-left-writes", snapshots = gemel_node::volume_names::list(&names)));
+    gemel_rpc::warnings::attach(&mut listed, Vec::from_iter(warning));
+    listed
 }
 
 /// Waits for a while until these volumes are writable.

@@ -4,6 +4,7 @@
 pub(crate) mod links;
 mod policy_groups;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use gemel_base::clocks::Clocks;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::third_site::SwitchPhase;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_control::control::gate::Delegation;
 use gemel_control::control::{Control, Refusal, ServedVolume};
@@ -217,8 +219,43 @@ impl Site for NodeSite {
             .map_err(|error| failure(&error))
     }
 
-    async fn sessions(&self, id: VolumeId) -> Result<u64, Failure> {
-        self.service.sessions_of(&self.name(id)?).await.map_err(|error| failure(&error))
+    fn shared_state(&self) -> Arc<ControlState> {
+        self.control.core.state()
+    }
+
+    async fn in_use(&self, volumes: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure> {
+        let mut used = self.service.with_sessions(volumes).await.map_err(|error| failure(&error))?;
+        self.state(|state| {
+            used.extend(
+                volumes.iter().filter(|id| state.volume_by_id(**id).is_some_and(|own| own.import.is_some())),
+            )
+        });
+        Ok(used)
+    }
+
+    async fn await_closed(&self) -> Result<(), Failure> {
+        self.in_use(&BTreeSet::new()).await.map(drop)
+    }
+
+    async fn fit_quota(&self, id: VolumeId) -> Result<(), Failure> {
+        Ok(self.control.remotes.fit_quota(id).await?)
+    }
+
+    fn log_switch(&self, label: &str, remote: &RemoteName, phase: SwitchPhase) {
+        let message = match phase {
+            SwitchPhase::Stopping => message!("switch-event-ready", label, remote),
+            SwitchPhase::Closed => message!("switch-event-closed", label),
+            SwitchPhase::HandedOver => message!("switch-event-handed-over", label, remote),
+            SwitchPhase::Reversing => message!("switch-event-promoted", label),
+            SwitchPhase::Done => message!("switch-event-done", label),
+            SwitchPhase::Cancelled => message!("switch-event-cancelled", label),
+            _ => return,
+        };
+        self.control.core.events.log_info(
+            "site-switch",
+            message,
+            &[("label", label.to_owned()), ("phase", format!("{phase:?}").to_lowercase())],
+        );
     }
 
     async fn room(&self, remote: &RemoteName) -> Result<u64, Failure> {

@@ -14,6 +14,7 @@ mod pool;
 pub mod quotas;
 pub mod replication;
 mod site;
+pub mod third_site;
 pub mod troubles;
 mod upkeep;
 pub mod volumes;

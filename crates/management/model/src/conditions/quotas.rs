@@ -47,7 +47,8 @@ impl QuotaUse {
     /// That of each volume that `node` serves and that has a quota.
     #[must_use]
     pub fn all(state: &ControlState, node: &NodeName, report: &EngineReport) -> Vec<Self> {
-        let is_bounded = |record: &&VolumeRecord| record.primary == *node && record.limits.quota_bytes > 0;
+        let is_bounded =
+            |record: &&VolumeRecord| record.primary == *node && state.quota_in_effect(record) > 0;
         let quota_use = |record: &VolumeRecord| {
             let served = report.volume(record.id)?;
             Some(Self {

@@ -143,7 +143,7 @@ pub fn replication_message(
         .to_owned(),
         group: group.take(SMALL_GROUP_VOLUMES).map(|(member, _)| member.name.to_string()).collect(),
         every_seconds: own.every_seconds,
-        objective_seconds: own.objective_seconds,
+        objective_seconds: state.objective_seconds(record.id, own),
         last_point_ms: last_point_ms(own),
         age_seconds: last_point_ms(own).and_then(|unix_ms| age_seconds(unix_ms, now_ms)),
         snapshot: own.shown().map(|point| point.name.clone()).unwrap_or_default(),
@@ -201,6 +201,11 @@ fn describe(
         (None, Some(transfer)) => {
             message!("replication-reason-slow", percent = transfer_message(transfer).percent)
         }
+        (None, None) if state.objective_seconds(record.id, own) < own.objective_seconds => message!(
+            "replication-reason-loosened",
+            remote,
+            objective = show_duration(own.objective_seconds).replace(' ', "")
+        ),
         (None, None) if objective(state, record, own) < own.objective_seconds => {
             message!("replication-reason-overridden", volume)
         }

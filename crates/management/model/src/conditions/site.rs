@@ -19,7 +19,12 @@ use crate::protection::{machines_of, replication_wishes, wanted_interval};
 pub fn of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
     let token = token_alert(state, now_ms).filter(|alert| alert.severity() != Severity::Info);
     let all = [rotation_alert(state), token, split_machines(state)];
-    all.into_iter().flatten().chain(policy_conflicts(state)).chain(duplicate_namespaces(state)).collect()
+    all.into_iter()
+        .flatten()
+        .chain(policy_conflicts(state))
+        .chain(duplicate_namespaces(state))
+        .chain(super::third_site::alerts(state, now_ms))
+        .collect()
 }
 
 /// The cluster's notices.
@@ -40,7 +45,16 @@ pub fn notices_of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
         Kind::Unprotected.item(Severity::Info, "", message, message!("action-protect"))
     });
     let token = token_alert(state, now_ms).filter(|alert| alert.severity() == Severity::Info);
-    [no_recipient, unprotected, overridden_policies(state), token].into_iter().flatten().collect()
+    [
+        no_recipient,
+        unprotected,
+        overridden_policies(state),
+        token,
+        super::third_site::unsent_writes(state, false),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// A volume that an NVMe host has in two subsystems. It was forced, undeleted, or mapped by an earlier release.

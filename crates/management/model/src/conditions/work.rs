@@ -56,8 +56,10 @@ impl NodeView<'_> {
             JobKind::Scrub => "scrub".to_owned(),
             kind => format!("{subject}/{}", name_of(kind, "")),
         };
+        let keeps_hosts_out =
+            job.id.kind == JobKind::Switch && ["comparing", "promoting"].contains(&job.phase);
         Kind::WorkStalled.item(
-            Severity::Warning,
+            if keeps_hosts_out { Severity::Error } else { Severity::Warning },
             &about,
             message!("status-work-stalled", work = job.name(), duration, cause),
             job.advice(*remedy),

@@ -15,6 +15,7 @@ mod machines;
 mod platform;
 mod scenarios;
 mod site;
+mod switch;
 mod third;
 mod verification;
 mod walk;
@@ -69,6 +70,8 @@ struct Sites {
     replicators: [RefCell<Option<SimReplicator>>; 3],
     workload: Workload,
     is_linked: Cell<bool>,
+    /// Whether hosts are logged in at the third site, at the pair, or nowhere.
+    machines_at: Cell<Option<bool>>,
     /// Setting a flag breaks that session.
     sessions: RefCell<Vec<Rc<Cell<bool>>>>,
     has_faults: Cell<bool>,
@@ -174,6 +177,7 @@ impl Sites {
             replicators: Default::default(),
             workload: Workload::default(),
             is_linked: Cell::new(true),
+            machines_at: Cell::default(),
             sessions: RefCell::default(),
             has_faults: Cell::default(),
             is_full: Cell::default(),
@@ -400,6 +404,7 @@ fn random_runs_of_two_sites_lose_nothing() {
         "disks undeleted",
         "disks moved",
         "failbacks by label",
+        "switches",
         "broken links",
         "failovers",
         "moves",

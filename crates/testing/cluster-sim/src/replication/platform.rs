@@ -1,6 +1,6 @@
 //! A platform whose disks one policy replicates, while they are created, recreated, moved, deleted and undeleted under faults.
 //!
-//! The third site is then promoted by label, changes the disks further, and fails back. The oracles:
+//! The third site is then promoted by label, changes the disks further, and fails back, by hand or with a switch. The oracles:
 //! - without intervention, each machine becomes one group, and its disks reach the other site;
 //! - a promotion gives the platform exactly the disks that it had, with their names, labels, descriptions and contents;
 //! - no replica has a label before its promotion, and none loses a recovery point.
@@ -12,7 +12,7 @@ use gemel_replication::recovery::{DiskState, Selection, plan};
 use gemel_replication::{PolicyGroup, Site};
 
 /// The labels, the description and the contents of each disk.
-type Disks = BTreeMap<VolumeName, (BTreeMap<String, String>, String, Contents)>;
+pub(super) type Disks = BTreeMap<VolumeName, (BTreeMap<String, String>, String, Contents)>;
 
 pub(super) async fn live(sites: Rc<Sites>) -> Result<(), String> {
     let cluster = &sites.cluster;
@@ -42,6 +42,13 @@ pub(super) async fn live(sites: Rc<Sites>) -> Result<(), String> {
     sites.hand_over(false).await?;
     for (id, version) in points {
         sites.read_at(true, id, Some(version.into())).await?;
+    }
+    if cluster.random.coin() {
+        sites.make_home().await?;
+        for is_from_third in [true, false] {
+            Box::pin(sites.switch_under_faults(is_from_third)).await?;
+        }
+        return Ok(());
     }
     let is_accepted = cluster.random.below(3) > 0;
     if is_accepted {
@@ -81,7 +88,7 @@ pub(super) fn policy_groups(state: &ControlState) -> Vec<PolicyGroup> {
 
 impl Sites {
     /// Does one thing that a platform does, and writes to a disk. Either may fail.
-    async fn change_disks(self: &Rc<Self>, is_third: bool) {
+    pub(super) async fn change_disks(self: &Rc<Self>, is_third: bool) {
         let random = &self.cluster.random;
         let draw = || {
             let vm = random.below(2);
@@ -120,6 +127,11 @@ impl Sites {
         if self.try_change(is_third, commands).await.is_some() {
             self.cluster.count_event(event);
         }
+        self.write_disks(is_third).await;
+    }
+
+    pub(super) async fn write_disks(&self, is_third: bool) {
+        let (random, number) = (&self.cluster.random, 1 + self.cluster.random.below(1 << 30));
         for id in self.state_of(is_third, |state| Vec::from_iter(labelled(state).map(|record| record.id))) {
             let (first, data) = (random.below(BLOCKS), vec![stamp(number + u64::from(id.0), 1)]);
             let write = async move |volume: SimVolume| volume.write(first * 8, data).await.ok();
@@ -127,7 +139,7 @@ impl Sites {
         }
     }
 
-    async fn try_change(&self, is_third: bool, commands: Vec<Command>) -> Option<()> {
+    pub(super) async fn try_change(&self, is_third: bool, commands: Vec<Command>) -> Option<()> {
         let place = if is_third { THIRD } else { self.cluster.random.index(2) };
         // A fault at the pair must not leave a disk without its labels.
         let commands = if is_third { commands } else { vec![Command::Batch(commands)] };
@@ -147,7 +159,7 @@ impl Sites {
     }
 
     /// Waits until each machine is a group of its own, and the other site has a cut of it that is newer than this call.
-    async fn until_protected(self: &Rc<Self>, is_third: bool) -> Result<(), String> {
+    pub(super) async fn until_protected(self: &Rc<Self>, is_third: bool) -> Result<(), String> {
         self.cluster.clock.sleep(SECOND * 3).await;
         let now_ms = self.act(is_third, async |replicator| Ok(replicator.site().clocks().unix_ms)).await?;
         let is_protected = |state: &ControlState| {
@@ -164,7 +176,7 @@ impl Sites {
     }
 
     /// Promotes the other site despite crashes, and compares the platform's disks.
-    async fn hand_over(self: &Rc<Self>, is_from_third: bool) -> Result<(), String> {
+    pub(super) async fn hand_over(self: &Rc<Self>, is_from_third: bool) -> Result<(), String> {
         let (wanted, is_third) = (self.disks(is_from_third).await?, !is_from_third);
         self.has_faults.set(true);
         self.act(is_third, async |replicator| replicator.promote_selection(&selection(), false).await)
@@ -202,7 +214,7 @@ impl Sites {
         self.cluster.until("the machines are sent back", 5000, || self.state_of(is_third, is_sent)).await
     }
 
-    async fn disks(&self, is_third: bool) -> Result<Disks, String> {
+    pub(super) async fn disks(&self, is_third: bool) -> Result<Disks, String> {
         let mut disks = Disks::new();
         for record in self.state_of(is_third, |state| Vec::from_iter(labelled(state).cloned())) {
             let contents = self.read_at(is_third, record.id, None).await?;
@@ -223,15 +235,15 @@ impl Sites {
     }
 }
 
-fn labelled(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
+pub(super) fn labelled(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
     state.live_volumes().filter(|record| record.labels.contains_key("platform"))
 }
 
-fn selection() -> Selection {
+pub(super) fn selection() -> Selection {
     Selection { key: "platform".to_owned(), value: "pve".to_owned(), ..Selection::default() }
 }
 
-fn create(is_third: bool, name: VolumeName, vm: u64, number: u64) -> Vec<Command> {
+pub(super) fn create(is_third: bool, name: VolumeName, vm: u64, number: u64) -> Vec<Command> {
     let create = Command::CreateVolume {
         name: name.clone(),
         size_bytes: 1 << 20,

@@ -1,6 +1,7 @@
 //! A simulated node as replication sees it, and the link between the sites.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -210,8 +211,27 @@ impl Site for SimSite {
         Ok(())
     }
 
-    async fn sessions(&self, _: VolumeId) -> Result<u64, Failure> {
-        Ok(0)
+    fn shared_state(&self) -> std::sync::Arc<ControlState> {
+        match self.place {
+            THIRD => self.state(|state| state.clone().into()),
+            node => self.sites.cluster.incarnation(node).unwrap().member.state(),
+        }
+    }
+
+    async fn in_use(&self, volumes: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure> {
+        Ok(volumes
+            .iter()
+            .copied()
+            .filter(|_| self.sites.machines_at.get() == Some(self.place == THIRD))
+            .collect())
+    }
+
+    async fn await_closed(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn log_switch(&self, _: &str, _: &RemoteName, phase: gemel_cluster::state::third_site::SwitchPhase) {
+        self.sites.cluster.trace(|| format!("{}: the switch enters {phase:?}", self.node));
     }
 
     async fn room(&self, _: &RemoteName) -> Result<u64, Failure> {

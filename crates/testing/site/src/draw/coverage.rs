@@ -16,6 +16,10 @@ const WITHOUT_GENERATOR: &[(&str, &str)] = &[
         "it needs the loss of the records on all members, and a walk has one accident at a time",
     ),
     ("ReplaceRemoteKey", "it ends every pairing, which a walk makes only during the installation"),
+    (
+        "ScheduleRehearsal",
+        "its clones come and go between two acts; it makes the calls StartRehearsal and EndRehearsal",
+    ),
     ("FormPair", "it is part of the installation, in walks `with single-first`"),
     ("StopVolumes", "only a node calls it, for ShutdownCluster"),
     ("JoinSnapshotGroup", "only a node calls it, for CreateSnapshotGroup"),

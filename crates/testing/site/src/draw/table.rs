@@ -233,8 +233,8 @@ const THIRD_SITE: Subject = Subject {
         ),
         (
             1,
-            "SetRemote",
-            "(far: gemel remote set campus (--keep 60days|--quota 500M)|gemel remote set dr --bandwidth 50M)",
+            "SetRemote SetRemoteObjective",
+            "(far: gemel remote set campus (--keep 60days|--quota 500M|--objective 3h)|gemel remote set dr --bandwidth 50M)",
         ),
         (3, "AddReplication", "gemel replication add $volume (||$other) --to dr (|--every 1h)"),
         (4, "RunReplication", "write $sent $range $pattern; gemel replication run $sent (||--verify)"),
@@ -282,6 +282,14 @@ const THIRD_SITE: Subject = Subject {
              --from dr; far: gemel replication reverse --label app=epr; settle; \
              gemel replication promote --label app=epr --confirm app=epr --partial; \
              far: gemel replication accept --label app=epr --from campus; gemel replication reverse --label app=epr; read db)",
+        ),
+        (
+            3,
+            "SwitchSite",
+            "settle; gemel replication switch --label app=epr --to dr --force; write db $range $pattern; \
+             far: gemel replication switch --label app=epr --from campus; (|kill far 30ms|cut far); settle; \
+             far: read db; far: write db $range $pattern; gemel replication switch --label app=epr --from dr; \
+             far: gemel replication switch --label app=epr --to campus --force; settle; read db",
         ),
     ],
 };

@@ -53,6 +53,7 @@ pub struct Causes {
     /// The nodes with an optional feature that cannot work.
     pub misconfigured: BTreeSet<String>,
     pub has_dead_recipient: bool,
+    pub has_switched: bool,
     pub is_one_node_encrypted: bool,
     /// The WWIDs of local volumes whose node was replaced.
     pub lost: BTreeSet<String>,

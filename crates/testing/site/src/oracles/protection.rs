@@ -25,7 +25,14 @@ pub fn check(step: &Step) -> Vec<Violation> {
             found.push(Violation::new("protection/snapshot-lost", detail));
         }
         let is_withdrawn = old.rehearsed_label().is_some() && step.act.has("promote");
-        if old.is_named_by(step.act) && !is_withdrawn && !old.is_deleted() && !new.is_deleted() {
+        // A promoted disk takes the settings of its source.
+        let is_promoted = old.role() == "replica" && new.role() != "replica";
+        if old.is_named_by(step.act)
+            && !is_withdrawn
+            && !is_promoted
+            && !old.is_deleted()
+            && !new.is_deleted()
+        {
             found.extend(omitted(step, "volume", VOLUME_SETTINGS, &old.facts, &new.facts));
             found.extend(check_schedules(step, "volume", "snapshot_schedules", &old.facts, &new.facts));
         }

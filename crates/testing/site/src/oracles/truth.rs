@@ -172,6 +172,11 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
             has_lost_volume || is_at_quota || is_full(cluster) || !causes.misconfigured.is_empty()
         }
         "replication-diverged" => is_interrupted,
+        "not-reversed" => view.of(cluster).any(|own| own.role() == "promoted"),
+        "writes-left-behind" => view
+            .of(cluster)
+            .flat_map(|own| &own.snapshots)
+            .any(|own| own.text("name").starts_with("before-replication-")),
         "replication-behind" | "replication-failed" => is_hindered,
         "policy-failed" => is_hindered || super::isolation::name_in_the_way(alert, view).is_some(),
         _ => false,

@@ -162,6 +162,7 @@ impl Walk {
                 causes.scope_hosts.insert((scope.to_owned(), act.argument(0).to_owned()));
             }
             ("host remove", _) => causes.scope_hosts.retain(|(_, host)| host != act.argument(0)),
+            ("replication switch", _) => causes.has_switched = true,
             ("alert add", _) => causes.has_dead_recipient = true,
             ("alert remove", _) if outcome == Outcome::Accepted => causes.has_dead_recipient = false,
             _ => {}

@@ -28,9 +28,30 @@ impl Walk {
         Ok(())
     }
 
+    /// Waits for the switches. One that keeps waiting for an administrator is cancelled at both sites.
+    fn finish_switches(&mut self) -> Checked {
+        self.eventually(|walk, waited| {
+            let mut running = Vec::new();
+            for node in [walk.gateway, "far"].into_iter().filter(|_| walk.causes.has_switched) {
+                let gemel = walk.site.gemel_at(node);
+                let job = walk.site.programs.run(&format!("{gemel} --json job show switch:app=epr")).json();
+                running.extend((!job.text("phase").is_empty()).then_some((gemel, job)));
+            }
+            if waited > Duration::from_secs(15)
+                && running.iter().any(|(_, job)| !job.text("advice").is_empty())
+            {
+                running.iter().for_each(|(gemel, _)| {
+                    drop(walk.site.programs.run(&format!("{gemel} job cancel switch:app=epr")))
+                });
+            }
+            Ok(running.first().map_or(Ok(()), |(_, job)| Err(Violation::new("progress/switch", job))))
+        })
+    }
+
     /// Waits until all work has ended, and the status is true.
     pub(super) fn settle(&mut self) -> Checked {
         self.restore_redundancy()?;
+        self.finish_switches()?;
         self.wait_for(|walk| {
             let (view, causes) = (&walk.view, &walk.causes);
             let mut found = [

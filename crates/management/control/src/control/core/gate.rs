@@ -43,6 +43,7 @@ pub struct Gate {
     has_asked: AtomicBool,
     consequences: Mutex<Vec<Consequence>>,
     notes: Mutex<Vec<Message>>,
+    warnings: Mutex<Vec<Message>>,
     claims: Mutex<Vec<Arc<Change>>>,
 }
 
@@ -61,6 +62,7 @@ impl Gate {
     ) -> Arc<Self> {
         let (facts, has_asked, consequences, notes, claims) = Default::default();
         Arc::new(Self {
+            warnings: Mutex::default(),
             purpose,
             scope,
             is_own_dry_run,
@@ -80,7 +82,7 @@ impl Gate {
 
     /// The consequences that the call was not asked for.
     pub fn warnings(&self) -> Vec<Message> {
-        self.messages(&self.consequences.lock(), Verdict::Warns)
+        [self.messages(&self.consequences.lock(), Verdict::Warns), self.warnings.lock().clone()].concat()
     }
 
     /// The same for a plan that the call makes itself, and whether the call would stop.
@@ -281,6 +283,15 @@ impl Core {
 pub(crate) fn note(line: Message) {
     if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten() {
         gate.notes.lock().push(line);
+    }
+}
+
+/// Adds a warning to the call's reply, and to its plan. `line` gets the caller's scope.
+pub(crate) fn warn(line: impl FnOnce(Option<&Scope>) -> Message) {
+    if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten() {
+        let line = line(gate.scope.as_ref());
+        gate.notes.lock().push(line.clone());
+        gate.warnings.lock().push(line);
     }
 }
 

@@ -288,6 +288,16 @@ impl Core {
         }
     }
 
+    /// Refuses to change the contents of a replica, or of a volume that is leaving.
+    pub(super) fn check_writable(&self, volume: &VolumeName) -> Result<(), Refusal> {
+        match self
+            .look(|state| state.volume(volume).is_some_and(|record| state.is_closed_by_switch(record.id)))
+        {
+            true => Err(Refusal::Impossible(message!("volume-closed-by-switch", volume))),
+            false => self.check_not_replica(volume),
+        }
+    }
+
     /// The given snapshot or, in place of a replica's current contents, the recovery point that it shows.
     pub(super) fn or_shown(&self, volume: &VolumeName, snapshot: &str) -> Result<String, Refusal> {
         self.look(|state| {

@@ -84,10 +84,12 @@ impl Groups {
             members.push((origin.clone(), clone));
         }
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
-        if gemel_rpc::intent::is_dry_run() && moment != Moment::Now {
+        let has_roster = moment == Moment::Named
+            && members.iter().any(|(origin, _)| state.rosters_of(origin.id).next().is_some());
+        if has_roster || gemel_rpc::intent::is_dry_run() && moment != Moment::Now {
             let wanted =
                 GetGroupSourcesRequest { for_clones: false, ..self.wanted_sources(&members, moment, "")? };
-            self.sources(&wanted, others.as_ref()).await?;
+            self.warn_of_absent(&wanted.volume_ids, &self.sources(&wanted, others.as_ref()).await?);
         }
         gemel_rpc::intent::before_change().await;
         let task = tokio::spawn(async move {

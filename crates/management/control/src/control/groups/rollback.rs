@@ -37,6 +37,7 @@ impl Groups {
             ..Default::default()
         };
         let sources = self.sources(&wanted, others).await?;
+        self.warn_of_absent(&wanted.volume_ids, &sources);
         if let Some((record, used)) = records.iter().zip(&sources).find(|(_, own)| own.sessions > 0 && !force)
         {
             let (volume, sessions) = (&record.name, used.sessions);

@@ -59,6 +59,38 @@ impl Groups {
         Ok(sources.collect())
     }
 
+    /// Warns of the volumes that took part in these group snapshots, and are not restored with them.
+    pub(super) fn warn_of_absent(&self, volumes: &[u32], sources: &[Source]) {
+        let (state, mut absent) = (self.core.state(), std::collections::BTreeMap::new());
+        for (id, own) in volumes.iter().zip(sources).filter(|(_, own)| !own.name.starts_with("received-")) {
+            let earlier = || {
+                state
+                    .rosters_of(VolumeId(*id))
+                    .filter(|roster| roster.since_unix_ms <= own.point.taken_unix_ms)
+            };
+            let scheduled =
+                earlier().find(|roster| !roster.series.is_empty() && own.name.starts_with(&roster.series));
+            let roster = scheduled.or_else(|| {
+                earlier().find(|roster| roster.series.is_empty() && !own.name.starts_with("moment-"))
+            });
+            absent.extend(roster.into_iter().flat_map(|roster| &roster.members));
+        }
+        absent.retain(|id, _| !volumes.contains(&id.0));
+        if absent.is_empty() {
+            return;
+        }
+        crate::control::gate::warn(|scope| {
+            let named = absent.iter().map(|(id, then)| match state.volume_by_id(**id) {
+                now if scope.is_some_and(|scope| !now.is_some_and(|own| state.is_in_scope(scope, own))) => {
+                    "?".to_owned()
+                }
+                Some(now) if now.name != **then => format!("{then} ({})", now.name),
+                _ => then.to_string(),
+            });
+            message!("group-restore-lacks", volumes = gemel_node::volume_names::list(&Vec::from_iter(named)))
+        });
+    }
+
     /// This node's sessions of all volumes, and the points of those that it serves.
     pub async fn own_sources(&self, wanted: &GetGroupSourcesRequest) -> Result<GroupSources, Refusal> {
         self.data_plane.catch_up_with(wanted.applied_index, None).await?;

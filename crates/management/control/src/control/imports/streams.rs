@@ -149,7 +149,7 @@ impl Imports {
     ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
         let name: VolumeName = first.volume.parse()?;
         let (id, size_bytes) = self.core.find(&name)?;
-        self.core.check_not_replica(&name)?;
+        self.core.check_writable(&name)?;
         let sessions = self.data_plane.report().await?.volume(id).map_or(0, |volume| volume.sessions);
         refuse_in_use(&name, sessions)?;
         self.core.end_formatting(&name).await?;

@@ -61,6 +61,7 @@ impl Jobs {
                 .chain(self.of_pool(&report.pool, &in_pool))
                 .chain(self.of_cluster(&state)),
         );
+        jobs.extend(gemel_replication::switch::jobs(&state, node, &self.activities));
         for Job { id, subject, .. } in &jobs {
             match id.kind {
                 JobKind::GroupRollback => self.core.set_ending(id.kind, subject, &id.subject.to_string()),
@@ -264,6 +265,11 @@ impl Jobs {
             }
             JobKind::Rotation => {
                 (subject.is_empty() && state.authority().generation > 0).then(|| unless(false))?
+            }
+            JobKind::Switch => {
+                let own = state.switches().get(subject)?;
+                id = Some(gemel_replication::switch::job_id(own));
+                unless(own.phase != gemel_cluster::state::third_site::SwitchPhase::Done)
             }
             JobKind::Pairing => unless(ending? != "done"),
             _ if subject != node.as_str() => return None,

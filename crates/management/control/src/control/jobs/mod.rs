@@ -88,6 +88,13 @@ impl Jobs {
         match job.id.kind {
             JobKind::Import => return self.imports.cancel(job.id.volume()).await,
             JobKind::Scrub => return Ok(change_disks(DiskChange::StopScrub).await?),
+            JobKind::Switch => {
+                let command = gemel_replication::switch::cancellation(&self.core.state(), &job.subject);
+                self.core
+                    .change(command.ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?)
+                    .await?;
+                self.data_plane.catch_up().await?;
+            }
             JobKind::Shrink => {
                 // Until then, the node may go back to a release that does not know of cancelled shrinks.
                 self.core.check_format(gemel_cluster::state::format::JOBS_FORMAT)?;

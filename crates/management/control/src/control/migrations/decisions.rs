@@ -185,3 +185,16 @@ fn bytes(blocks: u64) -> u64 {
 fn show(blocks: u64) -> String {
     gemel_rpc::size::show(bytes(blocks))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_confirmation_does_not_cover_an_area_that_its_plan_did_not_show() {
+        let area =
+            |offset: u64| [message!("migration-plan-gives-up", size = "4K", offset, end = offset + 4096)];
+        let request = MigrateVolumeRequest { confirmed_plan: area(0)[0].to_string(), ..Default::default() };
+        assert!(check_shown(&request, &area(0)).is_ok() && check_shown(&request, &area(8192)).is_err());
+    }
+}

@@ -62,6 +62,12 @@ impl Monitor {
             warning: Some(MAX_SKEW.as_secs()),
             ..measured("clocks", "clock_offset_seconds", "", offset.as_secs())
         }));
+        all.extend(state.rehearsals().iter().filter_map(|(label, own)| {
+            let age = age_seconds(own.passed_unix_ms.or(own.schedule.as_ref().map(|own| own.since_unix_ms))?);
+            let warning =
+                own.schedule.as_ref().map(gemel_model::conditions::third_site::max_rehearsal_age_seconds);
+            Some(Measurement { warning, ..measured("replication", "rehearsal_age_seconds", label, age) })
+        }));
         let tokens = state.users().flat_map(|(_, user)| user.tokens.values());
         let left_ms = tokens.filter_map(|token| token.until_unix_ms?.checked_sub(now_ms)).min();
         all.extend(left_ms.map(|left_ms| measured("expiry", "token_left_seconds", "", left_ms / 1000)));

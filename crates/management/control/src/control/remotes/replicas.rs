@@ -140,6 +140,30 @@ impl Remotes {
         })
     }
 
+    /// Raises a replica's quota by the space of its recovery points, if they would leave it nearly full after its promotion.
+    pub async fn fit_quota(&self, id: VolumeId) -> Result<(), Refusal> {
+        let state = self.core.state();
+        let Some(record) = state.volume_by_id(id).filter(|record| record.limits.quota_bytes > 0) else {
+            return Ok(());
+        };
+        let (report, volume, mut limits) =
+            (self.data_plane.report().await?, record.name.clone(), record.limits);
+        let Some(own) = report.volume(id) else { return Ok(()) };
+        let is_tight =
+            own.snapshot_bytes > 0 && own.used_bytes + own.snapshot_bytes > limits.quota_bytes / 4 * 3;
+        if is_tight || own.used_bytes > limits.quota_bytes {
+            // Going back to an earlier point may rewrite as much as the points hold.
+            limits.quota_bytes = limits.quota_bytes.max(own.used_bytes / 2 * 3)
+                + own.snapshot_bytes
+                + own.snapshot_bytes.min(record.size_bytes);
+            let message =
+                message!("replica-quota-raised", volume, quota = gemel_rpc::size::show(limits.quota_bytes));
+            self.apply_replication_batch(vec![Command::SetVolumeLimits { volume, limits }]).await?;
+            self.core.events.log_info("replication-changed", message, &[]);
+        }
+        Ok(())
+    }
+
     /// What the replicator is doing, shared with its thread.
     pub fn replication_activities(&self) -> Activities {
         self.replication_activities.clone()

@@ -114,7 +114,24 @@ impl Snapshots {
         if !gemel_replication::is_cut_name(&name) && mark.is_none() {
             self.core.events.log_info("snapshot-created", message, &[]);
         }
+        if !gemel_replication::is_cut_name(&name) && mark != Some(MARK) {
+            let series = mark.and(name.get(..name.len().saturating_sub(TIME_CHARS))).unwrap_or_default();
+            self.record_roster(series, &members, &taken).await;
+        }
         Ok(taken)
+    }
+
+    /// The snapshots count without it, and the next ones try again.
+    async fn record_roster(&self, series: &str, members: &[GroupVolume], taken: &[Snapshot]) {
+        let roster = gemel_cluster::state::roster::Roster {
+            series: series.to_owned(),
+            since_unix_ms: taken.iter().map(|own| own.taken_ms).min().unwrap_or_default(),
+            members: members.iter().map(|own| (own.id, own.volume.clone())).collect(),
+        };
+        let (state, command) = (self.core.state(), gemel_cluster::state::Command::AddRoster(roster.clone()));
+        if state.format() >= command.format() && state.is_new_roster(&roster) {
+            let _ = crate::control::gate::aside(self.core.change(command)).await;
+        }
     }
 
     /// Refuses to join a leader that knows other epochs of the volumes than this node. Each node might leave a volume that has
@@ -377,6 +394,8 @@ fn peer_refusal(other: &NodeName, status: &Status) -> Refusal {
 
 /// The metadata in which the leader sends its [`placement`].
 const PLACEMENT_KEY: &str = "gemel-group-placement";
+/// The length of the time with which a scheduled snapshot's name ends.
+const TIME_CHARS: usize = "2027-01-31T14:03:05Z".len();
 /// Timeout for the other node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of volumes in a group.

@@ -137,7 +137,7 @@ impl Snapshots {
     ) -> Result<messages::Snapshot, Refusal> {
         let volume: VolumeName = request.volume.parse()?;
         let (id, _) = self.core.find(&volume)?;
-        self.core.check_not_replica(&volume)?;
+        self.core.check_writable(&volume)?;
         let wanted = match request.at_ms {
             Some(at_ms) => self.recovery_point_at(id, &volume, at_ms).await?,
             None => self.snapshot_named(id, &volume, &request.name).await?,

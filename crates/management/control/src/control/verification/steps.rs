@@ -10,7 +10,6 @@ use crate::control::now_ms;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_jobs::Steps;
 use gemel_jobs::damage::VerifiedPart;
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::damage::different;

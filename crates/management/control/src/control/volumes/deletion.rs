@@ -94,6 +94,28 @@ impl Volumes {
         Ok(messages::DeleteVolumeResponse { purge_ms, needed_by: needed_by.unwrap_or_default() })
     }
 
+    /// Purges, in one change, those of these volumes that need no further check: they have neither snapshots nor clones.
+    pub async fn purge_plain_volumes(&self, names: &[String]) -> Result<(), Refusal> {
+        let _change_lock = self.core.change_lock().await;
+        let (report, state, deleted_unix_ms) = (self.data_plane.report().await?, self.core.state(), now_ms());
+        let plain = names.iter().filter_map(|name| state.volume(&name.parse().ok()?)).filter(|record| {
+            let is_whole = record.in_sync.contains(&self.core.node)
+                && record.forks.is_empty()
+                && record.import.is_none();
+            is_whole
+                && report.volume(record.id).is_some_and(|own| own.snapshots == 0)
+                && state.clones(record.id).next().is_none()
+        });
+        let commands = plain.map(|record| Command::DeleteVolume {
+            name: record.name.clone(),
+            force: true,
+            deleted_unix_ms,
+        });
+        self.core.apply_together(commands.collect()).await?;
+        self.data_plane.catch_up().await?;
+        self.purge().await
+    }
+
     /// Restores a deleted volume.
     pub async fn undelete_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = name.parse()?;
@@ -249,16 +271,17 @@ impl Volumes {
         if volumes.is_empty() {
             return outcome;
         }
+        let mut purged = Vec::new();
         for id in volumes {
             match self.data_plane.ask(|reply| Request::DeleteVolume(id, reply)).await {
                 Ok(()) => {
                     self.opened.lock().remove(&id);
-                    let purged = Command::VolumePurged { volume: id, node: self.core.node.clone() };
-                    outcome = self.core.change(purged).await.map(drop).and(outcome);
+                    purged.push(Command::VolumePurged { volume: id, node: self.core.node.clone() });
                 }
                 Err(error) => outcome = Err(error.into()),
             }
         }
+        outcome = self.core.apply_together(purged).await.and(outcome);
         self.data_plane.catch_up().await.and(outcome)
     }
 }

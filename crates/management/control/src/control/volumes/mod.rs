@@ -250,7 +250,7 @@ impl Volumes {
         &self,
         request: messages::ResizeVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
-        self.core.check_not_replica(&request.name.parse()?)?;
+        self.core.check_writable(&request.name.parse()?)?;
         self.resize(request).await
     }
 

@@ -1,0 +1,349 @@
+//! What a cluster remembers about its work with remotes, besides each volume's role: switches, earlier roles, its own objectives,
+//! and the results of rehearsals. Since format 23.
+//!
+//! Invariant: an act that changes a role against a running switch cancels that switch in the same command.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::format::JOBS_FORMAT;
+use super::replication::{Cut, Replication, ReplicationRole};
+use super::volume::VolumeRecord;
+use super::{ClusterUuid, Command, ControlState, Outcome, Rejection, is_zero};
+use crate::name::RemoteName;
+use gemel_base::units::VolumeId;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct ThirdSite {
+    switches: BTreeMap<String, Switch>,
+    pub(super) histories: BTreeMap<VolumeId, RoleHistory>,
+    objectives: BTreeMap<RemoteName, u64>,
+    rehearsals: BTreeMap<String, RehearsalRecord>,
+}
+
+/// One site's half of a move of machines between two sites.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Switch {
+    /// The log index of its last change, or zero before the first.
+    pub revision: u64,
+    /// A random number.
+    pub id: u64,
+    /// The other site.
+    pub remote: RemoteName,
+    /// Its phase, which also tells its direction.
+    pub phase: SwitchPhase,
+    /// When the administrator last asked for it, in milliseconds since the Unix epoch.
+    pub asked_unix_ms: u64,
+    /// At the old site, the volumes that move. At the new site, those that may be overwritten.
+    pub volumes: BTreeSet<VolumeId>,
+    /// At the old site: whether hosts lose their access while they are logged in.
+    pub is_forced: bool,
+    /// At the old site: the closed volumes that equal their last cut.
+    pub proven: BTreeSet<VolumeId>,
+    /// At the new site: the number of the other half.
+    pub partner: Option<u64>,
+    /// At the new site: the disks that it is ready to receive.
+    pub disks: BTreeSet<ClusterUuid>,
+}
+
+/// The phases of the old site, those of the new site, and the two ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SwitchPhase {
+    /// It waits for the new site's consent.
+    Offered,
+    /// It sends ahead, while the machines run.
+    Sending,
+    /// It waits until the machines have stopped.
+    Stopping,
+    /// Hosts have no access. It sends the rest, and compares.
+    Closed,
+    /// Its volumes are replicas, and the new site may promote.
+    HandedOver,
+    /// It has consented, and waits for the hand-over.
+    Receiving,
+    /// Its volumes are becoming writable.
+    Promoting,
+    /// The machines can run. It sends their disks to the old site.
+    Reversing,
+    /// The disks are protected again.
+    Done,
+    /// It has ended before that.
+    Cancelled,
+}
+
+/// What a replicated volume's earlier roles have left.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RoleHistory {
+    /// The highest volume number when it was promoted here, while it is writable.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub arrived_after: Option<u32>,
+    /// The last cut that it sent before it became a replica.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub last_sent: Option<Cut>,
+    /// Whether a switch has handed it over with that cut.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub is_handed_over: bool,
+    /// A snapshot with writes that the remote has never received, and whether no disaster explains that.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub unsent: Option<(String, bool)>,
+    /// A replica's first objective, if its source has changed that.
+    #[serde(skip_serializing_if = "is_zero")]
+    first_objective_seconds: Option<u64>,
+}
+
+/// The schedule and the results of a label's rehearsals. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RehearsalRecord {
+    /// Its schedule.
+    pub schedule: Option<RehearsalSchedule>,
+    /// When the last one began, and whether it has passed.
+    pub last: Option<(u64, bool)>,
+    /// When the last one began that has passed.
+    pub passed_unix_ms: Option<u64>,
+    /// The earlier time that the present clones are of.
+    pub at_unix_ms: Option<u64>,
+    /// Whether the schedule has made the present clones, and deletes them.
+    pub is_unattended: bool,
+}
+
+/// When a rehearsal runs by itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RehearsalSchedule {
+    /// When it was set.
+    pub since_unix_ms: u64,
+    /// Its interval.
+    pub every_seconds: u64,
+    /// The maximum age of a machine's data, in place of its objective.
+    pub max_age_seconds: Option<u64>,
+    /// Only the volumes of this remote.
+    pub remote: Option<RemoteName>,
+}
+
+/// A change of these records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum ThirdSiteCommand {
+    /// Replaces the switch of a label, if that still has the given revision.
+    Switch(String, Box<Switch>),
+    /// Sets [`RoleHistory::unsent`].
+    Unsent(VolumeId, Option<(String, bool)>),
+    /// Restores a history from a backup.
+    History(VolumeId, RoleHistory),
+    /// Sets the objective for a remote's replicas.
+    Objective(RemoteName, Option<u64>),
+    /// Replaces the record of a label's rehearsals.
+    Rehearsal(String, RehearsalRecord),
+}
+
+impl From<ThirdSiteCommand> for Command {
+    fn from(command: ThirdSiteCommand) -> Self {
+        Self::ThirdSite(Box::new(command))
+    }
+}
+
+impl Switch {
+    /// Whether it has not ended.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.phase < SwitchPhase::Done
+    }
+
+    /// Whether it runs, and the machines leave this site.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.phase <= SwitchPhase::HandedOver
+    }
+
+    /// Whether it moves the volume with this record.
+    #[must_use]
+    pub fn moves(&self, volume: VolumeId, own: Option<&Replication>) -> bool {
+        let is_received = own.is_some_and(|own| {
+            own.remote == self.remote && own.id.is_some_and(|id| self.disks.contains(&id))
+        });
+        self.is_running() && is_received || self.is_leaving() && self.volumes.contains(&volume)
+    }
+
+    /// The command that saves it in this phase.
+    #[must_use]
+    pub fn enter(&self, label: &str, phase: SwitchPhase) -> Command {
+        ThirdSiteCommand::Switch(label.to_owned(), Box::new(Self { phase, ..self.clone() })).into()
+    }
+}
+
+impl ControlState {
+    /// The switches that run and the last that have ended, by label.
+    #[must_use]
+    pub fn switches(&self) -> &BTreeMap<String, Switch> {
+        &self.work.third_site.switches
+    }
+
+    /// The running switch that moves a volume.
+    #[must_use]
+    pub fn switch_of(&self, volume: VolumeId) -> Option<(&String, &Switch)> {
+        self.switches()
+            .iter()
+            .find(|(_, own)| own.is_running() && own.moves(volume, self.replication(volume)))
+    }
+
+    /// Whether a switch has ended the hosts' access to a volume that is still the source.
+    #[must_use]
+    pub fn is_closed_by_switch(&self, volume: VolumeId) -> bool {
+        self.closed_volumes().any(|all| all.contains(&volume))
+    }
+
+    pub(super) fn closed_volumes(&self) -> impl Iterator<Item = &BTreeSet<VolumeId>> {
+        self.switches().values().filter(|own| own.phase == SwitchPhase::Closed).map(|own| &own.volumes)
+    }
+
+    /// What a volume's earlier roles have left.
+    #[must_use]
+    pub fn role_history(&self, volume: VolumeId) -> RoleHistory {
+        self.work.third_site.histories.get(&volume).cloned().unwrap_or_default()
+    }
+
+    /// Whether this cluster has issued the token with which a remote was paired.
+    #[must_use]
+    pub fn is_third_site_of(&self, remote: &RemoteName) -> bool {
+        self.remote(remote).is_ok_and(|own| own.addresses.is_empty())
+    }
+
+    /// A volume's objective. The source of a replica can tighten it, but cannot loosen it.
+    #[must_use]
+    pub fn objective_seconds(&self, volume: VolumeId, own: &Replication) -> u64 {
+        let limit = self
+            .work
+            .third_site
+            .objectives
+            .get(&own.remote)
+            .copied()
+            .or_else(|| self.role_history(volume).first_objective_seconds);
+        own.objective_seconds.min(limit.filter(|_| own.is_read_only()).unwrap_or(u64::MAX))
+    }
+
+    /// A volume's quota, or zero. A replica is bound by its remote's quota instead.
+    #[must_use]
+    pub fn quota_in_effect(&self, record: &VolumeRecord) -> u64 {
+        if self.is_replica(record.id) { 0 } else { record.limits.quota_bytes }
+    }
+
+    /// The records of rehearsals, by label.
+    #[must_use]
+    pub fn rehearsals(&self) -> &BTreeMap<String, RehearsalRecord> {
+        &self.work.third_site.rehearsals
+    }
+
+    /// The commands that restore these records. A switch is not restored, because its consent may be outdated.
+    pub fn third_site_commands(&self) -> impl Iterator<Item = Command> {
+        let ThirdSite { histories, objectives, rehearsals, .. } = self.work.third_site.clone();
+        let histories = histories.into_iter().map(|(id, own)| ThirdSiteCommand::History(id, own));
+        let objectives =
+            objectives.into_iter().map(|(remote, own)| ThirdSiteCommand::Objective(remote, Some(own)));
+        let rehearsals = rehearsals.into_iter().map(|(label, own)| ThirdSiteCommand::Rehearsal(label, own));
+        histories.chain(objectives).chain(rehearsals).map(Command::from)
+    }
+
+    pub(super) fn change_third_site(&mut self, command: ThirdSiteCommand) -> Result<Outcome, Rejection> {
+        let all = &mut self.work.third_site;
+        match command {
+            ThirdSiteCommand::Switch(label, mut own) => {
+                if all.switches.get(&label).map_or(0, |known| known.revision) != own.revision {
+                    return Err(Rejection::StaleReplication("switch".parse().expect("a valid name")));
+                }
+                make_room(&mut all.switches, &label, "switches", |own| {
+                    (!own.is_running()).then_some(own.revision)
+                })?;
+                if !own.is_running() {
+                    (own.volumes, own.disks) = Default::default();
+                }
+                if own.phase != SwitchPhase::Closed {
+                    own.proven.clear();
+                }
+                all.switches.insert(label, Switch { revision: self.applied_index, ..*own });
+            }
+            ThirdSiteCommand::Unsent(volume, unsent) => {
+                self.set_history(volume, RoleHistory { unsent, ..self.role_history(volume) })
+            }
+            ThirdSiteCommand::History(volume, own) => self.set_history(volume, own),
+            ThirdSiteCommand::Objective(remote, Some(seconds)) => {
+                all.objectives.insert(remote, seconds);
+            }
+            ThirdSiteCommand::Objective(remote, None) => drop(all.objectives.remove(&remote)),
+            ThirdSiteCommand::Rehearsal(label, own) => {
+                let rank =
+                    |own: &RehearsalRecord| own.schedule.is_none().then_some(own.passed_unix_ms.unwrap_or(0));
+                make_room(&mut all.rehearsals, &label, "rehearsals", rank)?;
+                all.rehearsals.insert(label, own);
+            }
+        }
+        Ok(Outcome::Changed)
+    }
+
+    /// Called before a volume's replication record is replaced.
+    pub(super) fn note_role(&mut self, volume: VolumeId, new: Option<&Replication>) {
+        let Some((old, new)) =
+            self.replication(volume).cloned().zip(new).filter(|_| self.format >= JOBS_FORMAT)
+        else {
+            return self.set_history(volume, RoleHistory::default());
+        };
+        let (was_replica, is_replica) = (old.replica().is_some(), new.replica().is_some());
+        for own in self.work.third_site.switches.values_mut() {
+            let wants_replica = matches!(own.phase, SwitchPhase::HandedOver | SwitchPhase::Receiving);
+            if was_replica != is_replica && is_replica != wants_replica && own.moves(volume, Some(&old)) {
+                (own.phase, own.revision) = (SwitchPhase::Cancelled, self.applied_index);
+            }
+        }
+        let mut history = self.role_history(volume);
+        if was_replica
+            && !is_replica
+            && history.unsent.as_ref().map(|(name, _)| name) == new.shown().map(|own| &own.name)
+        {
+            history.unsent = None;
+        }
+        if old.is_read_only() != new.is_read_only() {
+            history = RoleHistory {
+                arrived_after: (new.role == ReplicationRole::Promoted).then_some(self.last_volume_id),
+                last_sent: old.source().and_then(|source| source.last),
+                is_handed_over: self
+                    .switch_of(volume)
+                    .is_some_and(|(_, own)| own.phase == SwitchPhase::HandedOver),
+                unsent: history.unsent,
+                first_objective_seconds: None,
+            };
+        } else if old.objective_seconds != new.objective_seconds
+            && old.shown().is_some_and(|own| own.cut.is_some())
+        {
+            history.first_objective_seconds.get_or_insert(old.objective_seconds);
+        }
+        self.set_history(volume, history);
+    }
+
+    fn set_history(&mut self, volume: VolumeId, own: RoleHistory) {
+        match is_zero(&own) || self.replication(volume).is_none() {
+            true => self.work.third_site.histories.remove(&volume),
+            false => self.work.third_site.histories.insert(volume, own),
+        };
+    }
+}
+
+/// Forgets the record with the lowest rank, if a new label needs its place. One without a rank stays.
+fn make_room<T>(
+    all: &mut BTreeMap<String, T>,
+    label: &str,
+    what: &'static str,
+    rank: impl Fn(&T) -> Option<u64>,
+) -> Result<(), Rejection> {
+    if all.len() >= MAX_LABELS && !all.contains_key(label) {
+        let oldest = all.iter().filter_map(|(label, own)| Some((rank(own)?, label.clone()))).min();
+        all.remove(&oldest.ok_or(Rejection::LimitReached { what, limit: MAX_LABELS })?.1);
+    }
+    Ok(())
+}
+
+const MAX_LABELS: usize = 64;

@@ -1,0 +1,102 @@
+//! The calls that list the recovery points of machines, from both nodes.
+
+use std::collections::BTreeMap;
+
+use tonic::Request;
+
+use super::recovery::selection;
+use super::*;
+use gemel_replication::recovery::{DiskState, Machine, Plan, Selection, plan};
+use gemel_replication::timeline::Timelines;
+
+impl Call for messages::GetRecoveryTimelineRequest {
+    const ROUTES: &[Route] = &[get("/recovery/timeline")];
+    const ROLE: Role = Role::Viewer;
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let Self { label, remote, at_ms } = request.into_inner();
+        let selection =
+            Selection { catalog_at_ms: at_ms, ..selection(&label, &remote, None).map_err(status)? };
+        let plan = plan(&service.control.core.state(), &selection);
+        let all = service.timelines(&plan, true).await.map_err(status)?;
+        let machines = plan
+            .machines
+            .iter()
+            .map(|machine| of_machine(machine, &all, MAX_POINTS.div_ceil(plan.machines.len())))
+            .collect();
+        answer(Ok(messages::RecoveryTimeline { machines }))
+    }
+}
+
+impl Call for messages::GetArrivalsRequest {
+    const ROLE: Role = Role::Administrator;
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let own = service.own_timelines(request.into_inner()).await;
+        answer(own.map(|own| messages::Arrivals {
+            timelines: serde_json::to_vec(&own).expect("plain values encode"),
+        }))
+    }
+}
+
+impl ManagementService {
+    /// The points of a plan's volumes. Unless they are only shown with their amounts, none may be unknown.
+    pub(super) async fn timelines(&self, plan: &Plan, counts: bool) -> Result<Timelines, Refusal> {
+        let wanted = Vec::from_iter(plan.disks().filter_map(|disk| Some(disk.volume?.0)));
+        let request = |ids: &[u32]| messages::GetArrivalsRequest { volume_ids: ids.to_vec(), counts };
+        let mut all = self.own_timelines(request(&wanted)).await?;
+        let rest = Vec::from_iter(wanted.into_iter().filter(|id| !all.contains_key(&VolumeId(*id))));
+        for some in rest.chunks(VOLUMES_IN_ANSWER) {
+            let theirs = self.ask_other(request(some)).await.unwrap_or_default();
+            all.extend(serde_json::from_slice::<Timelines>(&theirs.timelines).unwrap_or_default());
+        }
+        match plan.disks().find(|disk| {
+            !counts && disk.state == DiskState::Ready && disk.volume.is_some_and(|id| !all.contains_key(&id))
+        }) {
+            Some(disk) => {
+                Err(Refusal::Elsewhere(message!("recovery-points-unknown", volume = disk.entry.name)))
+            }
+            None => Ok(all),
+        }
+    }
+
+    async fn own_timelines(&self, wanted: messages::GetArrivalsRequest) -> Result<Timelines, Refusal> {
+        let volumes = wanted.volume_ids.into_iter().map(VolumeId).collect();
+        self.replication
+            .call(async move |replicator| Ok(replicator.timelines(volumes, wanted.counts).await))
+            .await
+    }
+}
+
+fn of_machine(machine: &Machine, all: &Timelines, max_points: usize) -> messages::MachineTimeline {
+    let join = |one: messages::TimelinePoint, other: messages::TimelinePoint| messages::TimelinePoint {
+        arrived_ms: one.arrived_ms.max(other.arrived_ms),
+        changed_bytes: one.changed_bytes.zip(other.changed_bytes).map(|(one, other)| one + other),
+    };
+    let mut cuts = BTreeMap::new();
+    for own in machine.disks.iter().filter_map(|disk| all.get(&disk.volume?)).flatten() {
+        let point = messages::TimelinePoint {
+            arrived_ms: own.unix_ms.next_multiple_of(1000),
+            changed_bytes: own.changed_bytes,
+        };
+        cuts.entry(own.point.cut).and_modify(|sum| *sum = join(*sum, point)).or_insert(point);
+    }
+    let mut points = Vec::from_iter(cuts.into_values());
+    points.sort_by_key(|own| own.arrived_ms);
+    // A time selects the last point of its second.
+    let points = Vec::from_iter(
+        points
+            .chunk_by(|one, other| one.arrived_ms == other.arrived_ms)
+            .filter_map(|run| run.iter().copied().reduce(join)),
+    );
+    let runs = points.chunks(points.len().div_ceil(max_points).max(1));
+    messages::MachineTimeline {
+        name: machine.name.clone(),
+        remote: machine.remote.to_string(),
+        points: runs.filter_map(|run| run.iter().copied().reduce(join)).collect(),
+    }
+}
+
+/// Of all machines. This and the next keep an answer within the size of a message.
+const MAX_POINTS: usize = 100_000;
+const VOLUMES_IN_ANSWER: usize = 4;

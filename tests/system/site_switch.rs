@@ -1,0 +1,168 @@
+//! Machines move between two sites, are recovered as of an earlier time, and are rehearsed on a schedule.
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::recovery_by_label::{by_label, create, disks, protect, run, wait_for_plan};
+use crate::replication::{login, noise, paired};
+use crate::support::service::{Service, errors, wait_until};
+
+const JOB: &str = "switch:platform=pve";
+
+#[test]
+fn a_planned_switch_takes_the_last_write_and_the_settings_there_and_back() {
+    let (campus, third) = protected();
+    run(&campus, "volume set vm-1-a --iops 5000 --quota 64M --compress on");
+    run(&campus, "snapshot schedule vm-1-a --every 1h --keep 3");
+    let mut host = login(&campus, "vm-1-a");
+    let mut write =
+        |fill| (0..4).any(|_| host.write(0, 0, Bytes::from(vec![fill; 4096])).is_ok_and(|own| own.is_good()));
+    by_label(&campus, "switch --to dr");
+    waits_for(&campus, "has not agreed");
+    by_label(&third, "switch --from test");
+    waits_for(&campus, "stop the machines");
+    assert!(write(7) && settings(&third) != settings(&campus));
+    by_label(&campus, "switch --to dr --force --wait");
+    run(&third, &format!("job wait {JOB}"));
+    assert!(!write(8) && third.contents("vm-1-a")[..4096] == [7; 4096]);
+    assert_eq!(settings(&third), settings(&campus));
+
+    run(&third, "volume set vm-1-a --iops 0");
+    third.fill("vm-1-b", &noise(9, 1 << 20));
+    let expected = (disks(&third), settings(&third));
+    switch_back(&third, &campus);
+    assert!((disks(&campus), settings(&campus)) == expected);
+}
+
+#[test]
+fn a_failback_takes_restored_disks_once_and_leaves_the_third_sites_own_machine() {
+    let (mut campus, third) = protected();
+    create(&third, "vm-9-a", 9);
+    campus.fill("vm-1-b", &noise(3, 1 << 20));
+    campus.end("-KILL");
+    by_label(&third, "promote");
+    run(&third, "volume delete vm-1-a --purge");
+    create(&third, "vm-1-a", 4);
+    create(&third, "vm-2-a", 5);
+    let expected = disks(&third);
+    campus.start();
+    switch_back(&third, &campus);
+    assert!(disks(&campus) == expected[..3] && run(&third, "volume show vm-9-a")[0]["replication"].is_null());
+    assert!(campus.succeed(&["status"]).contains("vm-1-b@before-replication-"));
+}
+
+#[test]
+fn the_single_steps_report_what_they_leave_behind_and_survive_a_second_disaster() {
+    let (mut campus, third) = protected();
+    by_label(&third, "promote");
+    by_label(&campus, "accept --from dr");
+    by_label(&third, "reverse --wait");
+    third.fill("vm-1-a", &noise(3, 1 << 20));
+    by_label(&campus, "promote");
+    let accepted = third.gemel(&["replication", "accept", "--label", "platform=pve", "--from", "test"]);
+    assert!(
+        errors(&accepted).contains("vm-1-a@before-replication-") && !errors(&accepted).contains("vm-1-b")
+    );
+    assert!(has_alert(&third, "writes-left-behind") && has_alert(&campus, "not-reversed"));
+    campus.end("-KILL");
+    by_label(&third, "promote --partial");
+    assert!(third.contents("vm-1-a") == noise(3, 1 << 20) && !has_alert(&third, "writes-left-behind"));
+}
+
+#[test]
+fn an_earlier_time_gives_the_data_and_names_from_before_an_attack() {
+    let (campus, third) = protected();
+    let points = || run(&third, "replication points --label platform=pve").remove(0)["points"].take();
+    let (expected, good_ms) = (disks(&campus), points()[0]["arrived_ms"].as_u64().unwrap());
+    wait_until("that second is over", || {
+        std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() > good_ms.into()
+    });
+    campus.fill("vm-1-a", &noise(3, 1 << 20));
+    run(&campus, "volume rename vm-1-b ransom");
+    run(&campus, "replication run vm-1-a --wait");
+    assert_eq!(points()[1]["changed_bytes"], 1 << 20);
+    create(&campus, "vm-1-b", 4);
+    wait_for_plan(&third, "ready ready ready");
+    run(&third, "remote remove test");
+    let at = gemel_rpc::time::show_seconds(good_ms);
+    run(&third, &format!("replication rehearse --label platform=pve --at {at}"));
+    assert!(third.contents("vm-1-a") == expected[0].1 && third.contents("vm-1-b") == expected[1].1);
+    by_label(&third, &format!("promote --at {at}"));
+    assert!(disks(&third) == expected);
+}
+
+#[test]
+fn the_third_site_keeps_its_objective_and_rehearses_by_itself() {
+    let (campus, third) = protected();
+    let objective = |node: &Service| run(node, "replication list")[0]["objective_seconds"].clone();
+    run(&campus, "policy set far --replicate-every 1day");
+    wait_until("the policy applies", || objective(&campus) == 172_800);
+    run(&campus, "replication run vm-1-a --wait");
+    assert_eq!(objective(&third), 1800);
+    run(&third, "remote set test --objective 2h");
+    assert_eq!(objective(&third), 7200);
+
+    let schedule = || run(&third, "replication rehearse --label platform=pve --every 1day");
+    schedule();
+    wait_until("it has ended", || !run(&third, "event list --kind rehearsal-ended").is_empty());
+    assert!(third.succeed(&["check", "replication"]).contains("rehearsal_age") && disks(&third).is_empty());
+    for name in ["vm-1-a", "vm-1-b"] {
+        campus.succeed(&["volume", "set", name, "--description", "Kubernetes claim lab/data"]);
+    }
+    run(&campus, "replication run vm-1-a --wait");
+    schedule();
+    wait_until("two disks with one claim fail it", || has_alert(&third, "rehearsal-overdue"));
+}
+
+#[test]
+fn a_restore_of_a_group_names_the_disks_that_have_left_it() {
+    let node = Service::serving();
+    ["vm-1-a", "vm-1-b", "vm-1-c"].into_iter().for_each(|name| create(&node, name, 1));
+    run(&node, "snapshot create vm-1-a vm-1-b vm-1-c@good");
+    run(&node, "volume delete vm-1-b --purge");
+    run(&node, "volume set vm-1-c --label vm=2");
+    for command in [
+        "clone create --label vm=1 @good --suffix -test",
+        "snapshot rollback --label vm=1 @good --confirm vm=1",
+    ] {
+        let said = errors(&node.gemel(&Vec::from_iter(command.split(' '))));
+        assert!(
+            said.contains("not restored") && said.contains("vm-1-b") && said.contains("vm-1-c"),
+            "{said}"
+        );
+    }
+}
+
+fn protected() -> (Service, Service) {
+    let (campus, third) = paired(&[]);
+    create(&campus, "vm-1-a", 1);
+    create(&campus, "vm-1-b", 2);
+    protect(&campus);
+    wait_for_plan(&third, "ready ready");
+    wait_until("the source knows", || {
+        run(&campus, "replication list").iter().all(|own| own["state"] == "ok")
+    });
+    (campus, third)
+}
+
+fn switch_back(third: &Service, campus: &Service) {
+    by_label(third, "switch --to test");
+    by_label(campus, "switch --from dr --wait");
+    run(third, &format!("job wait {JOB}"));
+    for node in [campus, third] {
+        wait_until("no alert is left", || node.gemel(&["status"]).status.success());
+    }
+}
+
+fn waits_for(node: &Service, text: &str) {
+    wait_until(text, || node.succeed(&["job", "show", JOB]).contains(text));
+}
+
+fn has_alert(node: &Service, kind: &str) -> bool {
+    node.status()["attention"].as_array().unwrap().iter().any(|own| own["kind"] == kind)
+}
+
+fn settings(node: &Service) -> [Value; 4] {
+    let volume = run(node, "volume show vm-1-a").remove(0);
+    ["iops_limit", "quota_bytes", "compress", "snapshot_schedules"].map(|field| volume[field].clone())
+}
