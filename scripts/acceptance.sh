@@ -77,6 +77,10 @@ boot a 1
 recovers
 was_not_interrupted
 
+stage "a volume grows"
+must gemel volume resize data --size 2200M
+must host "gemel initiator rescan && blockdev --getsize64 /dev/disk/by-id/$(disk_of a data) | grep -x $((2200 << 20))"
+
 stage "a disk fails"
 fail_disk B_2
 until_true "the spare is not used" eval 'gemel disk list | grep "ata-B_4" | grep -w ok'
@@ -93,6 +97,8 @@ power_off b
 commits_go_on
 reboot_host
 commits_go_on
+host test -e /root/guest-stopped || fail "the sessions have ended before their users"
+until_true "the boot has not waited for the disks" host systemctl is-active guest
 host gemel initiator check | grep -q 'no working path to a second node' || fail "the missing path is not reported"
 # The new path then has another size than the old one.
 must gemel volume resize wal --size 1100M
@@ -112,6 +118,7 @@ boot_host
 # Longer than systemd waits for a disk by default.
 until_true "the host does not boot" host true
 sleep 100
+until_true "the boot waits for ever" host systemctl is-active remote-fs.target
 # This node answers for a while without quorum.
 boot a 1
 sleep 30

@@ -6,7 +6,8 @@
 #        linux-host.sh [run [PROGRAM...]]
 #                                 starts it with a shell on standard input and output, with these programs, and with the
 #                                 files under the folder FILES; kernel messages go to the file that CONSOLE names; port
-#                                 FORWARD of 127.0.0.1 leads to its 3260
+#                                 FORWARD of 127.0.0.1 leads to its 3260; LINK=OWN:OTHER adds a card that two UDP ports of
+#                                 127.0.0.1 connect to another such host
 #        linux-host.sh qemu OPTION...
 #                                 starts another machine with the same emulator
 #
@@ -44,11 +45,14 @@ elif [ "${1:-run}" = run ]; then
         rm -r "$added"
         initrd=/dev/fd/3
     fi
+    set --
+    [ -z "${LINK:-}" ] || set -- -netdev "socket,id=link,localaddr=127.0.0.1:${LINK%:*},udp=127.0.0.1:${LINK#*:}" \
+        -device virtio-net-pci,netdev=link,romfile=
     qemu -m "$memory" \
         -kernel "$tools/vmlinuz" -initrd "$initrd" -append "console=ttyS0 panic=-1 mitigations=off quiet" \
         -serial "file:${CONSOLE:-/dev/null}" -serial stdio \
         -netdev "user,id=net${FORWARD:+,hostfwd=tcp:${FORWARD_ADDRESS:-127.0.0.1}:$FORWARD-10.0.2.15:3260}" \
-        -device virtio-net-pci,netdev=net,romfile=
+        -device virtio-net-pci,netdev=net,romfile= "$@"
 fi
 
 # shellcheck source=scripts/apt.sh
@@ -103,7 +107,7 @@ cp /lib/udev/rules.d/*-dm*.rules /lib/udev/rules.d/*scsi*.rules /lib/udev/rules.
     /lib/udev/rules.d/60-persistent-storage.rules /lib/udev/rules.d/50-udev-default.rules root/usr/lib/udev/rules.d/
 
 modules="virtio_pci virtio_net iscsi_tcp sd_mod sg dm_multipath dm_service_time scsi_dh_alua ext4 crc32c_generic nbd
-    xfs loop overlay nvme_tcp sha512_generic dh_generic iscsi_target_mod target_core_file"
+    xfs loop overlay nvme_tcp sha512_generic dh_generic iscsi_target_mod target_core_file ocfs2 ocfs2_stack_o2cb ocfs2_dlmfs"
 [ -d host/lib/modules ] || { mkdir -p host/lib && mv host/usr/lib/modules host/lib; }
 version=$(ls host/lib/modules)
 depmod -b host "$version"
@@ -116,6 +120,18 @@ sed -n 's/^insmod \([^ ]*\).*/\1/p' needed | awk '!seen[$0]++' | while read -r f
     basename "$file" >>root/usr/lib/modules/order
 done
 find root/usr/lib/modules -name '*.xz' -exec xz -d {} +
+
+# The further files of a host in a cluster: the programs of OCFS2, and fence_scsi with its Python.
+unpack_with_dependencies packages '.*python3.*|ocfs2-tools' ocfs2-tools python3-pexpect python3-pycurl
+unpack agents fence-agents
+mkdir -p cluster/usr/bin cluster/usr/sbin cluster/usr/lib cluster/usr/share
+find packages agents -type f -path '*sbin*' \( -name '*ocfs2*' -o -name o2cb -o -name fence_scsi \) -exec cp {} cluster/usr/sbin \;
+cp -L packages/usr/bin/python3 cluster/usr/bin
+cp -R packages/usr/lib/python3* cluster/usr/lib
+cp -R agents/usr/share/fence cluster/usr/share
+LD_LIBRARY_PATH=$(find "$PWD/packages" -type d -name '*-linux-gnu' | paste -s -d :) \
+    find cluster -type f \( -name '*.so' -o -path '*bin/*' ! -name fence_scsi \) -exec ldd {} + >linked
+sed -n 's/.*=> \(\/[^ ]*\) (.*/\1/p' linked | sort -u | xargs cp -L -t cluster/usr/lib
 
 cat >root/init <<'INIT'
 #!/bin/busybox sh
@@ -146,5 +162,5 @@ exec sh /dev/ttyS1 >&3 2>&1
 INIT
 chmod +x root/init
 (cd root && find . | cpio --quiet -o -H newc -R 0:0) >new
-rm -rf host root programs linked libraries needed
+rm -rf packages agents host root programs linked libraries needed
 mv new initrd

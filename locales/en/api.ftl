@@ -105,5 +105,6 @@ switch-event-cancelled = the switch of { $label } was cancelled
 switch-direction-required = name the remote either with `to` or with `from`; `force` needs `to`
 remote-objective-invalid = the objective must be longer than a minute
 accept-left-writes = the remote has never received the last writes in { $snapshots }. Keep these snapshots until you have checked them
+prune-never-sent = the remote has never received its data. If you do not need it, run `gemel volume delete { $volume }`
 recovery-time-invalid = give one time in the past, in UTC: it is now { $now }
 recovery-points-unknown = the recovery points of { $volume } cannot be listed, because it is not being served: see `gemel status`

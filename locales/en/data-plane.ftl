@@ -42,6 +42,7 @@ disk-cannot-be-replaced-now = disk { $slot } is being rebuilt or taken out of th
 disk-replacement-is-over = disk { $disk } has already taken the place of the old disk: nothing was changed
 disk-replacement-not-writable = cannot write to disk { $new } ({ $error }): nothing was changed
 pool-expand-disk-twice = disk { $path } is named twice
+format-disk-twice = { $path } and { $other } are one disk: name it once, by its multipath device if it has several paths
 pool-too-large = the pool would hold { $size } without parity, and at most { $limit } is supported. Use fewer or smaller disks
 pool-segments-too-small = the pool would have more than { $limit } segments, because it was formatted on much smaller disks. Format a new pool on these disks
 handover-for-map-repair = moved so that the other node's block map can be repaired

@@ -309,6 +309,6 @@ status-rehearsal-overdue = no recovery rehearsal of { $label } has passed since 
 action-rehearse = end any earlier rehearsal, run `gemel replication rehearse --label { $label }`, and fix what its report names
 status-writes-left-behind = the other site has never received the last writes in { $snapshots }
 action-inspect-unsent = clone the snapshots to recover what you need, and then delete each: `gemel snapshot delete { $snapshot }`
-status-not-reversed = these volumes were promoted, and their policy cannot replicate them until they are reversed: { $volumes }
+status-not-reversed = the policy cannot replicate the promoted { $volumes } until replication is reversed
 action-reverse = run `gemel replication accept` at the other site, and `gemel replication reverse { $volume }` here; both also take `--label`
 replication-reason-loosened = its source has loosened the objective. If you agree, run `gemel remote set { $remote } --objective { $objective }`

@@ -42,6 +42,7 @@ disk-cannot-be-replaced-now = le disque { $slot } est en reconstruction ou en co
 disk-replacement-is-over = le disque { $disk } a déjà pris la place de l’ancien disque : rien n’a été modifié
 disk-replacement-not-writable = impossible d’écrire sur le disque { $new } ({ $error }) : rien n’a été modifié
 pool-expand-disk-twice = le disque { $path } est indiqué deux fois
+format-disk-twice = { $path } et { $other } sont un seul disque : indiquez-le une fois, par son périphérique multipath s’il a plusieurs chemins
 pool-too-large = le pool contiendrait { $size } hors parité, alors que { $limit } au plus sont pris en charge. Utilisez moins de disques, ou des disques plus petits
 pool-segments-too-small = le pool aurait plus de { $limit } segments, car il a été formaté sur des disques bien plus petits. Formatez un nouveau pool sur ces disques
 handover-for-map-repair = déplacé pour permettre la réparation de la table des blocs de l’autre nœud

@@ -74,6 +74,7 @@ set_up_host() {
     must host "set -e; mount -a; $(code_block hosts postgresql | sed "s/ 15 / $release /")"
     must host "cd /etc/postgresql/*/main && echo \"listen_addresses = '*'\" >conf.d/test.conf &&
         echo 'host all all 192.0.2.9/32 trust' >>pg_hba.conf && systemctl restart postgresql"
+    add_guest
     # NVMe needs a newer kernel for these.
     [ "$protocol" = nvme ] || { add_chap && attach_with_token; }
     until_true "the database does not start" sql 'CREATE TABLE ledger (id uuid PRIMARY KEY DEFAULT gen_random_uuid())'
@@ -81,13 +82,22 @@ set_up_host() {
     must client pgbench --initialize
 }
 
+# Stands for a guest of libvirt: it has that service's order, and reads its disk when it starts and when it stops.
+add_guest() {
+    reads="dd if=/dev/disk/by-id/$(disk_of a data) of=/dev/null bs=4k count=1 iflag=direct"
+    must host "printf '%s\n' [Unit] After=remote-fs.target [Service] Type=oneshot RemainAfterExit=yes 'ExecStart=$reads' \
+        'ExecStop=$reads' 'ExecStop=touch /root/guest-stopped' [Install] WantedBy=multi-user.target >/etc/systemd/system/guest.service
+        systemctl enable --now guest"
+}
+
 # The host already has sessions, and records without a secret.
 add_chap() {
     echo twelve-letters | gemel access chap set host:db1 --user db1 >/dev/null || fail "the secret is refused"
+    must host 'iscsiadm -m node -p 192.0.2.1 --logout && ! gemel initiator connect'
     must host 'for part in node.session discovery.sendtargets; do
             printf "$part.auth.%s\n" "authmethod = CHAP" "username = db1" "password = twelve-letters" >>/etc/iscsi/iscsid.conf
         done
-        for node in 1 2; do iscsiadm -m node -p 192.0.2.$node --logout && gemel initiator connect || exit; done'
+        gemel initiator connect && iscsiadm -m node -p 192.0.2.2 --logout && gemel initiator connect'
     until_true "the host does not log in with its secret" host gemel initiator check
 }
 

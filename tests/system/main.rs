@@ -72,6 +72,8 @@ mod pair_linux_kubelet;
 mod pair_linux_luns;
 #[cfg(target_arch = "x86_64")]
 mod pair_linux_nvme;
+#[cfg(target_arch = "x86_64")]
+mod pair_linux_shared;
 mod pair_management;
 mod pair_many_volumes;
 mod pair_mirror_setting;

@@ -108,13 +108,84 @@ fn a_lun_of_tgtd_is_taken_over_through_an_outage_and_a_failover() {
 }
 
 #[test]
+fn an_array_is_listed_and_read_with_digests_and_mutual_chap() {
+    let (folder, port, dead_port) = (tempfile::tempdir().unwrap(), free_port(), free_port());
+    let [low, high, own, theirs, wrong, copy] = ["low", "high", "own", "theirs", "wrong", "copy.raw"]
+        .map(|name| folder.path().join(name).display().to_string());
+    let (_, data) = (image(low.as_ref(), 7), image(high.as_ref(), 8));
+    for (file, secret) in
+        [(&own, "twelve-letters"), (&theirs, "the-arrays-secret"), (&wrong, "another-secret")]
+    {
+        std::fs::write(file, secret).unwrap();
+    }
+    let array = Tgtd::start(folder.path(), port, TARGET, low.as_ref(), &[]).unwrap();
+    array.add_lun("300", &high).and(array.require_digests()).unwrap();
+    array
+        .require_chap("gemel", "twelve-letters")
+        .and(array.prove_itself("old", "the-arrays-secret"))
+        .unwrap();
+    let node = Node::start(folder.path(), NodeSettings::default());
+    let migrate = |arguments: &[&str], mutual: &str| {
+        let chap = [
+            "--chap-user",
+            "gemel",
+            "--secret-file",
+            &own,
+            "--mutual-user",
+            "old",
+            "--mutual-secret-file",
+            mutual,
+        ];
+        node.gemel(&[&["volume", "migrate"], arguments, &chap].concat())
+    };
+    let printed = |output: std::process::Output| {
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let list = printed(migrate(&[&format!("iscsi://127.0.0.1:{port}")], &theirs));
+    assert!([1, 300].iter().all(|lun| list.contains(&format!("{port}/{TARGET}/{lun}: 16"))), "{list}");
+
+    let url = format!("iscsi://127.0.0.1:{port},127.0.0.1:{dead_port}/{TARGET}/300");
+    assert!(stderr(migrate(&[&url, "data"], &wrong)).contains("failed to authenticate itself"));
+    let plan = printed(migrate(&[&url, "data", "--wait"], &theirs));
+    assert!(plan.contains(&format!("cannot use 127.0.0.1:{dead_port}")), "{plan}");
+    printed(node.gemel(&["volume", "export", "data", &copy]));
+    assert!(std::fs::read(&copy).unwrap() == data);
+}
+
+#[test]
+fn an_arrays_holes_are_believed_only_on_request() {
+    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
+    let path = folder.path().join("old");
+    image(&path, 9);
+    let array = Tgtd::start(folder.path(), port, TARGET, &path, &[]).unwrap();
+    array.make_thin().unwrap();
+    let is_skipped = async |trusts_holes| {
+        let initiator = gemel_source::Initiator {
+            name: "iqn.2026-11.io.gemel:test".into(),
+            chap: None,
+            mutual_chap: None,
+        };
+        let address = format!("iscsi://127.0.0.1:{port}/{TARGET}/1").parse().unwrap();
+        let access = gemel_source::Access { address, initiator, trusts_holes, protected: Vec::new() };
+        let identity = gemel_source::describe(access.clone()).await.unwrap().identity;
+        gemel_source::Source::open(access, identity).zeros(2048).await.unwrap() > 2048
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    assert_eq!([false, true].map(|trusts| runtime.block_on(is_skipped(trusts))), [false, true]);
+}
+
+#[test]
 fn hosts_go_on_with_the_data_of_another_array() {
     let folder = tempfile::tempdir().unwrap();
     let mut old = Node::start(folder.path(), NodeSettings::default());
     let mut host = Host::new("host", &old.create_volume("old", "1T"), [old.portals[0]; 2], 100_000..100_512);
     host.fill();
     let cluster = Cluster::start(ClusterSettings::default());
-    cluster.administer("a", &["volume", "migrate", &old.url(0, "old"), "data", "--limit", "4K", "--local"]);
+    cluster.administer(
+        "a",
+        &["volume", "migrate", &old.url(0, "old"), "data", "--limit", "4K", "--local", "--trust-holes"],
+    );
     cluster.administer("a", &["access", "allow", "data", "*"]);
     let moved = host.moved_to(&cluster.volume("a", "data", "target"), NODES.map(|node| cluster.portal(node)));
     let load = Load::start(vec![moved], || ());

@@ -63,6 +63,8 @@ fn the_plugin_follows_the_cluster_with_a_read_only_token() {
     expect("redundancy", 2, &["quorum"]);
     pair.kill("b");
     expect("--timeout 1", 2, &["unavailable"]);
+    expect("-t 1", 2, &["unavailable"]);
+    expect("-V", 0, &[env!("CARGO_PKG_VERSION")]);
 }
 
 #[test]

@@ -11,12 +11,12 @@ use crate::support::rooms::Rooms;
 const VOLUME: &str = "vm";
 
 /// Logs in with the commands and files of docs/manual/hosts.md.
-fn log_in(host: &mut LinuxHost, cluster: &Cluster) {
+pub fn log_in(host: &mut LinuxHost, cluster: &Cluster, name: &str) {
     let deploy = |file| std::fs::read_to_string(Path::new("deploy/hosts").join(file)).unwrap();
     host.put("/etc/multipath/conf.d/gemel.conf", &deploy("multipath-gemel.conf"));
     host.put("/etc/multipath/conf.d/clusters.conf", "defaults {\nreservation_key file\n}");
     host.put("/etc/iscsi/iscsid.conf", &deploy("iscsid-gemel.conf"));
-    host.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.1993-08.org.debian:01:host1");
+    host.put("/etc/iscsi/initiatorname.iscsi", &format!("InitiatorName=iqn.1993-08.org.debian:01:{name}"));
     let guide = include_str!("../../docs/manual/hosts.md");
     let (_, commands) = guide.split_once("```sh\nsystemctl enable --now open-iscsi multipathd\n").unwrap();
     // What systemd would start.
@@ -39,7 +39,7 @@ fn written(host: &mut LinuxHost) -> usize {
     host.run("wc -l </tmp/written").trim().parse().unwrap()
 }
 
-fn write_more(host: &mut LinuxHost) {
+pub fn write_more(host: &mut LinuxHost) {
     let enough = written(host) + 10;
     host.run(&format!("until [ $(wc -l </tmp/written) -ge {enough} ]; do sleep 1; done"));
 }
@@ -59,7 +59,7 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
     cluster.wait_in_sync("a", VOLUME);
     host.read_until("ready");
     host.run("ip route add 10.77.0.0/16 via 10.0.2.2");
-    log_in(&mut host, &cluster);
+    log_in(&mut host, &cluster, "host1");
 
     let paths = host.run("multipath -ll");
     for part in ["GEMEL,VOLUME", "hwhandler='1 alua'", "prio=50", "prio=10"] {
@@ -158,7 +158,7 @@ fn a_file_system_moves_from_lio_through_an_outage_and_a_failover() {
     cluster.administer("a", &["volume", "migrate", &url, VOLUME, "--limit", "4K", "--primary", "a"]);
     cluster.administer("a", &["access", "allow", VOLUME, "*"]);
     cluster.wait_in_sync("a", VOLUME);
-    log_in(&mut host, &cluster);
+    log_in(&mut host, &cluster, "host1");
     host.run(
         "until [ -b /dev/mapper/3* ]; do sleep 1; done; ln -s /dev/mapper/3* /volume; mount /volume /mnt",
     );

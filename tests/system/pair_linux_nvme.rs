@@ -20,14 +20,7 @@ fn start() -> Option<Cluster> {
 
 /// Starts a host that has the volume as /volume. `options` prepares it, and returns further options for its connections.
 fn connect(cluster: &Cluster, name: &str, options: impl FnOnce(&mut LinuxHost) -> String) -> LinuxHost {
-    let mut host = LinuxHost::start();
-    host.read_until("ready");
-    let nqn = host.run(
-        "ip route add 10.77.0.0/16 via 10.0.2.2; cat /proc/sys/kernel/random/uuid >/etc/nvme/hostid
-         echo nqn.2014-08.org.nvmexpress:uuid:$(cat /etc/nvme/hostid) | tee /etc/nvme/hostnqn",
-    );
-    cluster.administer("a", &["host", "add", name, nqn.trim()]);
-    cluster.administer("a", &["access", "allow", VOLUME, &format!("host:{name}"), "--lun", "auto"]);
+    let mut host = register(LinuxHost::start(), cluster, name);
     let (guide, options) = (include_str!("../../docs/manual/hosts.md"), options(&mut host));
     let timeouts = guide.split('`').find(|part| part.starts_with("--keep-alive-tmo=")).unwrap();
     for node in NODES {
@@ -38,6 +31,32 @@ fn connect(cluster: &Cluster, name: &str, options: impl FnOnce(&mut LinuxHost) -
         "nvme connect-all; {BOTH_PATHS}; udevadm settle; ln -s /dev/disk/by-id/nvme-eui.* /volume"
     ));
     host
+}
+
+fn register(mut host: LinuxHost, cluster: &Cluster, name: &str) -> LinuxHost {
+    host.read_until("ready");
+    let nqn = host.run(
+        "ip route add 10.77.0.0/16 via 10.0.2.2; cat /proc/sys/kernel/random/uuid >/etc/nvme/hostid
+         echo nqn.2014-08.org.nvmexpress:uuid:$(cat /etc/nvme/hostid) | tee /etc/nvme/hostnqn",
+    );
+    cluster.administer("a", &["host", "add", name, nqn.trim()]);
+    cluster.administer("a", &["access", "allow", VOLUME, &format!("host:{name}"), "--lun", "auto"]);
+    host
+}
+
+#[test]
+#[ignore = "emulates a machine; make test-full runs it"]
+fn connect_fails_without_the_key_and_succeeds_with_it() {
+    let Some(cluster) = start() else { return };
+    let program = std::path::PathBuf::from(crate::support::programs::gemel());
+    let host = &mut register(LinuxHost::with_programs(&[program.to_str().unwrap()]), &cluster, "host1");
+    // The acceptance test has a real systemd, and a kernel without NVMe authentication.
+    host.run("mkdir -p /run/systemd/system; echo '#!/bin/sh' >/bin/systemctl; chmod +x /bin/systemctl; head -c 1 /dev/random >/dev/null");
+    set_new_key(&cluster, host);
+    let connect =
+        format!("gemel initiator connect --protocol nvme {} {} 2>&1", Rooms::portal("a"), Rooms::portal("b"));
+    assert!(host.run(&format!("mv /etc/nvme/config.json /tmp; ! {connect}")).contains("cannot log in"));
+    host.run(&format!("mv /tmp/config.json /etc/nvme; {connect}; {BOTH_PATHS}; gemel initiator check"));
 }
 
 /// Gives host1 a new key, in the cluster and in its configuration file.

@@ -21,6 +21,15 @@ fn objects_are_put_back_as_they_were_read() {
         let (status, answer) = send(&administrator, "PUT", path, Some(body));
         assert_eq!(status, 200, "{path}: {body}: {answer}");
     };
+    let tag_of = |path: &str| {
+        let head = pair.console("a").script(&viewer).ask("GET", &format!("/api/v1/{path}"), None).head;
+        head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap().to_owned()
+    };
+    let put_if = |(name, value): (&str, &str), path: &str, body: &Value| {
+        let mut client = pair.console("a").script(&administrator);
+        client.headers.push((name.to_owned(), value.to_owned()));
+        client.json("PUT", &format!("/api/v1/{path}"), Some(body)).0
+    };
     let token = third.json(&["remote", "token", "--address", "localhost"]).remove(0);
     for line in [
         "volume create db --size 8M --primary a --label app=epr",
@@ -76,11 +85,32 @@ fn objects_are_put_back_as_they_were_read() {
         put(path, &original);
         assert_eq!(settings(path), before, "{path}");
         edited[field] = value.clone();
+        let tag = tag_of(path);
         assert_eq!(send(&viewer, "PUT", path, Some(&edited)).0, 403, "{path}");
-        put(path, &edited);
+        assert_eq!(put_if(("If-Match", &tag), path, &edited), 200, "{path}");
+        assert_eq!(put_if(("If-Match", &tag), path, &original), 412, "{path}");
+        assert_eq!(put_if(("If-None-Match", "*"), path, &original), 412, "{path}");
         assert_eq!(get(path)[field], value, "{path}");
         put(path, &original);
         assert_eq!(settings(path), before, "{path}");
+    }
+    let is_unchanged = |path: &str, field: &str, value: Value| {
+        let mut object = get(path);
+        object[field] = value;
+        send(&administrator, "PUT", &format!("{path}?dry_run=true"), Some(&object)).1["unchanged"].as_bool()
+    };
+    for (path, field, same, other) in [
+        ("volumes/db", "quota_bytes", json!("0"), json!("1G")),
+        ("volumes/db", "size_bytes", json!(8 << 20), json!("16M")),
+        ("policies/gold", "attached_labels", json!(["app=lab"]), json!(["app=lab", "app=x"])),
+        ("policies/gold", "retention_seconds", json!("0s"), json!("1h")),
+        ("alerts/pager", "repeat_hours", json!(0), json!(2)),
+    ] {
+        assert_eq!(
+            [same, other].map(|value| is_unchanged(path, field, value)),
+            [Some(true), Some(false)],
+            "{field}"
+        );
     }
     run("alert test");
     let head = webhook.posted.lock().unwrap().last().unwrap().0.clone();
@@ -90,6 +120,13 @@ fn objects_are_put_back_as_they_were_read() {
     assert!(
         !webhook.posted.lock().unwrap().last().unwrap().0.contains("secret-"),
         "a new recipient inherits nothing"
+    );
+
+    let saved = get("alerts/pager");
+    run("alert remove pager");
+    assert_eq!(
+        send(&administrator, "PUT", "alerts/pager", Some(&saved)).1["code"],
+        "alert-webhook-url-withheld"
     );
 
     let policy = get("policies/gold");

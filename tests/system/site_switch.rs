@@ -35,6 +35,23 @@ fn a_planned_switch_takes_the_last_write_and_the_settings_there_and_back() {
 }
 
 #[test]
+fn recovery_points_do_not_use_up_the_quota_of_a_promoted_disk() {
+    let (campus, third) = protected();
+    run(&campus, "volume resize vm-1-a --size 16M");
+    campus.fill("vm-1-a", &noise(3, 16 << 20));
+    run(&campus, "volume set vm-1-a --quota 24M");
+    run(&campus, "replication run vm-1-a --wait");
+    by_label(&third, "promote");
+    assert_eq!(run(&third, "volume show vm-1-a")[0]["quota_bytes"], 24 << 20);
+    let mut host = login(&third, "vm-1-a");
+    for sector in (0..16).map(|mebibyte| mebibyte << 11) {
+        assert!((0..4).any(|_| host.write(0, sector, noise(4, 1 << 20).into()).unwrap().is_good()));
+    }
+    drop(host);
+    switch_back(&third, &campus);
+}
+
+#[test]
 fn a_failback_takes_restored_disks_once_and_leaves_the_third_sites_own_machine() {
     let (mut campus, third) = protected();
     create(&third, "vm-9-a", 9);
@@ -49,6 +66,36 @@ fn a_failback_takes_restored_disks_once_and_leaves_the_third_sites_own_machine()
     switch_back(&third, &campus);
     assert!(disks(&campus) == expected[..3] && run(&third, "volume show vm-9-a")[0]["replication"].is_null());
     assert!(campus.succeed(&["status"]).contains("vm-1-b@before-replication-"));
+}
+
+#[test]
+fn a_failback_replaces_an_interrupted_switch_and_spares_a_namesake_that_was_never_sent() {
+    let (mut campus, mut third) = protected();
+    create(&third, "vm-9-a", 9);
+    by_label(&third, "switch --from test");
+    third.end("-KILL");
+    create(&campus, "vm-2-a", 7);
+    by_label(&campus, "switch --to dr");
+    campus.end("-KILL");
+    third.start();
+    by_label(&third, "promote");
+    create(&third, "vm-2-a", 8);
+    by_label(&third, "switch --to test");
+    campus.start();
+    by_label(&campus, "switch --from dr");
+    waits_for(&campus, "vm-2-a");
+    run(&campus, "volume set vm-2-a --label vm=3");
+    run(&campus, "volume rename vm-2-a vm-3-a");
+    [&campus, &third].iter().for_each(|site| drop(run(site, &format!("job wait {JOB}"))));
+    assert!(campus.contents("vm-3-a") == noise(7, 1 << 20) && campus.contents("vm-2-a") == noise(8, 1 << 20));
+
+    let again =
+        third.gemel(&["replication", "switch", "--label", "platform=pve", "--to", "test", "--dry-run"]);
+    assert!(!again.status.success(), "the third site's own machine stays");
+    let plan = || campus.gemel(&["replication", "promote", "--label", "platform=pve", "--dry-run"]).stdout;
+    wait_until("no running disk counts as missing", || {
+        !String::from_utf8_lossy(&plan()).contains("no-point")
+    });
 }
 
 #[test]
@@ -105,7 +152,7 @@ fn the_third_site_keeps_its_objective_and_rehearses_by_itself() {
     let schedule = || run(&third, "replication rehearse --label platform=pve --every 1day");
     schedule();
     wait_until("it has ended", || !run(&third, "event list --kind rehearsal-ended").is_empty());
-    assert!(third.succeed(&["check", "replication"]).contains("rehearsal_age") && disks(&third).is_empty());
+    assert!(third.page("/metrics").1.contains("gemel_rehearsal_age_seconds{") && disks(&third).is_empty());
     for name in ["vm-1-a", "vm-1-b"] {
         campus.succeed(&["volume", "set", name, "--description", "Kubernetes claim lab/data"]);
     }

@@ -175,3 +175,40 @@ pub fn not_in_sync(record: &VolumeRecord) -> Message {
 
 /// The others wait until one of these has ended.
 const MAX_IN_BACKGROUND: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_is_forgotten_only_where_the_copies_were_compared_again() {
+        let after = |next, unreadable_blocks| {
+            let data = |ranges| AffectedData { ranges, ..AffectedData::default() };
+            let done = VerifiedPart {
+                next,
+                unreadable_blocks,
+                different: data(vec![1..2, 11..12]),
+                ..VerifiedPart::default()
+            };
+            let mut own =
+                Verification { done, different: data(vec![10..20, 30..40]), ..Verification::default() };
+            own.end();
+            own.differences().unwrap().ranges.clone()
+        };
+        assert_eq!(after(None, 0), [1..2, 11..12]);
+        assert_eq!(after(Some(35), 0), [1..2, 11..12, 35..40]);
+        assert_eq!(after(None, 1), [1..2, 10..20, 30..40]);
+    }
+
+    #[test]
+    fn a_recheck_keeps_new_differences_and_names_the_views_that_still_differ() {
+        let old = AffectedData { ranges: vec![1..2, 90..91], is_current: true, ..AffectedData::default() };
+        let new = AffectedData { ranges: vec![3..4, 5..6], recovery_points: 2, ..AffectedData::default() };
+        let part = |next| VerifiedPart { next, different: new.clone(), ..VerifiedPart::default() };
+        let mut own = Verification { different: old, ..Verification::default() };
+        own.update_differences(part(Some(50)));
+        assert_eq!(own.different.ranges, [3..4, 5..6, 90..91]);
+        own.update_differences(part(None));
+        assert_eq!(own.different, new);
+    }
+}

@@ -111,20 +111,26 @@ impl Announcement {
         now_ms: u64,
     ) -> Result<BTreeMap<ClusterUuid, Option<Entry>>, Failure> {
         let (known, mut entries) = (&state.catalog(remote).entries, self.volumes);
-        if state.format() < gemel_cluster::state::format::JOBS_FORMAT {
-            entries.values_mut().for_each(|entry| entry.settings = None);
+        let is_upgraded = state.format() >= gemel_cluster::state::format::JOBS_FORMAT;
+        if !is_upgraded {
+            entries.values_mut().for_each(|entry| (entry.settings, entry.is_unlisted) = (None, false));
         }
         for (id, (record, own)) in by_identity(state, remote) {
             let kept = match self.departures.get(&id) {
                 Some(departure) => {
                     let entry = known.get(&id).cloned().unwrap_or_else(|| entry_of(record));
                     let earlier = entry.departure.filter(|(earlier, _)| earlier == departure);
-                    Some(Entry { departure: earlier.or(Some((*departure, now_ms))), ..entry })
+                    Some(Entry {
+                        departure: earlier.or(Some((*departure, now_ms))),
+                        is_unlisted: false,
+                        ..entry
+                    })
                 }
                 None => {
                     // A volume that stands in for the remote's needs its machine's name for the way back.
                     let stands_in = !record.is_deleted() && id != state.volume_uuid(record);
-                    known.get(&id).filter(|_| own.is_read_only() || stands_in).cloned()
+                    let kept = known.get(&id).filter(|_| own.is_read_only() || stands_in).cloned();
+                    kept.map(|entry| Entry { is_unlisted: is_upgraded && entry.departure.is_none(), ..entry })
                 }
             };
             if let Some(kept) = kept {
@@ -177,6 +183,7 @@ pub(super) fn entry_of(record: &VolumeRecord) -> Entry {
         is_automatic: true,
         departure: None,
         settings: None,
+        is_unlisted: false,
     }
 }
 

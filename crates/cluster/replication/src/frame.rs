@@ -122,6 +122,8 @@ pub struct SwitchStatus {
     pub phase: gemel_cluster::state::third_site::SwitchPhase,
     /// Its disks, each with the cut that its replica shows.
     pub disks: std::collections::BTreeMap<ClusterUuid, Option<u32>>,
+    /// At the old site: the other disks that it has promoted. One of its disks may have taken their place.
+    pub left_out: std::collections::BTreeSet<ClusterUuid>,
     /// Why it cannot go on.
     pub problem: Option<gemel_message::Message>,
     /// Why the new site could not promote now.

@@ -14,6 +14,7 @@ use super::records::record_in;
 use super::{Event, Failure, Pressure, Replicator, Site, SiteVolume, Snapshot};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::replication::{Cut, ReceivedPoint, Replication, ReplicationRole};
+use gemel_cluster::state::third_site::ThirdSiteCommand;
 use gemel_volume::SnapshotError;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -21,15 +22,16 @@ impl<S: Site> Replicator<S> {
     /// Deletes the volume's snapshots that replication no longer needs.
     pub(super) async fn tidy(&self, id: VolumeId) -> Result<(), Failure> {
         let volume = self.site.volume(id)?;
-        let unsent = self.site.state(|state| state.role_history(id).unsent);
+        let history = self.site.state(|state| state.role_history(id));
         Box::pin(self.show_unrecorded_cut(id)).await?;
         let snapshots = volume.snapshots().await?;
-        if unsent.is_some_and(|(name, _)| snapshots.iter().all(|(_, own)| own.name != name)) {
-            self.site
-                .apply_batch(vec![
-                    gemel_cluster::state::third_site::ThirdSiteCommand::Unsent(id, None).into(),
-                ])
-                .await?;
+        if history.unsent.is_some_and(|(name, _)| snapshots.iter().all(|(_, own)| own.name != name)) {
+            self.site.apply_batch(vec![ThirdSiteCommand::Unsent(id, None).into()]).await?;
+        }
+        if history.allowance_bytes > 0
+            && !snapshots.iter().any(|(_, own)| is_recovery_point(own) || is_own(SAVED, own))
+        {
+            self.site.apply_batch(vec![ThirdSiteCommand::Allowance(id, 0).into()]).await?;
         }
         let (own, keep_seconds, origin) = self.site.state(|state| {
             let (_, own) = record_in(state, id)?;
@@ -48,7 +50,10 @@ impl<S: Site> Replicator<S> {
             let before = |kept_ms: u64| self.cutoff.borrow_mut().before_ms(clocks, kept_ms.min(keep_ms));
             let tiers = [(1, before(DAY_MS)), (HOUR_MS, before(7 * DAY_MS)), (DAY_MS, before(keep_ms))];
             // Once the remote has a cut of this volume, the newest recovery point is no longer its base.
-            let end_ms = own.source().and_then(|source| source.last).map(|_| own.since_unix_ms);
+            let end_ms = own
+                .source()
+                .and_then(|source| source.last)
+                .map(|_| history.reversed_unix_ms.unwrap_or(own.since_unix_ms));
             surplus.extend(expired_points(&snapshots, tiers, end_ms, clocks.unix_ms));
         }
         // A promotion may just have chosen an earlier point.

@@ -70,8 +70,11 @@ impl<S: Site> Replicator<S> {
             Err(failure) if failure.kind.is_transient() => return Err(failure),
             found => found == Ok(true) || theirs.is_none() && history.is_handed_over,
         };
-        let has_unsent =
-            !is_unchanged && (theirs.is_some() || history.last_sent.is_some()) && format >= JOBS_FORMAT;
+        // A copy that was carried here has nothing of its own.
+        let is_original = own.id == Some(self.site.state(|state| state.volume_uuid(&record)));
+        let has_unsent = !is_unchanged
+            && (is_original || theirs.is_some() || history.last_sent.is_some())
+            && format >= JOBS_FORMAT;
         // Even an unchanged cut is no substitute: it is deleted later, and the remote may not have it. In a switch, it becomes a
         // recovery point, which expires by itself.
         let sent = history.last_sent.filter(|_| is_unchanged && (is_switched || history.is_handed_over));

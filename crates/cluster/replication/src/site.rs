@@ -58,7 +58,7 @@ pub trait Site: 'static {
     async fn in_use(&self, volumes: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure>;
     /// Waits until nothing can change the volumes that [`Self::state`] shows as closed.
     async fn await_closed(&self) -> Result<(), Failure>;
-    /// Raises the quota of a volume that is being promoted, if its recovery points would leave hosts no room.
+    /// Gives a volume that is being promoted room for its recovery points, beyond its quota.
     async fn fit_quota(&self, _: VolumeId) -> Result<(), Failure> {
         Ok(())
     }

@@ -52,12 +52,47 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
 /// # Errors
 /// [`ConfigError::Parse`] or [`ConfigError::Conflict`].
 pub fn parse<T: ConfigFile>(path: &Path, text: &str) -> Result<T, ConfigError> {
-    let config: T = toml::from_str(text)
-        .map_err(|error| ConfigError::Parse { path: path.to_owned(), source: Box::new(error) })?;
+    let config: T = toml::from_str(text).map_err(|error| match stray_character(text) {
+        Some(reason) => ConfigError::Conflict { path: path.to_owned(), reason },
+        None => ConfigError::Parse { path: path.to_owned(), source: Box::new(error) },
+    })?;
     match config.conflict() {
         Some(reason) => Err(ConfigError::Conflict { path: path.to_owned(), reason }),
         None => Ok(config),
     }
+}
+
+/// Explains a syntax error whose line has a character from a web page or a word processor. The parser blames something else.
+#[must_use]
+pub fn stray_character(text: &str) -> Option<String> {
+    let offset = toml::from_str::<toml::Table>(text).err()?.span()?.start;
+    let number = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+    // In a list, the error shows only at the next value.
+    let lines = text.lines().enumerate().take(number + 1).skip(number.saturating_sub(1));
+    lines.filter_map(|(number, line)| stray_in_line(number, line)).last()
+}
+
+fn stray_in_line(number: usize, line: &str) -> Option<String> {
+    let before_comment = if line.contains('\r') { line } else { line.split('#').next()? };
+    before_comment.chars().zip(1..).find_map(|(character, column)| {
+        let (name, remedy) = match character {
+            '\r' => ("a carriage return", "save the file with Unix or Windows line ends"),
+            '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it with an ordinary space"),
+            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => {
+                ("an invisible character", "delete it")
+            }
+            '\u{2018}'..='\u{201f}' | '«' | '»' => ("a typographic quote", "replace it with \""),
+            other if other.is_whitespace() && !other.is_ascii() => {
+                ("a special space", "replace it with an ordinary one")
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "line {} has {name} (U+{:04X}) in column {column}: {remedy}",
+            number + 1,
+            u32::from(character)
+        ))
+    })
 }
 
 /// Checks that a service can write in a configured directory, or create it. Changes nothing.
@@ -80,6 +115,20 @@ pub fn check_directory(path: &std::path::Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_character_that_cannot_be_seen_is_named() {
+        for (text, expected) in [
+            ("min = 1\r\nmax =\u{a0}2\r\n", "line 2 has a no-break space (U+00A0) in column 6"),
+            ("# limits\rmin = 1\rmax = 2\r", "line 1 has a carriage return"),
+            ("min = [\n1,\u{a0}\n2]", "line 2 has a no-break space"),
+            ("min = “1”", "typographic quote"),
+            ("min = # one\u{a0}\n", "TOML parse error"),
+        ] {
+            let error = parse::<Range>(Path::new("range.toml"), text).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 
     #[derive(Debug, serde::Deserialize)]
     #[serde(deny_unknown_fields)]

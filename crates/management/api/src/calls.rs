@@ -83,6 +83,11 @@ pub(crate) trait Call: Rpc + Sized + 'static {
         None
     }
 
+    /// Whether its first change is its only one, so that a dry run can tell that it would change nothing.
+    fn is_one_step(&self) -> bool {
+        false
+    }
+
     /// The job that it starts, so that the audit entry shows who asked for that. An empty subject stands for this node.
     fn job(&self) -> Option<(gemel_jobs::JobKind, &str)> {
         None

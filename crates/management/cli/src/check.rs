@@ -20,6 +20,8 @@ pub const UNKNOWN: u8 = 3;
 /// `gemel check`
 #[derive(Debug, Args)]
 #[command(mut_arg("protocol", |own| own.hide(true)), mut_arg("portals", |own| own.hide(true)))]
+#[command(mut_arg("timeout", |own| own.short('t').help("Seconds after which no answer is critical (default: 10)")))]
+#[command(version = gemel_service::program::version())]
 pub struct CheckArguments {
     /// Any of redundancy, space, paths, snapshots, replication, scrub, clocks, expiry and other (default: all).
     #[arg(value_name = "CHECK", value_delimiter = ',')]
@@ -56,12 +58,15 @@ pub async fn run(arguments: &CheckArguments, output: Output) -> Result<u8, CliEr
 }
 
 async fn ask(arguments: &CheckArguments) -> Result<Checks, ApiError> {
-    let (settings, asked_ms) = (arguments.api.settings()?, now_ms());
+    let (settings, asked_ms) = (arguments.api.settings_with_timeout(DEFAULT_TIMEOUT_SECONDS)?, now_ms());
     let client = Client::new(&settings)?;
     // A node without quorum must be able to say so.
     let answer = client.request(Method::GET, "checks").may_be_stale().send::<Checks>();
-    let answer = tokio::time::timeout(Duration::from_secs(settings.timeout_seconds + 1), answer).await;
-    let mut checks = answer.map_err(|_| ApiError::Unavailable("timed out".to_owned()))??;
+    let answer =
+        tokio::time::timeout(Duration::from_secs(settings.timeout_seconds) - EXIT_TIME, answer).await;
+    let silent =
+        |_| ApiError::Unavailable(format!("no node has answered within {} s", settings.timeout_seconds));
+    let mut checks = answer.map_err(silent)??;
     let offset = checks.time_ms.saturating_sub(now_ms()).max(asked_ms.saturating_sub(checks.time_ms)) / 1000;
     if offset > MAX_CLOCK_OFFSET_SECONDS {
         report(
@@ -181,6 +186,10 @@ fn limits(text: &str) -> Result<Limits, String> {
     }
 }
 
+/// The guidelines' default, which is also the time that NRPE waits.
+const DEFAULT_TIMEOUT_SECONDS: u16 = 10;
+/// A monitor with the same timeout must still get the answer.
+const EXIT_TIME: Duration = Duration::from_millis(300);
 const MAX_CLOCK_OFFSET_SECONDS: u64 = 30;
 /// For each check.
 const MAX_LINES: usize = 5;

@@ -40,6 +40,8 @@ enum InitiatorVerb {
         #[arg(long, value_name = "DISK")]
         local: Vec<String>,
     },
+    /// Take up the new sizes of this host's disks after a resize. Needs no API token.
+    Rescan,
     #[command(flatten)]
     WithToken(TokenVerb),
 }
@@ -92,7 +94,7 @@ pub struct ApiArguments {
     method: String,
     /// Path below /api/v1, with its query, such as /volumes?state=solo.
     path: String,
-    /// Request body, a JSON object.
+    /// Request body, a JSON object. With -, it is read from standard input, where other users cannot see a secret.
     body: Option<String>,
     /// Also repeat a POST whose outcome is unknown. Use this only if sending it twice does no harm.
     #[arg(long)]
@@ -111,20 +113,31 @@ pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<u8, C
             connector.watch(terminal::notice).await.map_err(host_error)?
         }
         InitiatorVerb::Connect { nodes, .. } => {
-            for warning in
-                connector.install(&[&nodes[..], &arguments.api.portals].concat()).await.map_err(host_error)?
-            {
+            let left = connector
+                .install(&[&nodes[..], &arguments.api.portals].concat())
+                .await
+                .map_err(host_error)?;
+            for warning in left.warnings {
                 terminal::notice(&format!("warning: {warning}; the service keeps trying"));
             }
             output.one(&machine.check(&[]).await, report)?;
+            if !left.refusals.is_empty() {
+                let reasons = left.refusals.join("; ");
+                return Err(CliError::Refused(format!(
+                    "cannot log in: {reasons}. Check this host's secret or key; the service keeps trying"
+                )));
+            }
         }
-        InitiatorVerb::Check { .. } if !rustix::process::geteuid().is_root() => {
+        InitiatorVerb::Check { .. } | InitiatorVerb::Rescan if !rustix::process::geteuid().is_root() => {
             return Err(CliError::usage("run this as root"));
         }
         InitiatorVerb::Check { local } => {
             let found = machine.check(local).await;
             return output.one(&found, report).map(|()| u8::from(!found.problems.is_empty()));
         }
+        InitiatorVerb::Rescan => output.one(&machine.rescan().await.map_err(host_error)?, |sizes| {
+            table(&["WWID", "SIZE"], sizes.iter().map(|(wwid, bytes)| vec![wwid.clone(), size(*bytes)]))
+        })?,
         InitiatorVerb::WithToken(verb) => run_with_token(arguments, verb, output).await?,
     }
     Ok(0)
@@ -201,7 +214,11 @@ pub async fn call(arguments: &ApiArguments, output: Output) -> Result<(), CliErr
     let mut request = client.request(method, arguments.path.trim_start_matches("/api/v1"));
     if let Some(body) = &arguments.body {
         let invalid = |error| CliError::Usage(format!("the body is not JSON: {error}"));
-        request = request.body(serde_json::from_str(body).map_err(invalid)?);
+        let parsed = match body.as_str() {
+            "-" => serde_json::from_reader(std::io::Read::take(std::io::stdin().lock(), 1 << 20)),
+            text => serde_json::from_str(text),
+        };
+        request = request.body(parsed.map_err(invalid)?);
     }
     request = if arguments.repeat { request.repeatable() } else { request };
     request = if arguments.stale { request.may_be_stale() } else { request };

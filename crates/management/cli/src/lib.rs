@@ -88,7 +88,12 @@ pub fn run(setup: RunSetup) -> ExitCode {
             return ExitCode::from(error::LOCAL);
         }
     };
-    match runtime.block_on(commands::run(arguments, setup)) {
+    let result = runtime.block_on(commands::run(arguments, setup));
+    if is_check() {
+        // A name lookup may hang for longer than the plugin's timeout.
+        runtime.shutdown_background();
+    }
+    match result {
         Ok(code) => ExitCode::from(code),
         Err(error) if error.is_closed_output() => ExitCode::SUCCESS,
         Err(error) => {

@@ -13,7 +13,7 @@ use gemel_rpc::size;
 #[derive(Debug, clap::Args)]
 pub struct MigrateArguments {
     #[arg(
-        help = "iscsi://HOST[:PORT][,HOST...]/TARGET/LUN, or a device or raw file on the nodes. Omit it to show or change a migration"
+        help = "iscsi://HOST[:PORT][,HOST...]/TARGET/LUN, or a device or raw file on the nodes. iscsi://HOST lists an array's disks. Omit it to show or change a migration"
     )]
     source: Option<String>,
     /// The new volume. Omit it to list all migrations.
@@ -24,6 +24,15 @@ pub struct MigrateArguments {
     /// Read the secret from this file instead.
     #[arg(long, value_name = "FILE", requires = "chap_user")]
     secret_file: Option<PathBuf>,
+    /// CHAP user that the source must prove (mutual CHAP).
+    #[arg(long, value_name = "NAME", requires_all = ["chap_user", "mutual_secret_file"])]
+    mutual_user: Option<String>,
+    /// File whose first line is that user's secret.
+    #[arg(long, value_name = "FILE", requires = "mutual_user")]
+    mutual_secret_file: Option<PathBuf>,
+    /// Do not read what the source array reports as unallocated. Faster, but a faulty array then loses data unnoticed.
+    #[arg(long)]
+    trust_holes: bool,
     /// Bytes per second that each node copies; 0 for no limit. The default is 200M.
     #[arg(long, value_name = "SIZE", value_parser = super::args::size)]
     limit: Option<u64>,
@@ -62,6 +71,9 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
         volume,
         chap_user,
         secret_file,
+        mutual_user,
+        mutual_secret_file,
+        trust_holes,
         limit,
         local,
         primary,
@@ -71,19 +83,27 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
         zeros,
         abandon,
         wait,
-        plan,
+        mut plan,
     } = arguments;
-    let (source, name) = if volume.is_some() { (source, volume) } else { (None, source) };
+    let is_listing = volume.is_none() && source.as_deref().is_some_and(is_array);
+    plan.dry_run |= is_listing;
+    let (source, name) = if volume.is_some() || is_listing { (source, volume) } else { (None, source) };
     let (is_change, name) = (
-        source.is_some() || chap_user.is_some() || limit.is_some() || force || finish || abandon,
+        source.is_some()
+            || chap_user.is_some()
+            || limit.is_some()
+            || trust_holes
+            || force
+            || finish
+            || abandon,
         name.unwrap_or_default(),
     );
-    if name.contains('/') || (is_change && name.is_empty()) {
+    if name.contains('/') || (is_change && name.is_empty() && !is_listing) {
         return Err(CliError::usage("the volume's name comes last: gemel volume migrate SOURCE VOLUME"));
     }
     if is_change {
-        let format =
-            (finish || abandon || sector.is_some()).then_some(gemel_cluster::state::format::JOBS_FORMAT);
+        let format = (finish || abandon || trust_holes || sector.is_some() || mutual_user.is_some())
+            .then_some(gemel_cluster::state::format::JOBS_FORMAT);
         super::client::require_format(client, format).await?;
         let mut request = MigrateVolumeRequest {
             name: name.clone(),
@@ -94,6 +114,12 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
                 .transpose()?
                 .unwrap_or_default(),
             chap_user: chap_user.unwrap_or_default(),
+            mutual_user: mutual_user.unwrap_or_default(),
+            mutual_secret: mutual_secret_file
+                .map(|file| read_secret(Some(&file)))
+                .transpose()?
+                .unwrap_or_default(),
+            trust_holes,
             limit_bytes_per_second: limit,
             local,
             primary: primary.unwrap_or_default(),
@@ -118,6 +144,11 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
         }
     }
     show(client, output, name, wait).await
+}
+
+/// Whether `source` is a URL without a LUN.
+fn is_array(source: &str) -> bool {
+    source.split_once("://").is_some_and(|(_, rest)| rest.trim_end_matches('/').matches('/').count() < 2)
 }
 
 async fn show(client: &mut Client, output: Output, volume: String, wait: bool) -> Result<(), CliError> {
@@ -158,6 +189,7 @@ fn state(own: &Migration) -> String {
     };
     let state = match phase.as_str() {
         "done" if own.changes_accepted => format!("copied, and not compared; {source_state}"),
+        "done" if own.holes_trusted => format!("copied and compared, except for its holes; {source_state}"),
         "done" => format!("copied and compared; {source_state}"),
         _ if own.stopped => format!("stopped: {waiting}"),
         _ if !waiting.is_empty() => format!("{phase}, {percent} % done, waiting: {waiting}"),

@@ -41,7 +41,7 @@ pub(super) async fn run(client: &mut Client, output: Output, options: SwitchOpti
     }
     let (job, other) = (format!("switch:{label}"), if to.is_some() { "--from" } else { "--to" });
     let next = format!(
-        "The other site's administrator runs: gemel replication switch --label {label} {other} REMOTE\nThe job says when to stop and start the machines: gemel job wait {job}\n"
+        "The other site's administrator runs the same command with {other} and this site's name there.\nThe job says when to stop and start the machines: gemel job wait {job}\n"
     );
     let request = SwitchSiteRequest {
         label,

@@ -26,7 +26,8 @@ pub const ACCEPT_LOSS: &str = "accept_loss";
 /// The number of results that the notice of a bulk action lists.
 const LISTED_RESULTS: usize = 8;
 /// The last parts of the names of fields that are never kept.
-const SECRETS: [&str; 7] = ["password", "secret", "chap_secret", "token", "present", "again", "code"];
+const SECRETS: [&str; 8] =
+    ["password", "secret", "chap_secret", "mutual_secret", "token", "present", "again", "code"];
 
 /// A form with a valid CSRF token.
 pub struct Submission {

@@ -47,12 +47,15 @@ pub fn migration_part(page: &Page, own: &Migration) -> Markup {
     card(page.label("console-migration"), actions, body)
 }
 
-fn source_fields(source: &str) -> [Field; 5] {
+fn source_fields(source: &str) -> [Field; 8] {
     [
         Field::text("source", "console-migration-source").value(source),
         Field::text("chap_user", "console-source-user").optional(),
         Field::secret("chap_secret", "console-source-secret", "off").optional(),
+        Field::text("mutual_user", "console-source-mutual-user").optional(),
+        Field::secret("mutual_secret", "console-source-mutual-secret", "off").optional(),
         Field::text("limit_bytes_per_second", "console-migration-limit-field").optional(),
+        Field::check("trust_holes", "console-migrate-trust-holes"),
         Field::check("force", "console-migrate-force"),
     ]
 }

@@ -112,6 +112,9 @@ async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, R
             "chap_secret" if !value.is_empty() => {
                 start.field(Field::secret("chap_secret", "console-source-secret", "off"))
             }
+            "mutual_secret" if !value.is_empty() => {
+                start.field(Field::secret("mutual_secret", "console-source-mutual-secret", "off"))
+            }
             _ if actions::is_secret(name) => start,
             _ => start.hidden(name, value),
         };

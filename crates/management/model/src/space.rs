@@ -73,7 +73,7 @@ impl Facts {
     pub(crate) fn at_quota(&self, record: &VolumeRecord) -> [bool; 2] {
         let counted = self.pool(&record.primary).and_then(|pool| pool.counted_bytes.get(&record.id));
         let has_reached = |percent: u64| {
-            let quota_bytes = record.limits.quota_bytes;
+            let quota_bytes = self.state.quota_in_effect(record);
             quota_bytes > 0 && counted.is_some_and(|bytes| *bytes >= quota_bytes / 100 * percent)
         };
         [

@@ -25,6 +25,35 @@ pub struct LunAddress {
 /// A host and a port.
 pub(crate) type Portal = (String, u16);
 
+/// An iSCSI URL that lacks the LUN, or the target too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArrayAddress {
+    pub(crate) portals: Vec<Portal>,
+    pub(crate) target: Option<String>,
+}
+
+impl ArrayAddress {
+    /// The address, if `text` is one of this kind.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let completed = |rest| match format!("{}{rest}", text.trim().trim_end_matches('/')).parse() {
+            Ok(Address::Iscsi(address)) => Some(address),
+            _ => None,
+        };
+        match completed("/0") {
+            Some(LunAddress { portals, target, .. }) => Some(Self { portals, target: Some(target) }),
+            None => Some(Self { portals: completed("/target/0")?.portals, target: None }),
+        }
+    }
+}
+
+impl Address {
+    /// In how many ways the disk can be reached.
+    pub(crate) fn path_count(&self) -> usize {
+        if let Self::Iscsi(address) = self { address.portals.len() } else { 1 }
+    }
+}
+
 impl FromStr for Address {
     type Err = Message;
 
@@ -62,6 +91,10 @@ pub(crate) fn portal(text: &str) -> Option<Portal> {
     };
     let port = if port.is_empty() { 3260 } else { port.strip_prefix(':')?.parse().ok()? };
     (!host.is_empty() && host.bytes().all(|byte| byte.is_ascii_graphic())).then(|| (host.to_owned(), port))
+}
+
+pub(crate) fn show((host, port): &Portal) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 const MAX_BYTES: usize = 1024;

@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use sha2::{Digest, Sha256};
 
 use crate::file::SourceFile;
 use crate::lun::Lun;
-use crate::{Access, Address, Description};
+use crate::{Access, Address, DESCRIBE_TIMEOUT, Description};
 use gemel_base::buffer::BufferPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::state::migration::SourceIdentity;
@@ -34,6 +35,30 @@ impl From<Fault> for Message {
     }
 }
 
+/// Why one portal cannot be used.
+struct PathFailure {
+    reason: Message,
+    is_answered: bool,
+}
+
+impl PathFailure {
+    fn answered(reason: Message) -> Self {
+        Self { reason, is_answered: true }
+    }
+
+    fn at(access: &Access, path: usize, error: Message) -> Self {
+        let Address::Iscsi(address) = &access.address else { return Self::answered(error) };
+        let is_answered = !error.id().is_empty() && error != crate::timed_out();
+        let place = crate::address::show(&address.portals[path]);
+        Self { reason: message!("source-failed-at", place, error), is_answered }
+    }
+
+    /// What an array says is worth more than a portal that is down.
+    fn most_useful(failures: Vec<Self>) -> Message {
+        failures.into_iter().max_by_key(|own| own.is_answered).map(|own| own.reason).unwrap_or_default()
+    }
+}
+
 impl Disk {
     /// Opens the first path to the disk that passes `check`. Each `attempt` begins with another portal.
     pub(crate) async fn open(
@@ -41,35 +66,57 @@ impl Disk {
         attempt: usize,
         check: impl Fn(&SourceIdentity) -> Result<(), Message>,
     ) -> Result<(Self, Description), Message> {
-        let checked = async |disk: Result<Self, Message>| {
-            let disk = disk?;
-            let description = disk.describe().await?;
-            check(&description.identity).map(|()| (disk, description))
-        };
-        let address = match &access.address {
-            Address::Iscsi(address) => address,
-            Address::Path(path) => {
-                return checked(SourceFile::open(path, &access.protected).await.map(Self::File)).await;
-            }
-        };
-        let (count, mut failure) = (address.portals.len(), None);
-        for portal in address.portals.iter().cycle().skip(attempt % count).take(count) {
-            let opened = Lun::open(access, address, portal).await;
-            let place = format!("{}:{}", portal.0, portal.1);
-            // What an array says is worth more than a portal that is down.
-            let is_reached = opened
-                .as_ref()
-                .err()
-                .is_none_or(|error| !error.id().is_empty() && *error != crate::timed_out());
-            match checked(opened.map(Self::Lun).map_err(|error| message!("source-failed-at", place, error)))
-                .await
-            {
-                Err(reason) if is_reached || failure.is_none() => failure = Some(reason),
-                Err(_) => {}
-                opened => return opened,
+        let (count, mut failures) = (access.address.path_count(), Vec::new());
+        for path in (0..count).map(|path| (path + attempt) % count) {
+            match Self::open_path(access, path).await {
+                Ok((disk, found)) => match check(&found.identity) {
+                    Ok(()) => return Ok((disk, found)),
+                    Err(reason) => failures.push(PathFailure::answered(reason)),
+                },
+                Err(failure) => failures.push(failure),
             }
         }
-        Err(failure.unwrap_or_default())
+        Err(PathFailure::most_useful(failures))
+    }
+
+    /// Looks at the disk through all of its portals at once.
+    pub(crate) async fn describe_all_paths(access: &Access) -> Result<Description, Message> {
+        let describe =
+            async |path| match tokio::time::timeout(DESCRIBE_TIMEOUT, Self::open_path(access, path)).await {
+                Ok(opened) => opened.map(|(_, found)| found),
+                Err(_) => Err(PathFailure::at(access, path, crate::timed_out())),
+            };
+        let (mut first, mut failures) = (None::<Description>, Vec::new());
+        for (path, found) in
+            join_all((0..access.address.path_count()).map(describe)).await.into_iter().enumerate()
+        {
+            match (found, first.as_ref().map(|first| &first.identity)) {
+                (Err(failure), _) => failures.push(failure),
+                (Ok(found), None) => first = Some(found),
+                (Ok(found), Some(known))
+                    if known.is_same_disk(&found.identity) && !known.was_written(&found.identity) => {}
+                (Ok(_), Some(_)) => {
+                    failures.push(PathFailure::at(access, path, message!("source-portal-differs")))
+                }
+            }
+        }
+        let Some(first) = first else { return Err(PathFailure::most_useful(failures)) };
+        Ok(Description {
+            unusable_portals: failures.into_iter().map(|failure| failure.reason).collect(),
+            ..first
+        })
+    }
+
+    async fn open_path(access: &Access, path: usize) -> Result<(Self, Description), PathFailure> {
+        let opened = match &access.address {
+            Address::Iscsi(address) => {
+                Lun::open(access, address, &address.portals[path]).await.map(Self::Lun)
+            }
+            Address::Path(path) => SourceFile::open(path, &access.protected).await.map(Self::File),
+        };
+        let disk = opened.map_err(|error| PathFailure::at(access, path, error))?;
+        let description = disk.describe().await.map_err(|error| PathFailure::at(access, path, error))?;
+        Ok((disk, description))
     }
 
     pub(crate) async fn describe(&self) -> Result<Description, Message> {

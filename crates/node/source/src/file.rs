@@ -88,6 +88,8 @@ impl SourceFile {
             },
             physical_sector_bytes: if physical > 512 { 4096 } else { 512 },
             partition_sector_bytes: None,
+            unusable_portals: Vec::new(),
+            has_holes: false,
             other_user: self.is_locked().then(|| message!("source-locked")),
         })
     }
@@ -162,6 +164,26 @@ pub fn check_unused(state: &ControlState, paths: &[PathBuf]) -> Result<(), Messa
         }
     }
     Ok(())
+}
+
+/// Whether two paths lead to one disk: through links, through loop devices, or as its two ports.
+#[must_use]
+pub fn is_same_disk(one: &Path, other: &Path) -> bool {
+    let identity = |path: &Path| {
+        let own = path.metadata().ok()?;
+        let file = attribute(&own, "loop/backing_file").and_then(|file| Path::new(&file).metadata().ok());
+        let offset = attribute(&own, "loop/offset").unwrap_or_else(|| "0".to_owned());
+        // Other kinds of identifier need not be unique.
+        let unique = device_identifier(&own).map(|name| name.replace("mpath-3", "naa."));
+        Some(match (file, unique.filter(|name| name.starts_with("naa.") || name.starts_with("eui."))) {
+            (_, Some(name)) => name,
+            (None, _) if !own.is_file() => format!("device {}", own.rdev()),
+            (file, _) => {
+                file.or(Some(own)).map(|file| format!("file {} {} {offset}", file.dev(), file.ino()))?
+            }
+        })
+    };
+    one == other || identity(one).is_some_and(|own| identity(other) == Some(own))
 }
 
 fn is_source(path: &Path, source: &MigrationSettings) -> bool {

@@ -7,6 +7,7 @@
 //! - Whatever a source answers takes bounded memory.
 
 mod address;
+mod discovery;
 mod disk;
 mod file;
 mod lun;
@@ -28,8 +29,9 @@ use gemel_cluster::state::migration::SourceIdentity;
 use gemel_message::{Message, message};
 use gemel_store_api::source::{ForeignDisk, SourceError, SourceFuture};
 
-pub use address::{Address, LunAddress};
-pub use file::check_unused;
+pub use address::{Address, ArrayAddress, LunAddress};
+pub use discovery::{ListedDisk, Listing};
+pub use file::{check_unused, is_same_disk};
 pub use gemel_migration::Condition;
 use watcher::{Reply, Request, Watcher};
 
@@ -40,12 +42,23 @@ gemel_message::catalog!("source");
 pub struct Access {
     /// Where it is.
     pub address: Address,
-    /// This node's initiator name.
-    pub initiator: String,
-    /// The CHAP user and secret.
-    pub chap: Option<(String, String)>,
+    /// How it logs in.
+    pub initiator: Initiator,
+    /// Whether what an array reports as unallocated counts as zeros without being read.
+    pub trusts_holes: bool,
     /// Files, devices and folders that must not be read.
     pub protected: Vec<PathBuf>,
+}
+
+/// This node as an iSCSI initiator.
+#[derive(Clone)]
+pub struct Initiator {
+    /// Its name.
+    pub name: String,
+    /// Its CHAP user and secret.
+    pub chap: Option<(String, String)>,
+    /// The user and secret that the target must prove.
+    pub mutual_chap: Option<(String, String)>,
 }
 
 /// What was found at an address.
@@ -59,6 +72,10 @@ pub struct Description {
     pub partition_sector_bytes: Option<u32>,
     /// The sign that something else uses it, if there is one.
     pub other_user: Option<Message>,
+    /// Whether it is a LUN that reports its unallocated blocks.
+    pub has_holes: bool,
+    /// Why the other portals of the address cannot be used. Only [`describe`] tries them.
+    pub unusable_portals: Vec<Message>,
 }
 
 /// An open source. It is opened again after any failure, and closed when the last clone is dropped.
@@ -120,15 +137,22 @@ impl ForeignDisk for Source {
 /// # Errors
 /// Why it cannot be used.
 pub async fn describe(access: Access) -> Result<Description, Message> {
+    run(async move || disk::Disk::describe_all_paths(&access).await).await?
+}
+
+/// Lists the disks of an array.
+///
+/// # Errors
+/// If the sources' thread does not run.
+pub async fn list(initiator: Initiator, array: ArrayAddress) -> Result<Listing, Message> {
+    run(async move || discovery::list(&initiator, &array).await).await
+}
+
+/// Does `work` on the sources' thread.
+async fn run<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Send + 'static) -> Result<T, Message> {
     let (reply, answer) = oneshot::channel();
-    spawn(Box::new(|| {
-        Box::pin(async move {
-            let opened =
-                tokio::time::timeout(DESCRIBE_TIMEOUT, disk::Disk::open(&access, 0, |_| Ok(()))).await;
-            drop(reply.send(opened.unwrap_or_else(|_| Err(timed_out())).map(|(_, description)| description)));
-        })
-    }));
-    answer.await.unwrap_or_else(|_| Err(timed_out()))
+    spawn(Box::new(|| Box::pin(async move { drop(reply.send(work().await)) })));
+    answer.await.map_err(|_| timed_out())
 }
 
 type Answer<T> = futures::future::BoxFuture<'static, Result<T, SourceError>>;

@@ -1,6 +1,7 @@
-//! A logical unit of another array as a source. All of its commands are built here, and none changes the unit.
+//! A logical unit of another array as a source. All of its commands are built here, and none changes its data.
 
-use std::time::Duration;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
@@ -15,9 +16,12 @@ use gemel_message::{Message, message};
 
 pub(crate) struct Lun {
     session: Session,
-    number: u16,
+    /// The first level of its address (SAM-5 section 4.7.7).
+    address: u16,
     pub(crate) capacity: Capacity,
-    max_transfer_bytes: usize,
+    max_transfer_bytes: Cell<usize>,
+    /// When an aborted command last succeeded on a retry.
+    strained_at: Cell<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -35,32 +39,92 @@ impl Lun {
         address: &LunAddress,
         portal: &Portal,
     ) -> Result<Self, Message> {
-        let session = Session::open(access, &address.target, portal.clone()).await?;
-        let mut lun = Self {
-            session,
-            number: address.lun,
-            capacity: Capacity::default(),
-            max_transfer_bytes: MAX_TRANSFER_BYTES,
-        };
-        if optional(lun.execute(&[INQUIRY, 0, 0, 0, 36, 0], 36).await)?.first() != Some(&0) {
-            return Err(message!("source-not-a-disk"));
-        }
-        // TEST UNIT READY takes the unit attentions of a new session.
-        for _ in 0..MAX_ATTENTIONS {
-            if lun.execute(&[0; 6], 0).await.is_ok() {
-                break;
-            }
-        }
-        lun.capacity = lun.read_capacity().await?;
+        let mut lun =
+            Self::first(Session::open(&access.initiator, Some(&address.target), portal.clone()).await?);
+        lun.find(address.lun).await?;
+        lun.capacity.has_holes &= access.trusts_holes;
         if let Some(sectors @ 1..) = number(&lun.page(BLOCK_LIMITS).await?, 8, 4) {
             let limit = sectors * u64::from(lun.capacity.sector_bytes);
-            lun.max_transfer_bytes = limit.clamp(4096, MAX_TRANSFER_BYTES as u64) as usize;
+            lun.max_transfer_bytes.set(limit.clamp(4096, MAX_TRANSFER_BYTES as u64) as usize);
         }
         Ok(lun)
     }
 
+    /// The target's disks by their numbers.
+    pub(crate) async fn list(session: Session) -> Result<Vec<(u16, Result<Description, Message>)>, Message> {
+        let (mut lun, mut found) = (Self::first(session), Vec::new());
+        // Linux also tries the first eight where REPORT LUNS is missing.
+        for address in lun.reported().await?.unwrap_or_else(|| Vec::from_iter(0..8)) {
+            match lun.select(address).await {
+                Ok(false) => {}
+                Ok(true) => found.push((address & !FLAT_SPACE, lun.describe().await)),
+                Err(reason) => found.push((address & !FLAT_SPACE, Err(reason))),
+            }
+        }
+        Ok(found)
+    }
+
+    fn first(session: Session) -> Self {
+        Self {
+            session,
+            address: 0,
+            capacity: Capacity::default(),
+            max_transfer_bytes: MAX_TRANSFER_BYTES.into(),
+            strained_at: Cell::default(),
+        }
+    }
+
+    /// Selects a unit by its number. Arrays differ in how they write it in an address.
+    async fn find(&mut self, number: u16) -> Result<(), Message> {
+        if number < 256 && self.select(number).await? {
+            return Ok(());
+        }
+        for address in self.reported().await?.unwrap_or_else(|| vec![number | FLAT_SPACE, number]) {
+            if address & !FLAT_SPACE == number && self.select(address).await? {
+                return Ok(());
+            }
+        }
+        Err(message!("source-not-a-disk"))
+    }
+
+    /// The addresses that REPORT LUNS gives, if it is supported.
+    async fn reported(&mut self) -> Result<Option<Vec<u16>>, Fault> {
+        self.address = 0;
+        self.take_attentions().await;
+        let list = optional(self.execute(&[0xa0, 0, 0, 0, 0, 0, 0, 0, 0x80, 8, 0, 0], 0x8008).await)?;
+        let Some(bytes) = number(&list, 0, 4) else { return Ok(None) };
+        let entries = (8..8 + bytes as usize).step_by(8).map_while(|offset| number(&list, offset, 2));
+        Ok(Some(entries.filter(|address| *address < 0x8000).map(|address| address as u16).collect()))
+    }
+
+    /// Sends further commands to `address`. Returns whether there is a disk.
+    async fn select(&mut self, address: u16) -> Result<bool, Message> {
+        self.address = address;
+        if optional(self.execute(&[INQUIRY, 0, 0, 0, 36, 0], 36).await)?.first() != Some(&0) {
+            return Ok(false);
+        }
+        self.take_attentions().await;
+        self.capacity = self.read_capacity().await?;
+        Ok(true)
+    }
+
+    /// TEST UNIT READY takes the unit attentions of a new session.
+    async fn take_attentions(&self) {
+        for _ in 0..MAX_ATTENTIONS {
+            match optional(self.execute(&[0; 6], 0).await).map_err(Message::from) {
+                Ok(_) => break,
+                // START STOP UNIT, which only spins it up.
+                Err(reason) if reason.id() == "source-stopped" => {
+                    drop(self.execute(&[0x1b, 1, 0, 0, 1, 0], 0).await)
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
     pub(crate) async fn describe(&self) -> Result<Description, Message> {
-        let Capacity { size_bytes, sector_bytes, physical_sector_bytes, .. } = self.read_capacity().await?;
+        let Capacity { size_bytes, sector_bytes, physical_sector_bytes, has_holes } =
+            self.read_capacity().await?;
         if (size_bytes, sector_bytes) != (self.capacity.size_bytes, self.capacity.sector_bytes) {
             return Err(invalid());
         }
@@ -73,6 +137,8 @@ impl Lun {
         let keys = optional(self.execute(&[0x5e, 0, 0, 0, 0, 0, 0, 0, 16, 0], 16).await)?;
         Ok(Description {
             partition_sector_bytes: None,
+            unusable_portals: Vec::new(),
+            has_holes,
             identity: SourceIdentity {
                 identifier,
                 size_bytes,
@@ -92,14 +158,19 @@ impl Lun {
         length: usize,
         mut buffer: AlignedBuf,
     ) -> Result<AlignedBuf, Fault> {
-        let parts = buffer[..length]
-            .chunks_mut(self.max_transfer_bytes)
-            .zip((offset..).step_by(self.max_transfer_bytes));
-        join_all(parts.map(|(part, offset)| self.read_part(offset, part)))
-            .await
-            .into_iter()
-            .collect::<Result<(), _>>()?;
-        Ok(buffer)
+        loop {
+            let limit = self.max_transfer_bytes.get();
+            let parts = buffer[..length].chunks_mut(limit).zip((offset..).step_by(limit));
+            let results = join_all(parts.map(|(part, offset)| self.read_part(offset, part))).await;
+            let smaller = limit.min(length).next_power_of_two() / 2;
+            match results.into_iter().collect::<Result<(), _>>() {
+                // Some arrays have a limit that they do not state.
+                Err(Fault::Failed(reason)) if reason.id() == "source-command-refused" && smaller >= 4096 => {
+                    self.max_transfer_bytes.update(|limit| limit.min(smaller));
+                }
+                read => return read.map(|()| buffer),
+            }
+        }
     }
 
     async fn read_part(&self, offset: u64, part: &mut [u8]) -> Result<(), Fault> {
@@ -165,30 +236,58 @@ impl Lun {
     }
 
     async fn execute(&self, cdb: &[u8], length: u32) -> Result<Vec<u8>, Fault> {
-        // Peripheral device addressing below 256, and flat space addressing above (SAM-5 section 4.7.7).
-        let address = u64::from(if self.number < 256 { self.number } else { self.number | 0x4000 });
-        let command =
-            Command { lun: (address << 48).to_be_bytes(), ..Command::new(cdb).with_data_in(length) };
-        for _ in 0..MAX_BUSY_ANSWERS {
-            match self.session.execute(command.clone()).await.map_err(Fault::Lost)? {
-                outcome if outcome.is_good() => return Ok(outcome.data),
-                Outcome { status: BUSY | TASK_SET_FULL, .. } => tokio::time::sleep(BUSY_PAUSE).await,
-                Outcome { status: RESERVATION_CONFLICT, .. } => {
-                    return Err(Fault::Lost(message!("source-reserved")));
-                }
-                outcome => {
-                    let (key, code, qualifier) = outcome.sense_codes().unwrap_or_default();
-                    let sense = format!("{key:02x}/{code:02x}/{qualifier:02x}");
-                    let reason = message!("source-command-failed", status = outcome.status, sense);
-                    return match (outcome.service_response, outcome.status, key) {
-                        (0, CHECK_CONDITION, RECOVERED_ERROR) => Ok(outcome.data),
-                        (0, CHECK_CONDITION, key) if key != UNIT_ATTENTION => Err(Fault::Failed(reason)),
-                        _ => Err(Fault::Lost(reason)),
-                    };
-                }
+        let lun = (u64::from(self.address) << 48).to_be_bytes();
+        let command = Command { lun, ..Command::new(cdb).with_data_in(length) };
+        let (began, mut aborts) = (Instant::now(), 0);
+        loop {
+            let outcome = self.session.execute(command.clone()).await.map_err(Fault::Lost)?;
+            aborts += usize::from(matches!(outcome.sense_codes(), Some((ABORTED_COMMAND, ..))));
+            if aborts > 0 && outcome.is_good() {
+                self.strained_at.set(Some(Instant::now()));
             }
+            // An array that aborts nothing else has a bad sector here, or lacks this command.
+            let is_strained = self.strained_at.get().is_some_and(|at| at.elapsed() < RETRY_TIME);
+            let is_hopeless =
+                aborts > MAX_ABORTS && !is_strained || began.elapsed() > RETRY_TIME && aborts != 1;
+            if is_hopeless || !is_transient(&outcome) {
+                return result_of(outcome);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(Fault::Lost(crate::timed_out()))
+    }
+}
+
+/// Whether the unit asks for the command to be repeated.
+pub(crate) fn is_transient(outcome: &Outcome) -> bool {
+    match (outcome.status, outcome.sense_codes().unwrap_or_default()) {
+        (BUSY | TASK_SET_FULL | TASK_ABORTED, _) | (CHECK_CONDITION, (ABORTED_COMMAND, ..)) => true,
+        // Becoming ready, or changing its ALUA state.
+        (CHECK_CONDITION, (NOT_READY, 0x04, 0x01 | 0x0a)) => true,
+        // Changed modes or paths, cleared commands and warnings. After any other attention, it may be another disk.
+        (CHECK_CONDITION, (UNIT_ATTENTION, code, qualifier)) => {
+            matches!((code, qualifier), (0x2a, 0x01 | 0x06) | (0x0b | 0x2f | 0x38 | 0x5d, _))
+        }
+        _ => false,
+    }
+}
+
+pub(crate) fn result_of(outcome: Outcome) -> Result<Vec<u8>, Fault> {
+    let (key, code, qualifier) = outcome.sense_codes().unwrap_or_default();
+    let sense = || format!("{key:02x}/{code:02x}/{qualifier:02x}");
+    let reason = || message!("source-command-failed", status = outcome.status, sense = sense());
+    match (outcome.service_response, outcome.status, key) {
+        (0, GOOD, _) | (0, CHECK_CONDITION, RECOVERED_ERROR) => Ok(outcome.data),
+        (0, RESERVATION_CONFLICT, _) => Err(Fault::Lost(message!("source-reserved"))),
+        (0, CHECK_CONDITION, ILLEGAL_REQUEST) => {
+            Err(Fault::Failed(message!("source-command-refused", sense = sense())))
+        }
+        (0, CHECK_CONDITION, NOT_READY) if (code, qualifier) == (4, 2) => {
+            Err(Fault::Lost(message!("source-stopped")))
+        }
+        (0, CHECK_CONDITION, NOT_READY | UNIT_ATTENTION) => Err(Fault::Lost(reason())),
+        // Some bridges to SATA abort every read of a bad sector.
+        (0, CHECK_CONDITION, _) => Err(Fault::Failed(reason())),
+        _ => Err(Fault::Lost(reason())),
     }
 }
 
@@ -242,15 +341,23 @@ const SERIAL_NUMBER: u8 = 0x80;
 const DEVICE_IDENTIFICATION: u8 = 0x83;
 const BLOCK_LIMITS: u8 = 0xb0;
 
+const FLAT_SPACE: u16 = 0x4000;
+
+const GOOD: u8 = 0x00;
 const CHECK_CONDITION: u8 = 0x02;
 const BUSY: u8 = 0x08;
 const RESERVATION_CONFLICT: u8 = 0x18;
 const TASK_SET_FULL: u8 = 0x28;
+const TASK_ABORTED: u8 = 0x40;
 const RECOVERED_ERROR: u8 = 1;
+const NOT_READY: u8 = 2;
+const ILLEGAL_REQUEST: u8 = 5;
 const UNIT_ATTENTION: u8 = 6;
+const ABORTED_COMMAND: u8 = 11;
 
 /// What Linux sends to a unit that states no limit.
 const MAX_TRANSFER_BYTES: usize = 512 << 10;
-const MAX_ATTENTIONS: usize = 8;
-const MAX_BUSY_ANSWERS: usize = 500;
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+const MAX_ATTENTIONS: usize = 16;
+const MAX_ABORTS: usize = 12;
+const RETRY_TIME: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);

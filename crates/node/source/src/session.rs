@@ -9,14 +9,21 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::address::{Portal, portal};
-use crate::{Access, timed_out};
+use crate::{Initiator, timed_out};
 use gemel_iscsi::initiator::{
-    ChapSecret, Command, Connection, Event, InitiatorError, Login, LoginProgress, LoginSettings, Outcome,
+    ChapSecret, Command, Connection, Event, InitiatorError, LoginProgress, LoginSettings, Outcome,
+    foreign_login, parse_keys_lossy,
 };
+use gemel_iscsi::pdu::AsynchronousEvent;
 use gemel_message::{Message, message};
 
 /// The callers bound the number of commands.
-pub(crate) struct Session(mpsc::UnboundedSender<(Command, Reply)>);
+pub(crate) struct Session(mpsc::UnboundedSender<(Request, Reply)>);
+
+enum Request {
+    Command(Command),
+    SendTargets,
+}
 
 type Reply = oneshot::Sender<Result<Outcome, Message>>;
 
@@ -35,10 +42,20 @@ struct Driver {
 }
 
 impl Session {
-    pub(crate) async fn open(access: &Access, target: &str, mut portal: Portal) -> Result<Self, Message> {
-        let mut settings = LoginSettings::normal(&access.initiator, target);
-        settings.chap =
-            access.chap.clone().map(|(name, secret)| ChapSecret { name, secret: secret.into_bytes() });
+    /// Without a target, it is a discovery session.
+    pub(crate) async fn open(
+        initiator: &Initiator,
+        target: Option<&str>,
+        mut portal: Portal,
+    ) -> Result<Self, Message> {
+        let secret = |(name, secret): (String, String)| ChapSecret { name, secret: secret.into_bytes() };
+        let mut settings = LoginSettings {
+            target_name: target.map(str::to_owned),
+            chap: initiator.chap.clone().map(secret),
+            // Most arrays have no CHAP for discovery. Each target that is found must still prove itself.
+            mutual_chap: target.and(initiator.mutual_chap.clone()).map(secret),
+            ..LoginSettings::discovery(&initiator.name)
+        };
         // A login with the same ISID would end this node's sessions for the target's other LUNs.
         getrandom::fill(&mut settings.isid.0[1..]).map_err(Message::plain)?;
         for _ in 0..=MAX_REDIRECTIONS {
@@ -61,16 +78,36 @@ impl Session {
     }
 
     pub(crate) async fn execute(&self, command: Command) -> Result<Outcome, Message> {
+        self.ask(Request::Command(command)).await
+    }
+
+    /// The keys of the answer to `SendTargets=All`.
+    pub(crate) async fn targets(&self) -> Result<Vec<(String, String)>, Message> {
+        parse_keys_lossy(&self.ask(Request::SendTargets).await?.data).map_err(|error| printable(&error))
+    }
+
+    async fn ask(&self, request: Request) -> Result<Outcome, Message> {
         let (reply, answer) = oneshot::channel();
-        self.0.send((command, reply)).map_err(|_| closed())?;
+        self.0.send((request, reply)).map_err(|_| closed())?;
         answer.await.map_err(|_| closed())?
     }
 }
 
+pub(crate) async fn connect(portal: Portal) -> Result<TcpStream, Message> {
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(portal))
+        .await
+        .map_err(|_| timed_out())?
+        .map_err(Message::plain)
+}
+
 async fn log_in(settings: &LoginSettings, portal: Portal) -> Result<LoggedIn, Message> {
-    let mut stream = TcpStream::connect(portal).await.map_err(Message::plain)?;
+    let (mut stream, mut challenge) = (connect(portal).await?, [0; 16]);
     stream.set_nodelay(true).map_err(Message::plain)?;
-    let (mut login, mut received) = (Login::new(settings.clone()), Vec::new());
+    socket2::SockRef::from(&stream)
+        .set_tcp_user_timeout(Some(ACKNOWLEDGE_TIMEOUT))
+        .map_err(Message::plain)?;
+    getrandom::fill(&mut challenge).map_err(Message::plain)?;
+    let (mut login, mut received) = (foreign_login(settings.clone(), challenge), Vec::new());
     while received.len() < MAX_LOGIN_BYTES {
         stream.write_all(&login.take_transmit()).await.map_err(Message::plain)?;
         let space = login.receive_space();
@@ -102,19 +139,23 @@ fn redirection(received: &[u8]) -> Option<Portal> {
 
 impl Driver {
     /// Runs until the session is dropped or fails.
-    async fn run(&mut self, mut commands: mpsc::UnboundedReceiver<(Command, Reply)>) -> Result<(), Message> {
+    async fn run(&mut self, mut commands: mpsc::UnboundedReceiver<(Request, Reply)>) -> Result<(), Message> {
         let (mut ticks, mut silent_ticks, mut is_pinging) = (tokio::time::interval(TICK), 0, false);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut batch = Vec::new();
+        let (mut batch, mut is_leaving, mut negotiation) = (Vec::new(), false, None);
         loop {
             tokio::select! {
-                count = commands.recv_many(&mut batch, usize::MAX) => {
+                count = commands.recv_many(&mut batch, usize::MAX), if !is_leaving || self.waiting.is_empty() => {
                     if count == 0 {
                         self.connection.log_out();
                         return self.transmit().await;
                     }
-                    for (command, reply) in batch.drain(..) {
-                        self.waiting.insert(self.connection.submit(command).0, (reply, Instant::now()));
+                    for (request, reply) in batch.drain(..) {
+                        let tag = match request {
+                            Request::Command(command) => self.connection.submit(command),
+                            Request::SendTargets => self.connection.send_text(&[("SendTargets", "All")]),
+                        };
+                        self.waiting.insert(tag.0, (reply, Instant::now()));
                     }
                 }
                 count = self.stream.read(self.connection.receive_space()) => {
@@ -134,11 +175,21 @@ impl Driver {
             }
             while let Some(event) = self.connection.poll_event() {
                 match event {
-                    Event::Completed { tag, outcome } => {
-                        drop(self.waiting.remove(&tag.0).ok_or_else(invalid)?.0.send(Ok(outcome)))
+                    Event::Completed { tag, outcome } => self.answer(tag.0, outcome)?,
+                    Event::Text { tag, .. } if negotiation == Some(tag) => negotiation = None,
+                    Event::Text { tag, text } => {
+                        self.answer(tag.0, Outcome { data: text, ..Outcome::default() })?
                     }
                     Event::Pong { .. } => is_pinging = false,
-                    // Whatever the target announces, the disk is identified again.
+                    // A change of the disk itself shows in a unit attention, or in the periodic check.
+                    Event::Asynchronous(AsynchronousEvent::Scsi | AsynchronousEvent::Vendor { .. }) => {}
+                    Event::Asynchronous(AsynchronousEvent::NegotiationRequested { .. }) => {
+                        negotiation.get_or_insert_with(|| self.connection.send_text(&[]));
+                    }
+                    Event::Asynchronous(AsynchronousEvent::LogoutRequested { .. }) => {
+                        commands.close();
+                        is_leaving = true;
+                    }
                     Event::Asynchronous(_) => return Ok(()),
                     _ => return Err(invalid()),
                 }
@@ -146,6 +197,10 @@ impl Driver {
             // Nothing is received meanwhile, so a target that does not read cannot make the queue grow.
             self.transmit().await?;
         }
+    }
+
+    fn answer(&mut self, tag: u32, outcome: Outcome) -> Result<(), Message> {
+        self.waiting.remove(&tag).map(|(reply, _)| drop(reply.send(Ok(outcome)))).ok_or_else(invalid)
     }
 
     async fn transmit(&mut self) -> Result<(), Message> {
@@ -178,10 +233,15 @@ pub(crate) fn invalid() -> Message {
     message!("source-answer-invalid")
 }
 
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
+/// A machine that is down is given up sooner than one that is busy, so that the next portal is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The default of open-iscsi.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_LOGIN_BYTES: usize = 64 << 10;
 const MAX_REDIRECTIONS: usize = 4;
 const TICK: Duration = Duration::from_secs(2);
-const MAX_SILENT_TICKS: u32 = 5;
+/// As long as Linux waits for a command.
+const MAX_SILENT_TICKS: u32 = 15;
 /// For a target that still answers pings. A disk may try a bad sector for a minute.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);

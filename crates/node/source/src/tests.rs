@@ -11,8 +11,8 @@ fn access(address: &str, protected: &[&Path]) -> Access {
     let protected = protected.iter().map(PathBuf::from).collect();
     Access {
         address: address.parse().unwrap(),
-        initiator: "iqn.2026-11.io.gemel:test".into(),
-        chap: None,
+        initiator: Initiator { name: "iqn.2026-11.io.gemel:test".into(), chap: None, mutual_chap: None },
+        trusts_holes: false,
         protected,
     }
 }
@@ -55,6 +55,7 @@ async fn the_nodes_own_files_are_refused_by_any_name() {
     image(&at("small"), b"", 4096);
     std::fs::hard_link(at("state/raft/log"), at("hard")).unwrap();
     std::os::unix::fs::symlink(at("spare"), at("soft")).unwrap();
+    assert!(is_same_disk(&at("hard"), &at("state/raft/log")) && !is_same_disk(&at("hard"), &at("soft")));
     let own = ["state/raft/log", "hard", "soft", "pool"].map(|name| (name, "source-is-own"));
     let others = [
         ("qcow2", "source-not-raw"),
@@ -123,5 +124,24 @@ fn only_a_hole_around_the_asked_sector_is_believed() {
         [status(90, 0), status(90, 4), status(101, 1), status(10, 1), status(u64::MAX, 1), vec![0xff; 20]]
     {
         assert_eq!(lun::unmapped_sectors(&wrong, 100), None);
+    }
+}
+
+#[test]
+fn a_strained_array_has_no_bad_sectors() {
+    let outcome = |[key, code, qualifier]: [u8; 3]| gemel_iscsi::initiator::Outcome {
+        status: 2,
+        sense: vec![0x72, key, code, qualifier],
+        ..Default::default()
+    };
+    let (aborted, becoming_ready, path_changed) = ([11, 0x44, 0], [2, 4, 1], [6, 0x2a, 6]);
+    assert!([aborted, becoming_ready, path_changed].map(outcome).iter().all(lun::is_transient));
+    let (standby, resized, unreadable) = ([2, 4, 11], [6, 0x2a, 9], [3, 0x11, 0]);
+    for sense in [standby, resized, unreadable] {
+        assert!(!lun::is_transient(&outcome(sense)));
+        assert_eq!(
+            matches!(lun::result_of(outcome(sense)), Err(disk::Fault::Failed(_))),
+            sense == unreadable
+        );
     }
 }

@@ -66,10 +66,18 @@ impl ApiOptions {
     /// # Errors
     /// If the file is needed, and is missing or invalid.
     pub fn settings(&self) -> Result<Settings, ApiError> {
-        self.settings_with(Path::new(SETTINGS_FILE))
+        self.settings_with_timeout(30)
     }
 
-    fn settings_with(&self, file: &Path) -> Result<Settings, ApiError> {
+    /// The same with another default for the timeout.
+    ///
+    /// # Errors
+    /// As [`Self::settings`].
+    pub fn settings_with_timeout(&self, seconds: u16) -> Result<Settings, ApiError> {
+        self.settings_with(Path::new(SETTINGS_FILE), seconds)
+    }
+
+    fn settings_with(&self, file: &Path, default_timeout: u16) -> Result<Settings, ApiError> {
         let saved = if self.api.is_empty() { Self::read(file)? } else { Self::default() };
         let list = |given: &[String], saved: &[String]| {
             let items = if given.is_empty() { saved } else { given };
@@ -87,7 +95,7 @@ impl ApiOptions {
             portals: list(&self.portals, &saved.portals),
             fingerprint: trust.fingerprint.clone(),
             ca_file: trust.ca_file.clone(),
-            timeout_seconds: self.timeout.or(saved.timeout).unwrap_or(30).into(),
+            timeout_seconds: self.timeout.or(saved.timeout).unwrap_or(default_timeout).max(1).into(),
             token_file: self.token_file.clone().or(saved.token_file).unwrap_or_else(|| TOKEN_FILE.into()),
         })
     }
@@ -99,7 +107,10 @@ impl ApiOptions {
                 "name both nodes with --api, or in {name}, which cannot be read: {error}"
             ))
         })?;
-        toml::from_str(&text).map_err(|error| ApiError::Settings(format!("{name} is invalid: {error}")))
+        toml::from_str(&text).map_err(|error| {
+            let reason = gemel_service::config::stray_character(&text).unwrap_or_else(|| error.to_string());
+            ApiError::Settings(format!("{name} is invalid: {reason}"))
+        })
     }
 }
 
@@ -114,13 +125,15 @@ mod tests {
     fn the_file_applies_only_to_the_nodes_that_it_names() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "api = [\"a, b\"]\r\nfingerprint = \"ab\"\r\ntoken_file = \"/t\"\r\n").unwrap();
-        let saved = ApiOptions::default().settings_with(file.path()).unwrap();
+        let saved = ApiOptions::default().settings_with(file.path(), 30).unwrap();
         assert_eq!((saved.api, saved.token_file), (vec!["a".to_owned(), "b".to_owned()], "/t".into()));
         let given = ApiOptions { api: vec!["c".to_owned()], ..Default::default() }
-            .settings_with(file.path())
+            .settings_with(file.path(), 30)
             .unwrap();
         assert_eq!((given.fingerprint, given.token_file), (None, TOKEN_FILE.into()));
         std::fs::write(&file, "server = \"a\"").unwrap();
-        assert!(ApiOptions::default().settings_with(file.path()).unwrap_err().to_string().contains("server"));
+        assert!(
+            ApiOptions::default().settings_with(file.path(), 30).unwrap_err().to_string().contains("server")
+        );
     }
 }

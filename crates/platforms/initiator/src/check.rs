@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::multipath_defaults::OWN_WWIDS;
 use crate::sysfs::{Device, Session};
 use crate::{Connector, Machine, PROTOCOLS};
 use gemel_base::nqn::CONTROLLER_IDS_OF_NODE;
@@ -32,13 +31,13 @@ pub struct Problem {
 }
 
 impl Report {
-    fn add(&mut self, kind: &'static str, message: impl Into<String>, action: impl Into<String>) {
+    pub(crate) fn add(&mut self, kind: &'static str, message: impl Into<String>, action: impl Into<String>) {
         self.problems.push(Problem { kind, message: message.into(), action: action.into() });
     }
 }
 
 impl Machine {
-    /// Checks sessions, paths, multipath, the services and `/etc/fstab`. The disks in `local` need only one node.
+    /// Checks sessions, paths, multipath, the services, `/etc/fstab` and `/etc/crypttab`. The disks in `local` need only one node.
     pub async fn check(&self, local: &[String]) -> Report {
         let (mut report, sessions) = (Report::default(), self.sysfs().all_sessions());
         let mut disks = BTreeMap::<String, Vec<(&Session, Device)>>::new();
@@ -70,7 +69,7 @@ impl Machine {
             self.check_disk(wwid, paths, local, &mut report).await;
         }
         let names = BTreeSet::from_iter(disks.values().flatten().filter_map(|(_, own)| own.name.clone()));
-        self.read("/etc/fstab").lines().for_each(|line| self.check_mount(line, &names, &mut report));
+        self.check_tables(&names, &mut report);
         report
     }
 
@@ -100,6 +99,17 @@ impl Machine {
                 .filter(|(own, path)| own.is_logged_in && path.is_running() && is_used(path))
                 .map(|(own, _)| *own),
         );
+        let sizes = paths.iter().filter(|(own, _)| own.is_logged_in).map(|(_, path)| path.size_bytes());
+        if BTreeSet::from_iter(sizes.chain(map.iter().map(|map| map.size_bytes)).filter(|size| *size > 0))
+            .len()
+            > 1
+        {
+            report.add(
+                "path-sizes",
+                format!("{disk} and its paths differ in size"),
+                "run `gemel initiator rescan`",
+            );
+        }
         // Each of a disk's names ends with these digits.
         let is_local = local.iter().any(|name| name.trim().ends_with(&wwid[1..]));
         match BTreeSet::from_iter(working.iter().map(|own| node_of(own))).len() {
@@ -135,52 +145,6 @@ impl Machine {
             },
         }
         report.disks.insert(disk, working.iter().map(|own| portal_of(own)).collect());
-    }
-
-    /// `paths` are the kernel's names of gemel's disks.
-    fn check_mount(&self, line: &str, paths: &BTreeSet<String>, report: &mut Report) {
-        let words = Vec::from_iter(line.split_whitespace().take_while(|word| !word.starts_with('#')));
-        let [source, point, ..] = words[..] else { return };
-        let file = match source.split_once('=') {
-            Some((tag, value)) => format!("/dev/disk/by-{}/{}", tag.to_lowercase(), value.trim_matches('"')),
-            None => source.to_owned(),
-        };
-        let name =
-            self.path(file).canonicalize().ok().and_then(|file| Some(file.file_name()?.to_str()?.to_owned()));
-        let has = |wanted: &[&str]| {
-            words.get(3).is_some_and(|options| options.split(',').any(|own| wanted.contains(&own)))
-        };
-        if name.is_none()
-            && !has(&["noauto"])
-            && (source.contains(&OWN_WWIDS[1..]) || source.starts_with("/dev/gemel/"))
-        {
-            report.add(
-                "disk-missing",
-                format!("{source}, for {point}, does not exist"),
-                "check `gemel access list`, and /etc/fstab",
-            );
-        }
-        let Some(name) =
-            name.filter(|name| self.sysfs().stack(name).iter().any(|below| paths.contains(below)))
-        else {
-            return;
-        };
-        if name.starts_with("sd") || source == format!("/dev/{name}") {
-            let message = format!(
-                "/etc/fstab mounts {point} from {source}, which is one path or may be another disk after a reboot"
-            );
-            report.add("fstab-device", message, "use the disk's name from this list");
-        }
-        let waits =
-            has(&["_netdev"]) && has(&["x-systemd.device-timeout=0", "x-systemd.device-timeout=infinity"]);
-        if !waits && !has(&["noauto"]) {
-            let action = "give it the options _netdev,nofail,x-systemd.device-timeout=0 in /etc/fstab";
-            report.add(
-                "fstab-options",
-                format!("{point} is not mounted if this host boots before the array"),
-                action,
-            );
-        }
     }
 }
 
@@ -235,6 +199,13 @@ async fn check_service(connector: &Connector<'_>, sessions: &[(Session, bool)], 
             format!("nothing connects to a node that is down while this host boots: {portals}"),
             action,
         );
+    }
+    if !saved.is_empty() && connector.is_unit_outdated() {
+        let action = format!("run `gemel initiator connect --protocol {}`", connector.name());
+        report.add("no-boot-wait", "this host does not wait for its disks when it boots", action);
+    }
+    for error in connector.entries().into_iter().filter_map(Result::err) {
+        report.add("invalid-portal", error.to_string(), format!("correct {}", connector.file()));
     }
     for portal in saved.keys().filter(|portal| connector.sessions(**portal).is_empty()) {
         let action = format!("see `journalctl -u {unit}`, or remove the address from {}", connector.file());

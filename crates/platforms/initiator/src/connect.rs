@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use futures::future::ready;
 use serde_json::Value;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::attach::wait_for;
@@ -20,6 +21,7 @@ use crate::machine::file_error;
 use crate::sysfs::{Device, Session};
 use crate::{HostError, Machine, iscsi, nvme};
 use gemel_client::Protocol;
+use gemel_service::notify;
 
 /// A machine's connections by one protocol.
 pub struct Connector<'a> {
@@ -29,12 +31,21 @@ pub struct Connector<'a> {
     pub protocol: Protocol,
 }
 
+/// Why some portals are not connected yet.
+#[derive(Debug, Default)]
+pub struct Unconnected {
+    /// Nodes that are down or have no volume, and disks that are not ready.
+    pub warnings: Vec<String>,
+    /// Nodes that answer, but with which there is no session.
+    pub refusals: Vec<String>,
+}
+
 impl Connector<'_> {
-    /// Saves the nodes' addresses, connects, and enables the service. Returns why some portals are not connected yet.
+    /// Saves the nodes' addresses, connects, and enables the service.
     ///
     /// # Errors
     /// If no node answers, which changes nothing, or if the host lacks something.
-    pub async fn install(&self, nodes: &[String]) -> Result<Vec<String>, HostError> {
+    pub async fn install(&self, nodes: &[String]) -> Result<Unconnected, HostError> {
         let given = nodes.iter().flat_map(|text| text.split([',', ';', ' '])).filter(|text| !text.is_empty());
         let (given, saved) =
             (given.map(|text| self.address(text)).collect::<Result<BTreeSet<_>, _>>()?, self.portals());
@@ -58,18 +69,21 @@ impl Connector<'_> {
         self.machine.run(&["systemctl", "enable", &self.unit()]).await?;
         // Otherwise both could log in at once.
         self.machine.run(&["systemctl", "stop", &self.unit()]).await?;
-        let mut warnings = Vec::new();
+        let mut left = Unconnected::default();
         for (portal, options) in self.portals() {
-            warnings.extend(
-                probe(portal)
-                    .and_then(|()| self.connect(portal, &options))
-                    .await
-                    .err()
-                    .map(|error| error.to_string()),
-            );
+            if let Err(error) = probe(portal).await {
+                left.warnings.push(error.to_string());
+                continue;
+            }
+            match self.connect(portal, &options).await {
+                Ok(0) => left.warnings.push(self.describe(portal, 0)),
+                Ok(_) => {}
+                Err(error) if self.is_logged_in(portal) => left.warnings.push(error.to_string()),
+                Err(error) => left.refusals.push(error.to_string()),
+            }
         }
         self.machine.run(&["systemctl", "start", &self.unit()]).await?;
-        Ok(warnings)
+        Ok(left)
     }
 
     /// The service. It passes each change in a portal's state to `log`.
@@ -77,6 +91,26 @@ impl Connector<'_> {
     /// # Errors
     /// If the host lacks something.
     pub async fn watch(&self, log: impl Fn(&str)) -> Result<(), HostError> {
+        let has_path = Notify::new();
+        let delay_boot = async {
+            let state = self.machine.run_allowing(&["systemctl", "is-system-running"], &[1]).await;
+            let is_booting = state.is_ok_and(|state| matches!(state.trim(), "initializing" | "starting"));
+            // A host may stay in that state for ever, while a mount waits.
+            if is_booting
+                && self.machine.install(&format!("/run/gemel-initiator/{}.waited", self.name()), "")?
+            {
+                match timeout(BOOT_TIMEOUT, has_path.notified()).await {
+                    Ok(()) => drop(self.machine.run(&["udevadm", "settle", "--timeout=20"]).await),
+                    Err(_) => log("no disk has a path yet; the boot goes on"),
+                }
+            }
+            notify::notify(notify::READY);
+            Ok(())
+        };
+        futures::try_join!(self.keep_connected(&log, &has_path), delay_boot).map(drop)
+    }
+
+    async fn keep_connected(&self, log: impl Fn(&str), has_path: &Notify) -> Result<(), HostError> {
         self.prepare().await?;
         // For each portal: the last outcome, since when it is so, and when the node last answered.
         let mut known = BTreeMap::<SocketAddr, (String, Instant, Option<Instant>)>::new();
@@ -84,7 +118,7 @@ impl Connector<'_> {
             for (portal, options) in self.portals() {
                 let (last, since, asked) =
                     known.entry(portal).or_insert_with(|| (String::new(), Instant::now(), None));
-                let is_up = self.sessions(portal).iter().any(|own| own.is_logged_in);
+                let is_up = self.is_logged_in(portal);
                 // A node that has just started shows its volumes one by one.
                 let interval =
                     (since.elapsed() / 4).min(if is_up { MAX_INTERVAL } else { MAX_RETRY_INTERVAL });
@@ -94,12 +128,15 @@ impl Connector<'_> {
                 let probed = probe(portal).await;
                 *asked = probed.is_ok().then(Instant::now);
                 let outcome = ready(probed).and_then(|()| self.connect(portal, &options)).await;
-                let outcome = outcome
-                    .map_or_else(|error| error.to_string(), |count| format!("{portal} has {count} disks"));
+                let outcome =
+                    outcome.map_or_else(|error| error.to_string(), |count| self.describe(portal, count));
                 if *last != outcome {
                     log(&outcome);
                     (*last, *since) = (outcome, Instant::now());
                 }
+            }
+            if known.is_empty() || known.keys().any(|portal| self.disk_count(*portal) > 0) {
+                has_path.notify_one();
             }
             sleep(MIN_INTERVAL).await;
         }
@@ -107,11 +144,32 @@ impl Connector<'_> {
 
     /// The saved portals, each with further options for `nvme connect`. A line that is invalid must not keep the others from working.
     pub(crate) fn portals(&self) -> BTreeMap<SocketAddr, Vec<String>> {
-        let portal = |line: &str| {
-            let mut words = line.trim_start_matches('\u{feff}').split('#').next()?.split_whitespace();
-            Some((self.address(words.next()?).ok()?, words.map(str::to_owned).collect()))
-        };
-        self.machine.read(&self.file()).lines().filter_map(portal).collect()
+        self.entries().into_iter().flatten().collect()
+    }
+
+    /// The file's addresses, as any editor may have saved them. Without its zero bytes, UTF-16 is ASCII.
+    pub(crate) fn entries(&self) -> Vec<Result<(SocketAddr, Vec<String>), HostError>> {
+        let (text, mut entries) =
+            (self.machine.read(&self.file()).replace(['\0', '\u{feff}', '\u{fffd}'], ""), Vec::new());
+        for line in text.split(['\n', '\r']).filter_map(|line| line.split('#').next()) {
+            let words = Vec::from_iter(line.split_whitespace().map(str::to_owned));
+            let (addresses, options) =
+                words.split_at(words.iter().take_while(|word| !word.starts_with('-')).count());
+            let addresses =
+                addresses.iter().flat_map(|word| word.split([',', ';'])).filter(|text| !text.is_empty());
+            entries.extend(addresses.map(|text| Ok((self.address(text)?, options.to_vec()))));
+        }
+        entries
+    }
+
+    /// Whether an earlier release has written the service, so that nothing waits for it.
+    pub(crate) fn is_unit_outdated(&self) -> bool {
+        let text = self.machine.read(UNIT_FILE);
+        !text.is_empty() && !text.contains("Type=notify")
+    }
+
+    fn is_logged_in(&self, portal: SocketAddr) -> bool {
+        self.sessions(portal).iter().any(|own| own.is_logged_in)
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -174,15 +232,17 @@ impl Connector<'_> {
             outcome = outcome.and(self.complete(session).await);
         }
         outcome.map_err(|error| HostError::Local(format!("{portal}: {error}")))?;
-        match self
-            .sessions(portal)
-            .iter()
-            .flat_map(Session::devices)
-            .filter(|own| own.size_bytes() > 0)
-            .count()
-        {
-            0 => Err(HostError::Local(format!("{portal} has no volume for {}", self.initiator()))),
-            count => Ok(count),
+        Ok(self.disk_count(portal))
+    }
+
+    fn disk_count(&self, portal: SocketAddr) -> usize {
+        self.sessions(portal).iter().flat_map(Session::devices).filter(|own| own.size_bytes() > 0).count()
+    }
+
+    fn describe(&self, portal: SocketAddr, disks: usize) -> String {
+        match disks {
+            0 => format!("{portal} has no volume for {}", self.initiator()),
+            _ => format!("{portal} has {disks} disks"),
         }
     }
 
@@ -336,13 +396,7 @@ impl Connector<'_> {
             None if is_known => return Ok(()),
             Some(map) if map.paths.contains(name) => return Ok(()),
             // Multipath needs one size on all paths.
-            Some(map) if map.size_bytes < path.size_bytes() => {
-                let all = self.machine.sysfs().all_sessions().into_iter().flat_map(|(own, _)| own.devices());
-                for other in all.filter(|other| other.wwid == path.wwid && other.is_running()) {
-                    other.rescan().await?;
-                }
-                self.machine.multipathd(&["resize", "map", &map.name]).await?;
-            }
+            Some(map) if map.size_bytes < path.size_bytes() => drop(self.machine.rescan_disk(wwid).await?),
             _ => {}
         }
         let _ = self.machine.run(&["udevadm", "settle", "--timeout=20"]).await;
@@ -370,7 +424,25 @@ async fn probe(portal: SocketAddr) -> Result<(), HostError> {
 
 const UNIT: &str = include_str!("../../../../deploy/hosts/gemel-connect@.service");
 const UNIT_FILE: &str = "/etc/systemd/system/gemel-connect@.service";
+const BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_portals_are_read_however_the_file_was_saved() {
+        let root = tempfile::tempdir().unwrap();
+        let connector = Connector { machine: &Machine::at(root.path()), protocol: Protocol::Iscsi };
+        let wide = String::from_iter("192.0.2.1\r\n192.0.2.2".chars().flat_map(|own| [own, '\0']));
+        for text in ["# nodes\r192.0.2.1\r192.0.2.2\r", "\u{feff}192.0.2.1,\u{a0}192.0.2.2:3260 # b", &wide] {
+            connector.machine.install(&connector.file(), text).unwrap();
+            let found = Vec::from_iter(connector.portals().keys().map(ToString::to_string));
+            assert_eq!(found, ["192.0.2.1:3260", "192.0.2.2:3260"], "{text:?}");
+        }
+    }
+}

@@ -25,9 +25,11 @@ mod multipath_defaults;
 mod nvme;
 mod portals;
 mod repair;
+mod rescan;
 mod sessions;
 mod setup;
 mod sysfs;
+mod tables;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -36,7 +38,7 @@ use serde::Serialize;
 use serde_json::json;
 
 pub use self::check::{Problem, Report};
-pub use self::connect::Connector;
+pub use self::connect::{Connector, Unconnected};
 pub use self::identity::{Identity, short_name};
 pub use self::machine::{Machine, run};
 pub use self::repair::Unattached;

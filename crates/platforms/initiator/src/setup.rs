@@ -74,7 +74,11 @@ impl Machine {
 
     pub(crate) fn check_nvme_multipath(&self) -> Result<(), HostError> {
         let reason = "this kernel's NVMe multipath is off: boot it with nvme_core.multipath=Y, or use iSCSI";
-        let is_on = self.read("/sys/module/nvme_core/parameters/multipath").trim() == "Y";
+        let is_on = match self.read("/sys/module/nvme_core/parameters/multipath").trim() {
+            // Where it cannot be switched off, as on RHEL 10, only its other parameters exist.
+            "" => self.path("/sys/module/nvme_core/parameters/iopolicy").exists(),
+            switch => switch == "Y",
+        };
         is_on.then_some(()).ok_or_else(|| HostError::Local(reason.to_owned()))
     }
 

@@ -71,8 +71,25 @@ pub(super) fn alerts(
     node: &NodeName,
     now_ms: u64,
     observed: &Observations,
+    replica: impl Fn(gemel_base::units::VolumeId) -> Option<gemel_pair::ReplicaReport>,
 ) -> Vec<(String, String)> {
-    let (report, outlook) = (&Default::default(), &Default::default());
+    let volumes = state.volumes_in_use().map(|record| gemel_node::engine::VolumeReport {
+        id: record.id,
+        name: record.name.to_string(),
+        sessions: 0,
+        commands: 0,
+        used_bytes: 0,
+        snapshots: 0,
+        snapshot_bytes: 0,
+        moments: 0,
+        kept_since_unix_ms: None,
+        rollback: None,
+        part: replica(record.id),
+        reserved_by: None,
+        statistics: Default::default(),
+    });
+    let report = &gemel_node::engine::EngineReport { volumes: volumes.collect(), ..Default::default() };
+    let outlook = &Default::default();
     let view = NodeView {
         state,
         node,

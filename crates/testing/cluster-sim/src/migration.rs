@@ -75,6 +75,8 @@ pub(super) fn settings(is_forced: bool) -> Box<MigrationSettings> {
         limit_bytes_per_second: 0,
         is_forced,
         accepted_user: None,
+        mutual_chap: None,
+        trusts_holes: false,
     })
 }
 

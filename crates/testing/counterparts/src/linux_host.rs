@@ -40,6 +40,17 @@ impl LinuxHost {
         Self::start_with(&[("FORWARD", "3260"), ("FORWARD_ADDRESS", "0.0.0.0")], &[])
     }
 
+    /// The same with `programs` of this machine in it.
+    pub fn with_programs(programs: &[&str]) -> Self {
+        Self::start_with(&[], programs)
+    }
+
+    /// The same with OCFS2 and `fence_scsi`. Its card `eth1` leads to the host that has these ports the other way round.
+    pub fn clustered([own, other]: [u16; 2]) -> Self {
+        let variables = [("LINK", &*format!("{own}:{other}")), ("FILES", "target/tools/linux-host/cluster")];
+        Self::start_with(&variables, &["/usr/bin/sg_turs", "/usr/bin/sg_raw"])
+    }
+
     fn start_with(variables: &[(&str, &str)], programs: &[&str]) -> Self {
         let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.."));
         let is_made = sources.join("target/tools/linux-host/initrd").exists();

@@ -52,6 +52,21 @@ impl Tgtd {
         self.administer("bind", "account", &["--tid", "1", "--user", user])
     }
 
+    /// Answers mutual CHAP with these credentials.
+    pub fn prove_itself(&self, user: &str, secret: &str) -> io::Result<()> {
+        self.administer("new", "account", &["--user", user, "--password", secret])?;
+        self.administer("bind", "account", &["--tid", "1", "--user", user, "--outgoing"])
+    }
+
+    pub fn require_digests(&self) -> io::Result<()> {
+        let require = |key| self.administer("update", "target", &["--tid", "1", "-n", key, "-v", "CRC32C"]);
+        require("HeaderDigest").and(require("DataDigest"))
+    }
+
+    pub fn add_lun(&self, lun: &str, file: &str) -> io::Result<()> {
+        self.administer("new", "logicalunit", &["--tid", "1", "--lun", lun, "-b", file])
+    }
+
     /// Refuses all other initiators.
     pub fn admit_only(&self, initiator: &str) -> io::Result<()> {
         self.administer("unbind", "target", &["--tid", "1", "-I", "ALL"])?;

@@ -12,7 +12,8 @@ use gemel_site::{Act, Counts, Finding, Report, Settings, draw, run, shrink};
 use gemel_test_support::sources::{files, root};
 
 /// Each with its number of acts.
-const FIXED_SEEDS: &[(u64, usize)] = &[(427, 36), (48, 32), (715, 30), (1489, 34), (85, 25), (202, 30)];
+const FIXED_SEEDS: &[(u64, usize)] =
+    &[(3703, 32), (3330, 32), (3997, 32), (2581, 32), (3844, 32), (6777, 24)];
 const ACTS: usize = 70;
 
 #[test]
@@ -44,13 +45,33 @@ fn fixed_seeds_have_every_subject() {
         "--group-by, --force --label",
         "replication switch, --to campus, read db",
     ];
-    for sequence in sequences {
-        let has_it = |(seed, count): &(u64, usize)| {
-            let mut acts = draw(*seed, *count).into_iter();
-            sequence.split(", ").all(|part| acts.any(|act| act.to_string().contains(part)))
-        };
-        assert!(FIXED_SEEDS.iter().any(has_it), "{sequence}");
-    }
+    let has = |sequence: &str, (seed, count): (u64, usize)| {
+        let mut acts = draw(seed, count).into_iter();
+        sequence.split(", ").all(|part| acts.any(|act| act.to_string().contains(part)))
+    };
+    let mut missing = sequences.to_vec();
+    missing.retain(|sequence| !FIXED_SEEDS.iter().any(|seed| has(sequence, *seed)));
+    assert!(
+        missing.is_empty(),
+        "{missing:?}; these seeds have all, in 32 acts: {:?}",
+        covering_seeds(sequences.to_vec())
+    );
+}
+
+/// Takes the seed with most of the missing sequences, until none is left that any seed has.
+fn covering_seeds(mut missing: Vec<&str>) -> Vec<usize> {
+    let walks =
+        Vec::from_iter((0..8000).map(|seed| Vec::from_iter(draw(seed, 32).iter().map(Act::to_string))));
+    let has = |seed: usize, sequence: &str| {
+        let mut acts = walks[seed].iter();
+        sequence.split(", ").all(|part| acts.any(|act| act.contains(part)))
+    };
+    let next = || {
+        let seed =
+            (0..walks.len()).max_by_key(|seed| missing.iter().filter(|own| has(*seed, own)).count())?;
+        (missing.extract_if(.., |own| has(seed, own)).count() > 0).then_some(seed)
+    };
+    std::iter::from_fn(next).collect()
 }
 
 #[test]

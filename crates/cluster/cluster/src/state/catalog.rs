@@ -61,6 +61,9 @@ pub struct Entry {
     /// Its settings there. Since format 23.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub settings: Option<DiskSettings>,
+    /// Whether the remote's last announcement has omitted it, as after a failback. Since format 23.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_unlisted: bool,
 }
 
 /// The settings that go with a disk to another site. Zero means no limit.

@@ -71,6 +71,12 @@ pub struct MigrationSettings {
     /// The sign of another user that is accepted; empty for none. Since format 23.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub accepted_user: Option<String>,
+    /// The CHAP user and secret that the source must prove. Since format 23.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub mutual_chap: Option<(String, Secret)>,
+    /// Whether what an array reports as unallocated is not read. Since format 23.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub trusts_holes: bool,
 }
 
 /// What tells a source from other disks, and from its own later states.
@@ -295,10 +301,14 @@ impl MigrationSettings {
         self.accepted_user.as_ref().map_or(self.is_forced, |accepted| accepted == sign.id())
     }
 
-    /// Its secret, which opens only for this address and user.
-    pub fn secret_mut(&mut self) -> Option<SecretWithContext<'_>> {
-        let (user, secret) = self.chap.as_mut()?;
-        Some((SecretContext::new(&["source", &self.address, user]), secret))
+    /// Its secrets. Each opens only for this address and its user.
+    pub fn secrets_mut(&mut self) -> impl Iterator<Item = SecretWithContext<'_>> {
+        let address = &self.address;
+        [("source", &mut self.chap), ("source-mutual", &mut self.mutual_chap)].into_iter().filter_map(
+            move |(kind, chap)| {
+                chap.as_mut().map(|(user, secret)| (SecretContext::new(&[kind, address, user]), secret))
+            },
+        )
     }
 }
 

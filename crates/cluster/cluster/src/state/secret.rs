@@ -211,7 +211,7 @@ impl Command {
                 std::iter::once((SecretContext::second_factor(user), secret)).try_for_each(seal)
             }
             Self::Migration(MigrationCommand::Set { settings, .. }) => {
-                settings.secret_mut().into_iter().try_for_each(seal)
+                settings.secrets_mut().try_for_each(seal)
             }
             Self::SetAlert { name, target } => target.change_secrets(name, format, seal),
             _ => Ok(()),
@@ -234,7 +234,7 @@ impl ControlState {
         let former = self.hosts.former_chap.values_mut().flat_map(|own| &mut own.credentials);
         chap.chain(shared)
             .chain(former.flat_map(|(owner, chap)| chap.secrets_of(owner)))
-            .chain(self.work.migrations.values_mut().filter_map(|own| own.settings.secret_mut()))
+            .chain(self.work.migrations.values_mut().flat_map(|own| own.settings.secrets_mut()))
             .for_each(&mut change);
         for (name, target) in &mut self.alerts {
             let Ok(()) = target.change_secrets(name, self.format, |placed| {

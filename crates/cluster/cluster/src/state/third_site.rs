@@ -82,6 +82,15 @@ pub struct RoleHistory {
     /// The highest volume number when it was promoted here, while it is writable.
     #[serde(skip_serializing_if = "is_zero")]
     pub arrived_after: Option<u32>,
+    /// Whether its last promotion was part of a switch, and the highest volume number then. It stays when the volume leaves.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub last_arrival: Option<(bool, u32)>,
+    /// When it first sent a cut after that promotion, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub reversed_unix_ms: Option<u64>,
+    /// The space beyond its quota that its recovery points may come to hold, until the last of them has expired.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub allowance_bytes: u64,
     /// The last cut that it sent before it became a replica.
     #[serde(skip_serializing_if = "is_zero")]
     pub last_sent: Option<Cut>,
@@ -134,6 +143,8 @@ pub enum ThirdSiteCommand {
     Switch(String, Box<Switch>),
     /// Sets [`RoleHistory::unsent`].
     Unsent(VolumeId, Option<(String, bool)>),
+    /// Sets [`RoleHistory::allowance_bytes`].
+    Allowance(VolumeId, u64),
     /// Restores a history from a backup.
     History(VolumeId, RoleHistory),
     /// Sets the objective for a remote's replicas.
@@ -230,7 +241,10 @@ impl ControlState {
     /// A volume's quota, or zero. A replica is bound by its remote's quota instead.
     #[must_use]
     pub fn quota_in_effect(&self, record: &VolumeRecord) -> u64 {
-        if self.is_replica(record.id) { 0 } else { record.limits.quota_bytes }
+        match record.limits.quota_bytes {
+            quota if quota == 0 || self.is_replica(record.id) => 0,
+            quota => quota.saturating_add(self.role_history(record.id).allowance_bytes),
+        }
     }
 
     /// The records of rehearsals, by label.
@@ -270,6 +284,9 @@ impl ControlState {
             ThirdSiteCommand::Unsent(volume, unsent) => {
                 self.set_history(volume, RoleHistory { unsent, ..self.role_history(volume) })
             }
+            ThirdSiteCommand::Allowance(volume, allowance_bytes) => {
+                self.set_history(volume, RoleHistory { allowance_bytes, ..self.role_history(volume) })
+            }
             ThirdSiteCommand::History(volume, own) => self.set_history(volume, own),
             ThirdSiteCommand::Objective(remote, Some(seconds)) => {
                 all.objectives.insert(remote, seconds);
@@ -307,8 +324,14 @@ impl ControlState {
             history.unsent = None;
         }
         if old.is_read_only() != new.is_read_only() {
+            let arrived_after = (new.role == ReplicationRole::Promoted).then_some(self.last_volume_id);
             history = RoleHistory {
-                arrived_after: (new.role == ReplicationRole::Promoted).then_some(self.last_volume_id),
+                arrived_after,
+                last_arrival: arrived_after
+                    .map(|last| (self.switch_of(volume).is_some(), last))
+                    .or(history.last_arrival),
+                reversed_unix_ms: None,
+                allowance_bytes: history.allowance_bytes,
                 last_sent: old.source().and_then(|source| source.last),
                 is_handed_over: self
                     .switch_of(volume)
@@ -320,6 +343,10 @@ impl ControlState {
             && old.shown().is_some_and(|own| own.cut.is_some())
         {
             history.first_objective_seconds.get_or_insert(old.objective_seconds);
+        }
+        if history.arrived_after.is_some() {
+            history.reversed_unix_ms =
+                history.reversed_unix_ms.or(new.source().and_then(|own| own.last).map(|cut| cut.unix_ms));
         }
         self.set_history(volume, history);
     }

@@ -185,10 +185,7 @@ fn a_restore_keeps_objectives_and_rehearsals_and_drops_switches() {
         ControlState::decode(include_bytes!("../../../cluster/src/state/fixtures/state-23.json")).unwrap();
     let authority = Authority::create(ClusterUuid([7; 16])).unwrap();
     let new = Backup::new(&before, Vec::new(), &authority).unwrap();
-    let keyless =
-        Backup { authority_certificate: String::new(), authority_key: String::new(), ..new.clone() };
-    let stored = Backup::decode(include_str!("../fixtures/backup-11.json"))
-        .unwrap_or_else(|_| panic!("{}", serde_json::to_string(&keyless).unwrap()));
+    let stored = Backup::decode(include_str!("../fixtures/backup-11.json")).unwrap();
     for backup in [new.clone(), Backup { format: stored.format, commands: stored.commands, ..new }] {
         let after = backup.state().unwrap();
         assert!(
@@ -303,7 +300,7 @@ fn check_restored(backup: &Backup) {
 
 #[test]
 fn invalid_backups_are_rejected() {
-    assert!(matches!(Backup::decode("{\"format\":11}"), Err(BackupError::Newer)));
+    assert!(matches!(Backup::decode("{\"format\":12}"), Err(BackupError::Newer)));
     for text in ["", "{}", "{\"format\":1}", "x"] {
         assert!(matches!(Backup::decode(text), Err(BackupError::NoBackup(_))), "{text}");
     }

@@ -237,7 +237,9 @@ pub(crate) fn chosen(
     let at_third_site = |id: &&VolumeId| {
         is_visiting(id) && state.replication(**id).is_some_and(|own| state.is_third_site_of(&own.remote))
     };
-    let Some(last_own) = all.iter().filter(at_third_site).filter_map(arrived_after).min() else {
+    // The machines that are still here count first, and then those that a disaster has brought.
+    let arrival = |id: &VolumeId| Some((state.is_replica(*id), state.role_history(*id).last_arrival?));
+    let Some((_, (_, last_own))) = all.iter().filter(at_third_site).filter_map(arrival).min() else {
         return Ok((all, BTreeSet::new()));
     };
     let moves = |id: &VolumeId| {

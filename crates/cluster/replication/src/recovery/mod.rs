@@ -121,8 +121,29 @@ impl Selection {
         format!("{}={}", self.key, self.value)
     }
 
-    fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         labels.get(&self.key) == Some(&self.value)
+    }
+
+    /// Adds the disks that have had the label at any recorded time. An intruder may have removed it.
+    #[must_use]
+    pub fn with_former_disks(self, state: &ControlState) -> Self {
+        let former = state.replications().filter_map(|(_, own)| {
+            let earlier = state.catalog(&own.remote).history.get(&own.id?)?;
+            own.id.filter(|_| earlier.iter().any(|(_, entry)| self.matches(&entry.labels)))
+        });
+        Self {
+            only: Some(plan(state, &self).disks().filter_map(|disk| disk.id).chain(former).collect()),
+            ..self
+        }
+    }
+
+    /// The failure if it selects nothing.
+    fn not_found(&self) -> crate::Failure {
+        crate::FailureKind::NotFound.because(match self.timelines {
+            Some(_) => gemel_message::message!("recovery-no-replicas-then", label = self.label()),
+            None => gemel_message::message!("recovery-no-replicas", label = self.label()),
+        })
     }
 
     fn allows(&self, remote: &RemoteName) -> bool {
@@ -286,7 +307,9 @@ fn disk_of(
         (ReplicationRole::Source(_), _) if copy.is_none() && is_running_here(state, record, own) => {
             DiskState::Promoted
         }
-        (ReplicationRole::Source(_), _) if known.is_none() && copy.is_none() => return None,
+        (ReplicationRole::Source(_), _) if known.is_none_or(|own| own.is_unlisted) && copy.is_none() => {
+            return None;
+        }
         // The remote has deleted its copy, and follows this volume again.
         (ReplicationRole::Source(source), Some((_, ms)))
             if source.last.is_some_and(|cut| cut.unix_ms > ms) =>
@@ -301,13 +324,20 @@ fn disk_of(
     };
     let entry = match known {
         Some(known) if disk_state == DiskState::NotSent => as_it_was(state, record, known),
+        // A disk that is chosen by its name here keeps that name.
+        Some(known) if selection.key.is_empty() => Entry { name: record.name.clone(), ..known.clone() },
         Some(known) if !disk_state.has_begun() => known.clone(),
         Some(known) => {
             Entry { machine: known.machine.clone(), policy: known.policy.clone(), ..entry_of(record) }
         }
         None => {
             let first = state.replication_group(own).next().map_or(record, |(first, _)| first);
-            Entry { machine: first.name.to_string(), ..entry_of(record) }
+            // A rehearsal may have set it aside for the disk that has replaced it.
+            let stem = record.name.as_str().rsplit_once('.').and_then(|(stem, _)| stem.parse().ok());
+            let stem = stem
+                .filter(|_| disk_state == DiskState::NotSent && crate::names::has_spare_name(state, record));
+            let name = stem.unwrap_or_else(|| record.name.clone());
+            Entry { name, machine: first.name.to_string(), ..entry_of(record) }
         }
     };
     Some(Disk { id: own.id, entry, volume: Some(record.id), point, state: disk_state })

@@ -9,7 +9,7 @@ use crate::admission::refused;
 use crate::names::{aside, has_spare_name};
 use crate::records::{Group, record_in, superseded};
 use crate::roles::begin_promotion;
-use crate::{Failure, FailureKind, Replicator, Site};
+use crate::{Failure, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::third_site::SwitchPhase;
@@ -73,7 +73,7 @@ impl<S: Site> Replicator<S> {
 fn check(plan: &Plan, selection: &Selection, is_partial: bool) -> Result<(), Failure> {
     let label = selection.label();
     if plan.disks().all(|disk| disk.state.is_former()) {
-        return Err(FailureKind::NotFound.because(message!("recovery-no-replicas", label)));
+        return Err(selection.not_found());
     }
     let is_too_late = selection.timelines.is_some() && !(is_partial && plan.disks().any(is_promoted));
     if let Some(disk) = plan.disks().find(|disk| disk.state.has_begun() && is_too_late) {

@@ -10,10 +10,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Disk, DiskState, Plan, Selection, plan_as_is};
+use crate::Failure;
 use crate::admission::refused;
 use crate::names::{aside, has_spare_name, spare, with_ending};
 use crate::records::{record_in, superseded};
-use crate::{Failure, FailureKind};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::catalog::CatalogCommand;
@@ -100,7 +100,7 @@ pub fn planned_clones(state: &ControlState, selection: &Selection) -> Result<Vec
         return Err(refused(message!("rehearsal-overlaps", label = other)));
     }
     if plan.disks().all(|disk| disk.state.is_former()) {
-        return Err(FailureKind::NotFound.because(message!("recovery-no-replicas", label)));
+        return Err(selection.not_found());
     }
     let has_copy = |disk: &Disk| disk.point.as_ref().is_some_and(|(holder, _)| Some(*holder) != disk.volume);
     // A machine that has moved here and is sent back is left out.

@@ -134,6 +134,7 @@ impl Third {
 /// The first letter of a name is the machine.
 fn announcement(volumes: &[(u8, &str)], deleted: &[u8]) -> Announcement {
     let entry = |name: &str| Entry {
+        is_unlisted: false,
         name: name.parse().unwrap(),
         labels: [("platform".to_owned(), "pve".to_owned())].into(),
         description: String::new(),
@@ -216,7 +217,7 @@ fn a_promotion_by_name_keeps_the_labels_that_the_replica_has() {
         (VolumeId(third.0.last_volume_id()), [("platform".to_owned(), "standby".to_owned())].into());
     third.apply(Command::DescribeVolume { volume: "a0".parse().unwrap(), description: None, labels });
     let commands = crate::roles::description(&third.0, id, true).unwrap();
-    third.apply(Command::Batch(commands.into()));
+    third.apply(Command::Batch(commands));
     assert_eq!(third.0.volume_by_id(id).unwrap().labels["platform"], "standby");
 }
 

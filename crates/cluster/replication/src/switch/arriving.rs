@@ -26,7 +26,11 @@ pub(super) fn plan(
     own: &mut Switch,
 ) -> Result<Vec<Message>, Failure> {
     let (mut all, remote) = (whole_machines(state, selection, &selected(state, selection)?), &own.remote);
-    all.retain(|id| state.replication(*id).is_some_and(|own| own.remote == *remote));
+    let stopped = BTreeSet::from_iter(state.catalog(remote).departures.iter().map(|(id, _)| *id));
+    all.retain(|id| match state.replication(*id) {
+        Some(own) => own.remote == *remote,
+        None => state.volume_by_id(*id).is_some_and(|record| stopped.contains(&state.volume_uuid(record))),
+    });
     own.volumes.extend(&all);
     all.retain(|id| !state.is_replica(*id));
     let replaced =
@@ -37,8 +41,16 @@ pub(super) fn plan(
         .collect())
 }
 
+/// Why the old site must not go on.
+pub(super) fn obstacle(state: &ControlState, label: &str, own: &Switch) -> Option<Message> {
+    giving_way(state, label, own, &BTreeSet::new(), 0)
+        .err()
+        .map(|failure| failure.message)
+        .or_else(|| missing(state, label, own))
+}
+
 /// Why the disks could not be promoted now.
-pub(super) fn missing(state: &ControlState, label: &str, own: &Switch) -> Option<Message> {
+fn missing(state: &ControlState, label: &str, own: &Switch) -> Option<Message> {
     let plan = recovery::plan(state, &selection_of(label, own));
     let listed =
         Vec::from_iter(plan.disks().filter(|disk| disk.id.is_some_and(|id| own.disks.contains(&id))));
@@ -72,13 +84,15 @@ impl<S: Site> Replicator<S> {
         if own.phase == Phase::Promoting {
             return self.enter(label, &own, Phase::Reversing).await;
         }
-        self.send_back(&volumes, &own.remote, false).await?;
+        let unprotected =
+            |wait: Wait| wait.remedy.because(message!("switch-start-unprotected", reason = wait.reason));
+        self.send_back(&volumes, &own.remote, false).await.map_err(|failure| unprotected(failure.into()))?;
         let follows_policies = |state: &ControlState| {
             let mut groups = self.site.policy_groups(state);
             groups.retain(|group| group.remote == own.remote && !group.volumes.is_disjoint(&volumes));
             groups.iter().all(|group| is_formed(state, &group.volumes, group.settings))
         };
-        match self.check_sent(&volumes)? && self.site.state(follows_policies) {
+        match self.check_sent(&volumes).map_err(unprotected)? && self.site.state(follows_policies) {
             true => self.enter(label, &own, Phase::Done).await,
             false => Err(Remedy::None.because(message!("switch-start-machines-here"))),
         }
@@ -111,7 +125,19 @@ impl<S: Site> Replicator<S> {
             .await?;
             return Ok(());
         }
-        let (writable, replaced) = self.site.state(|state| giving_way(state, label, &own, self.now_ms()))?;
+        let stopped = self.site.state(|state| {
+            let agreed = own.volumes.iter().filter(|id| state.replication(**id).is_none());
+            let mut records =
+                agreed.filter_map(|id| state.volume_by_id(*id)).filter(|record| !record.is_deleted());
+            records
+                .find(|record| own.disks.contains(&state.volume_uuid(record)))
+                .map(|record| record.name.clone())
+        });
+        if let Some(volume) = stopped {
+            return Ok(self.accept(&volume, &remote).await?);
+        }
+        let (writable, replaced) =
+            self.site.state(|state| giving_way(state, label, &own, &theirs.left_out, self.now_ms()))?;
         if is_new || !writable.is_empty() || !replaced.is_empty() {
             let used = self.site.in_use(&writable).await?;
             if !used.is_empty() {
@@ -145,15 +171,13 @@ fn giving_way(
     state: &ControlState,
     label: &str,
     own: &Switch,
+    left_out: &BTreeSet<ClusterUuid>,
     now_ms: u64,
 ) -> Result<(BTreeSet<VolumeId>, BTreeMap<ClusterUuid, Entry>), Failure> {
     let (remote, entries) = (&own.remote, &state.catalog(&own.remote).entries);
     let wanted = BTreeSet::from_iter(own.disks.iter().filter_map(|id| Some(&entries.get(id)?.name)));
-    let plan = entries
-        .values()
-        .any(Entry::is_deleted)
-        .then(|| recovery::plan(state, &Selection::of(label)))
-        .unwrap_or_default();
+    let has_deletions = entries.values().any(Entry::is_deleted);
+    let plan = if has_deletions { recovery::plan(state, &Selection::of(label)) } else { Default::default() };
     let deleted = BTreeSet::from_iter(
         plan.disks().filter(|disk| disk.entry.is_deleted()).filter_map(|disk| disk.volume),
     );
@@ -170,13 +194,18 @@ fn giving_way(
         let is_replaced = is_unlisted
             && (deleted.contains(&record.id)
                 || wanted.contains(volume) && entries.get(&id).is_none_or(|own| own.name == *volume));
+        // Otherwise both sites have created a disk of this name.
+        let was_there = left_out.contains(&id) || entries.get(&id).is_some_and(|own| own.departure.is_some());
+        if is_replaced && known.source().is_some() && !was_there {
+            return Err(refused(message!("switch-namesake-never-sent", volume, remote)));
+        }
         if is_replaced && !entries.get(&id).is_some_and(Entry::is_deleted) {
             replaced.insert(id, as_deleted(entry_of(record), now_ms));
         }
         match known.role {
             _ if known.is_read_only() || !(is_listed || is_replaced) => {}
             ReplicationRole::Promoted => {
-                return Err(refused(message!("switch-promoted-here", volume, label, remote)));
+                return Err(refused(message!("switch-promoted-here", volume, remote)));
             }
             _ if !is_agreed => {
                 return Err(refused(message!("switch-volume-not-agreed", volume, label, remote)));

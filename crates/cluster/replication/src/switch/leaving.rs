@@ -52,6 +52,13 @@ impl<S: Site> Replicator<S> {
         lines.extend(
             (!staying.is_empty()).then(|| message!("switch-plan-stays", volumes = names(state, &staying))),
         );
+        let others = Vec::from_iter(
+            members(state, own).into_iter().filter(|own| !selection.matches(&own.labels)).map(|own| own.id),
+        );
+        lines.extend(
+            (!others.is_empty())
+                .then(|| message!("switch-plan-grouped", label, volumes = names(state, &others))),
+        );
         lines.push(if own.is_forced { message!("switch-plan-forced") } else { message!("switch-plan-stop") });
         Ok(lines)
     }
@@ -76,18 +83,20 @@ impl<S: Site> Replicator<S> {
             return self.enter(label, &own, phase).await;
         }
         self.site.state(|state| check_movable(state, &own))?;
-        if own.phase == Phase::Closed {
-            return self.send_rest(label, own).await;
-        }
         if own.phase == Phase::Offered {
             self.announce(&own.remote).await?;
         }
         let theirs = self.ask_partner(label, &own, false).await?;
-        if theirs
-            .as_ref()
-            .is_some_and(|theirs| theirs.partner == Some(own.id) && theirs.phase == Phase::Cancelled)
-        {
+        let has_withdrawn = |theirs: &SwitchStatus| match theirs.phase {
+            Phase::Cancelled => theirs.partner == Some(own.id),
+            // It has replaced its half by one in the other direction.
+            phase => phase == Phase::Offered && own.phase != Phase::Offered,
+        };
+        if theirs.as_ref().is_some_and(has_withdrawn) {
             return self.enter(label, &own, Phase::Cancelled).await;
+        }
+        if own.phase == Phase::Closed {
+            return self.send_rest(label, own).await;
         }
         self.check_consent(label, &own, theirs)?;
         match own.phase {

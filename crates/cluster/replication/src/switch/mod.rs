@@ -26,7 +26,7 @@ use crate::{Activities, Failure, FailureKind, Replicator, Site};
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, RemoteName};
-use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::replication::{ReplicationCommand, ReplicationRole};
 use gemel_cluster::state::third_site::{Switch, SwitchPhase as Phase};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
@@ -78,10 +78,14 @@ impl<S: Site> Replicator<S> {
             let (label, remote) = (request.selection.label(), request.remote.clone());
             paired(state, &remote)?;
             let known = state.switches().get(&label);
-            let mut own = match known.filter(|own| own.is_running() && own.phase != Phase::Reversing) {
+            let running = known.filter(|own| own.is_running() && own.phase != Phase::Reversing);
+            let mut own = match running {
                 Some(own) if (&own.remote, own.is_leaving()) == (&remote, request.is_leaving) => own.clone(),
-                Some(_) => return Err(refused(message!("switch-running", label))),
-                None => {
+                Some(own) if own.remote != remote || own.phase == Phase::Promoting => {
+                    return Err(refused(message!("switch-running", label)));
+                }
+                // After the loss of a site, the way back replaces the switch that was interrupted.
+                _ => {
                     let phase = if request.is_leaving { Phase::Offered } else { Phase::Receiving };
                     let (asked_unix_ms, volumes, is_forced, proven, partner, disks) = Default::default();
                     let (revision, id) = (known.map_or(0, |own| own.revision), self.runtime.random());
@@ -100,13 +104,15 @@ impl<S: Site> Replicator<S> {
                 }
             };
             (own.asked_unix_ms, own.is_forced) = (self.now_ms(), own.is_forced || request.is_forced);
-            let lines = match own.phase {
+            let mut lines = match own.phase {
                 Phase::Offered | Phase::Sending | Phase::Stopping => {
                     self.plan_leaving(state, &request.selection, &mut own)?
                 }
                 Phase::Receiving => arriving::plan(state, &request.selection, &mut own)?,
                 _ => vec![message!("switch-plan-running", label)],
             };
+            lines
+                .extend(running.filter(|old| old.id != own.id).map(|_| message!("switch-plan-turns", label)));
             let mut others = own.volumes.iter().filter_map(|id| state.switch_of(*id));
             match others.find(|(other, theirs)| **other != label && theirs.phase != Phase::Reversing) {
                 Some((label, _)) => Err(refused(message!("switch-running", label))),
@@ -164,8 +170,15 @@ impl<S: Site> Replicator<S> {
             let wait =
                 self.activities.progress().failure(job_id(&own)).filter(|wait| wait.remedy != Remedy::None);
             let missing =
-                (is_final && own.phase == Phase::Receiving).then(|| arriving::missing(state, label, &own));
+                (is_final && own.phase == Phase::Receiving).then(|| arriving::obstacle(state, label, &own));
+            let promoted = state.replications().filter(|(_, known)| {
+                own.is_leaving() && known.remote == *remote && known.role == ReplicationRole::Promoted
+            });
             Some(SwitchStatus {
+                left_out: promoted
+                    .filter_map(|(_, known)| known.id)
+                    .filter(|id| !disks.contains_key(id))
+                    .collect(),
                 id: own.id,
                 partner: own.partner,
                 phase: own.phase,

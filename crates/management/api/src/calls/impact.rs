@@ -33,6 +33,7 @@ impl Calls {
             return run(request).await;
         };
         let act = request.get_ref().audit().unwrap_or_default();
+        let is_one_step = request.get_ref().is_one_step();
         let is_own_dry_run = intent::dry_run_field(request.get_mut()).is_some_and(|field| {
             *field |= intent::is_dry_run();
             *field
@@ -52,7 +53,8 @@ impl Calls {
             let DryRun { mut plans, result } = wanted.dry_run(gate.around(run(request))).await;
             let mut answer = result.transpose()?;
             let own = answer.as_mut().and_then(as_plan).map(|own| std::mem::take(&mut own.lines));
-            let impact = plans.pop().unwrap_or_else(|| gate.impact());
+            let unchanged = is_one_step && (answer.is_some() || gate.is_no_change());
+            let impact = plans.pop().unwrap_or_else(|| Impact { unchanged, ..gate.impact() });
             return intent::end_with(completed(impact, act, own.unwrap_or_default(), warnings)).await;
         }
         let mut answer = gate.around(run(request)).await?;
@@ -109,6 +111,7 @@ pub fn plan_of<T, E>(DryRun { plans, result }: DryRun<Result<T, E>>) -> Result<I
         lines: plans.iter().flat_map(|own| own.lines.clone()).collect(),
         consequences: plans.iter().flat_map(|own| own.consequences.clone()).collect(),
         verdict: verdict.name().to_owned(),
+        unchanged: !plans.is_empty() && plans.iter().all(|own| own.unchanged),
         claims: plans.iter().flat_map(|own| own.claims.clone()).collect(),
     })
 }

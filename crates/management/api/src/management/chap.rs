@@ -17,6 +17,10 @@ impl Call for messages::SetChapRequest {
         tenant.set_chap(&self.initiator)
     }
 
+    fn is_one_step(&self) -> bool {
+        true
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.refresh_hosts().await;
         let (entry, is_foreign) =

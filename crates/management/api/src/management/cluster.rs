@@ -63,6 +63,8 @@ impl Call for messages::GetChecksRequest {
         status.attention.extend(service.notices().await);
         // The other node's pool is then unknown, which must not look like health.
         let is_complete = theirs.is_some() && status.pools.len() == status.nodes.len();
+        let standby =
+            is_complete && service.reachable_others().any(|other| other < *service.control.core.node());
         let silent = service.reachable_others().next().filter(|_| !is_complete);
         let mut all = monitor.own_measurements(&status).await;
         all.extend(
@@ -71,11 +73,8 @@ impl Call for messages::GetChecksRequest {
         all.sort_by(|one, other| (&one.name, &one.about).cmp(&(&other.name, &other.about)));
         // Both nodes may report a volume that is moving.
         all.dedup_by(|one, other| (&one.name, &one.about) == (&other.name, &other.about));
-        Ok(Response::new(gemel_control::control::grade(
-            &status,
-            all,
-            silent.as_ref().map(|node| node.as_str()),
-        )))
+        let graded = gemel_control::control::grade(&status, all, silent.as_ref().map(|node| node.as_str()));
+        Ok(Response::new(messages::Checks { standby, ..graded }))
     }
 }
 
@@ -107,6 +106,10 @@ impl Call for messages::ChangeSettingsRequest {
             switch("compress", self.compress),
         ];
         audited(format!("cluster set{numbers}{}", switches.concat()))
+    }
+
+    fn is_one_step(&self) -> bool {
+        true
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {

@@ -82,6 +82,10 @@ impl Call for messages::ChangeHostRequest {
         }
     }
 
+    fn is_one_step(&self) -> bool {
+        true
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         service.confirmed(service.control.hosts.change_host(request.into_inner()).await).await
     }
@@ -374,6 +378,10 @@ impl Call for messages::ChangeHostGroupRequest {
         if tenant.own_host(&format!("group:{}", answer.name)).is_err() {
             answer.initiators.clear();
         }
+    }
+
+    fn is_one_step(&self) -> bool {
+        true
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {

@@ -23,6 +23,7 @@ impl Call for messages::MigrateVolumeRequest {
             flag(self.force, "force"),
             flag(self.finish, "finish"),
             flag(self.zeros, "zeros"),
+            flag(self.trust_holes, "trust-holes"),
             flag(self.abandon, "abandon"),
             flag(self.dry_run, "dry-run"),
         ];
@@ -39,8 +40,15 @@ impl Call for messages::MigrateVolumeRequest {
         // A node of an older release would ignore these fields.
         let is_upgraded = control.core.check_format(gemel_cluster::state::format::JOBS_FORMAT);
         let relays = is_upgraded.is_ok();
-        if request.finish || request.abandon || request.sector_bytes > 0 {
+        let has_new_setting =
+            request.sector_bytes > 0 || request.trust_holes || !request.mutual_user.is_empty();
+        if request.finish || request.abandon || has_new_setting {
             is_upgraded.map_err(status)?;
+        }
+        if request.dry_run
+            && let Some(lines) = control.migrations.list_disks(&request).await.map_err(status)?
+        {
+            return Ok(Response::new(plan(lines, false)));
         }
         if request.finish || request.abandon {
             return service.end_migration(request, was_forwarded).await;
@@ -73,6 +81,7 @@ impl Call for messages::MigrateVolumeRequest {
             }
             (planned, _) => planned?,
         };
+        let mut theirs = Vec::new();
         match service.names_of_others().next().filter(|_| planned.is_mirrored) {
             Some(node) if !control.core.is_reachable(&node) => {
                 planned.lines.push(message!("migration-plan-node-down", node))
@@ -92,7 +101,7 @@ impl Call for messages::MigrateVolumeRequest {
                         node = control.core.node()
                     ));
                 }
-                checked => drop(checked?),
+                checked => theirs = checked?.map(|own| own.into_inner().lines).unwrap_or_default(),
             },
             None => {}
         }
@@ -100,7 +109,9 @@ impl Call for messages::MigrateVolumeRequest {
             control.migrations.start(&planned).await.map_err(status)?;
             service.when_usable(answer(control.volumes.volume(&request.name).await)?).await?;
         }
-        Ok(Response::new(plan(planned.lines, !request.dry_run)))
+        let mut answer = plan(planned.lines, !request.dry_run);
+        answer.lines.extend(theirs);
+        Ok(Response::new(answer))
     }
 }
 
@@ -155,7 +166,7 @@ impl Call for messages::CheckSourceRequest {
                 .migrations
                 .check_source(&request.get_ref().settings)
                 .await
-                .map(|()| plan([], false)),
+                .map(|lines| plan(lines, false)),
         )
     }
 }

@@ -19,6 +19,10 @@ impl Call for messages::SetAlertRequest {
         audited(format!("alert add {}", self.alert.as_ref().map_or("", |alert| alert.name.as_str())))
     }
 
+    fn is_one_step(&self) -> bool {
+        true
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.recipients.set_alert(request.into_inner()).await)
     }

@@ -83,6 +83,10 @@ impl Call for messages::SetPolicyRequest {
         ))
     }
 
+    fn is_one_step(&self) -> bool {
+        true
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         answer(service.control.policies.set_policy(request.into_inner()).await)
     }

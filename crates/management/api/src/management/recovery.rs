@@ -197,8 +197,12 @@ impl Call for messages::PruneReplicasRequest {
         };
         let (until_ms, mut replicas) = (ago_ms(older_than_seconds.unwrap_or(keep_seconds)), Vec::new());
         for (record, since_ms) in all {
+            let history = state.role_history(record.id);
             let (outcome, problem) = match since_ms <= until_ms {
                 false => ("kept", String::new()),
+                true if history.unsent.is_some() && history.last_sent.is_none() => {
+                    ("refused", message!("prune-never-sent", volume = record.name).to_string())
+                }
                 true if dry_run => ("due", String::new()),
                 true => match delete_orphan(service, record.id, since_ms).await {
                     Ok(true) => ("deleted", String::new()),

@@ -111,7 +111,10 @@ impl ManagementService {
             if let Some(schedule) = own.schedule.as_ref().filter(is_due)
                 && members(&core.state()).is_empty()
                 && !is_pointless(&state, label)
-                && !state.switches().values().any(|own| own.is_running())
+                && !state
+                    .switches()
+                    .values()
+                    .any(|own| own.is_leaving() || own.is_running() && own.partner.is_some())
             {
                 let remote = schedule.remote.as_ref().map(ToString::to_string).unwrap_or_default();
                 let request = messages::StartRehearsalRequest {
@@ -163,8 +166,7 @@ impl ManagementService {
             return Err(Refusal::Impossible(message!("rehearsal-of-earlier-time", label)));
         }
         create_clones(self, selection.clone(), is_unattended).await?;
-        let mut report =
-            report(&core.state(), &selection, max_age_seconds, Some(at_ms.unwrap_or_else(now_ms)));
+        let mut report = report(&core.state(), &selection, max_age_seconds, at_ms);
         if at_ms.is_none() {
             let began_ms = report.started_ms.filter(|_| report.passed).unwrap_or_else(now_ms);
             report.last_passed_ms = report.passed.then_some(began_ms).or(known.passed_unix_ms);
@@ -292,7 +294,7 @@ fn names_of(state: &ControlState, label: &str, is_wanted: fn(&Member<'_>) -> boo
     wanted.map(|own| own.record.name.to_string()).collect()
 }
 
-/// Ages count until `at_ms`, or else until the start of the rehearsal.
+/// Ages count until `at_ms`, or else until now.
 fn report(
     state: &ControlState,
     selection: &Selection,
@@ -305,7 +307,7 @@ fn report(
         all.iter().filter(|own| own.point_unix_ms.is_some()).map(|own| (own.origin, *own)),
     );
     let started_ms = clones.values().map(|own| own.record.created_unix_ms).min();
-    let (plan, at_ms) = (plan(state, selection), at_ms.or(started_ms).unwrap_or_else(now_ms));
+    let (plan, at_ms) = (plan(state, selection), at_ms.unwrap_or_else(now_ms));
     let (known, problems) = (record_of(state, &label), platform_problems(state, selection, &all));
     let machines = Vec::from_iter(plan.machines.iter().map(|own| {
         machine_report(state, own, &clones, (at_ms, selection.timelines.is_some()), max_age_seconds)

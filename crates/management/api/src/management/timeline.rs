@@ -17,7 +17,9 @@ impl Call for messages::GetRecoveryTimelineRequest {
         let Self { label, remote, at_ms } = request.into_inner();
         let selection =
             Selection { catalog_at_ms: at_ms, ..selection(&label, &remote, None).map_err(status)? };
-        let plan = plan(&service.control.core.state(), &selection);
+        let state = service.control.core.state();
+        let plan =
+            plan(&state, &if at_ms.is_some() { selection } else { selection.with_former_disks(&state) });
         let all = service.timelines(&plan, true).await.map_err(status)?;
         let machines = plan
             .machines

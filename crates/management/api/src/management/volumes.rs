@@ -207,6 +207,10 @@ impl Call for messages::SetVolumeRequest {
         }
     }
 
+    fn is_one_step(&self) -> bool {
+        self.size_bytes.is_none()
+    }
+
     async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
         if retires(&request.get_ref().labels) && service.control.core.check_format(INTEGRITY_FORMAT).is_ok() {
             // The driver removes it so that older releases take no more snapshots. It stays for an undeletion.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The codes of errors without a message identifier.
-const CATEGORIES: [(&str, &str); 12] = [
+const CATEGORIES: [(&str, &str); 13] = [
     ("invalid-argument", "the request is invalid"),
     ("unauthenticated", "the token is missing, invalid or expired"),
     ("permission-denied", "the role does not allow this"),
@@ -11,6 +11,7 @@ const CATEGORIES: [(&str, &str); 12] = [
     ("method-not-allowed", "the resource does not support the method"),
     ("already-exists", "the resource exists already"),
     ("failed-precondition", "the current state does not allow this"),
+    ("precondition-failed", "If-Match or If-None-Match does not hold"),
     ("aborted", "another change came first"),
     ("request-too-large", "the body is too large"),
     ("unavailable", "a node or the quorum does not respond"),

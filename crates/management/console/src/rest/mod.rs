@@ -6,6 +6,7 @@
 
 mod error_codes;
 mod openapi;
+mod preconditions;
 mod put_back;
 mod selection;
 
@@ -75,6 +76,16 @@ pub async fn answer(
         }
     }
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
+    let _turn = match preconditions::is_conditional(route, &headers) {
+        false => None,
+        true => match Box::pin(preconditions::check(&console, &actor, (route, &fields), &headers)).await {
+            Ok(None) => {
+                return error(StatusCode::PRECONDITION_FAILED, "precondition-failed", CHANGED_MEANWHILE);
+            }
+            Ok(turn) => turn,
+            Err(refusal) => return status_error(&refusal),
+        },
+    };
     let answered = async {
         let mut body = object(&body).map_err(invalid)?;
         if has_own_dry_run(route) && take_switch(DRY_RUN, &mut fields, &mut body).map_err(invalid)? {
@@ -97,7 +108,10 @@ pub async fn answer(
         }
     };
     match answered.await {
-        Ok(Some(answer)) => Json(answer).into_response(),
+        Ok(Some(answer)) => {
+            let tag = (method == Method::GET).then(|| preconditions::tag(route, &answer)).flatten();
+            (tag.map(|tag| [(header::ETAG, tag)]), Json(answer)).into_response()
+        }
         Ok(None) => error(StatusCode::NOT_FOUND, "not-found", &message!("rest-item-not-found", path)),
         Err(refusal) => status_error(&refusal),
     }
@@ -285,6 +299,8 @@ fn request(
     Ok(request)
 }
 
+const CHANGED_MEANWHILE: &str =
+    "nothing was changed, because the object is not as the request expects: read it again";
 const WWID_DIGITS: usize = 33;
 const DRY_RUN: &str = "dry_run";
 const ACCEPT_LOSS: &str = "accept_loss";

@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use super::{Texts, call, invalid};
 use crate::Console;
-use gemel_api::calls::routes::{ROUTES, Route};
+use gemel_api::calls::routes::Route;
 use gemel_control::actor::Actor;
 use gemel_message::Message;
 use gemel_rpc::intent;
@@ -23,7 +23,7 @@ pub struct PutBack {
 
 impl PutBack {
     pub fn recognize(route: &Route, body: &Map<String, Value>) -> Option<Self> {
-        let with = |method| ROUTES.iter().find(|other| other.path == route.path && other.method == method);
+        let with = |method| super::preconditions::beside(route, method);
         let (get, put) = (with("GET")?, with("PUT").filter(|put| put.call == route.call)?);
         let (answer, request) = (get.response()?.fields, put.request()?.fields);
         let names = answer.iter().map(|field| field.name);
@@ -57,8 +57,8 @@ impl PutBack {
         }
         let request = self.request(&wanted, &current).map_err(invalid)?;
         let Some(answer) = intent::step(call(console, actor, self.put, fields.clone(), request)).await else {
-            // A dry run. Attaching takes nothing away, and may need the policy that the first step creates.
-            for request in attachments.into_iter().filter(|request| request["detach"] == true) {
+            // A dry run. Attaching needs the policy, which the first step would only create.
+            for request in attachments.into_iter().filter(|_| !current.is_null()) {
                 intent::step(console.calls.call(actor.clone(), "attach_policy", request)).await;
             }
             return Ok(Value::Null);

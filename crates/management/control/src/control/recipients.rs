@@ -25,9 +25,8 @@ impl Recipients {
         let mut alert =
             request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required")))?;
         let name: AlertName = alert.name.parse()?;
-        if let Some((_, stored)) = self.alert_targets().iter().find(|(known, _)| *known == name) {
-            keep_secrets(&mut alert, &stored.channel);
-        }
+        let stored = self.alert_targets().into_iter().find(|(known, _)| *known == name);
+        keep_secrets(&mut alert, stored.as_ref().map(|(_, own)| &own.channel))?;
         let target = target(alert)?;
         let shown = match &target.channel {
             Channel::Mail { server, port, to, .. } => {
@@ -74,25 +73,32 @@ impl Recipients {
 }
 
 /// Fills in the secrets that [`message()`] leaves out, as long as they would go to the same server.
-fn keep_secrets(alert: &mut messages::Alert, stored: &Channel) {
+fn keep_secrets(alert: &mut messages::Alert, stored: Option<&Channel>) -> Result<(), Refusal> {
+    let was_read = alert.delivered_ms > 0;
     let text = |secret: &Secret| secret.clear().unwrap_or_default().to_owned();
     match (stored, &mut alert.mail, &mut alert.webhook) {
-        (Channel::Mail { server, port, credentials: Some((user, password)), .. }, Some(mail), _)
+        (Some(Channel::Mail { server, port, credentials: Some((user, password)), .. }), Some(mail), _)
             if mail.password.is_empty()
                 && (&mail.server, mail.port, &mail.user) == (server, (*port).into(), user) =>
         {
             mail.password = text(password);
         }
-        (Channel::Webhook { url, token }, _, Some(webhook))
-            if alert.delivered_ms > 0 && webhook.url == stored.to_string() =>
+        (Some(stored @ Channel::Webhook { url, token }), _, Some(webhook))
+            if was_read && webhook.url == stored.to_string() =>
         {
             webhook.url = text(url);
             if webhook.token.is_empty() {
                 webhook.token = token.as_ref().map(text).unwrap_or_default();
             }
         }
+        (.., Some(webhook))
+            if was_read && webhook.url == gemel_cluster::state::alert::without_credentials(&webhook.url) =>
+        {
+            return Err(Refusal::Invalid(message!("alert-webhook-url-withheld")));
+        }
         _ => {}
     }
+    Ok(())
 }
 
 fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {

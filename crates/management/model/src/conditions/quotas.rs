@@ -55,7 +55,7 @@ impl QuotaUse {
                 volume: record.id,
                 name: record.name.to_string(),
                 used_bytes: served.used_bytes + served.snapshot_bytes,
-                quota_bytes: record.limits.quota_bytes,
+                quota_bytes: state.quota_in_effect(record),
             })
         };
         state.live_volumes().filter(is_bounded).filter_map(quota_use).collect()

@@ -85,6 +85,13 @@ pub(super) async fn find_same(paths: impl IntoIterator<Item = String>, path: &Pa
     None
 }
 
+/// The same, also by another port of the disk. It is only for new disks, because some bridges give all disks one identifier.
+pub(super) async fn find_same_disk(paths: impl IntoIterator<Item = String>, path: &Path) -> Option<String> {
+    let paths = Vec::from_iter(paths);
+    on_path(path, |path| paths.into_iter().find(|other| gemel_source::is_same_disk(other.as_ref(), path)))
+        .await
+}
+
 pub(super) async fn find_signatures(path: &Path) -> io::Result<Vec<String>> {
     on_path(path, signature::find).await
 }

@@ -346,6 +346,21 @@ impl DiskPool {
         Ok(Offered { plain, former, has_contents })
     }
 
+    /// Refuses another path to a working member or a spare. The claim on a disk covers only one of its paths.
+    async fn refuse_second_name(&self, path: &Path) -> Result<(), PoolError> {
+        let (array, empty) = (self.store.array(), self.empty_slots());
+        let members = array.status().into_iter().filter(|disk| !empty.contains(&disk.slot));
+        let used = members.chain(array.successor_status()).filter_map(|disk| disk.path);
+        match blocking::find_same_disk(used.chain(array.spares().into_iter().map(|spare| spare.path)), path)
+            .await
+        {
+            Some(other) if !blocking::is_same_file(other.as_ref(), path).await => {
+                Err(message!("format-disk-twice", path = path.display(), other).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the disk, the same unlocked if it has been in this pool, and whether it has other contents.
     async fn examine(
         &self,
@@ -353,6 +368,7 @@ impl DiskPool {
         force: bool,
     ) -> Result<(Rc<dyn Disk>, Option<Rc<dyn Disk>>, bool), PoolError> {
         let plain = self.discovery.driven(blocking::open(path).await.map_err(|error| open_failed(&error))?);
+        self.refuse_second_name(path).await?;
         if let Ok(unlocked) = self.encryption.open(plain.clone()).await
             && pool_of(&unlocked).await == Some(self.store.array().pool())
         {

@@ -46,6 +46,7 @@ pub(super) struct Follower<P: Pool> {
 
 /// What a volume was last given.
 struct Applied {
+    quota_bytes: u64,
     record: Arc<VolumeRecord>,
     label: Option<VolumeLabel>,
     settings: VolumeSettings,
@@ -171,9 +172,12 @@ impl<P: Pool> Follower<P> {
         let is_served = self.volumes.get(record.id).is_some();
         let mut applied = self.applied.borrow_mut();
         let before = applied.get(&record.id);
-        let settings = VolumeSettings::of(state, record);
+        let (settings, quota_bytes) = (VolumeSettings::of(state, record), state.quota_in_effect(record));
         if before.is_some_and(|before| {
-            before.is_served == is_served && before.record == *record && before.settings == settings
+            before.is_served == is_served
+                && before.record == *record
+                && before.settings == settings
+                && before.quota_bytes == quota_bytes
         }) {
             return false;
         }
@@ -187,7 +191,10 @@ impl<P: Pool> Follower<P> {
             _ => is_served,
         };
         let new_label = spec.label.clone().filter(|_| is_new).map(|label| (label, settings.clone()));
-        applied.insert(record.id, Applied { record: record.clone(), label: spec.label, settings, is_served });
+        applied.insert(
+            record.id,
+            Applied { record: record.clone(), label: spec.label, settings, is_served, quota_bytes },
+        );
         new_label.map(|label| self.pending_labels.borrow_mut().insert(record.id, label)).is_some()
     }
 }

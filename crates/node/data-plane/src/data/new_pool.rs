@@ -31,7 +31,12 @@ pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) ->
     let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
     let encryption = encryption.map_err(|error| error.to_message())?;
     let (mut opened, mut unusable, mut used) = (Vec::new(), Vec::new(), Vec::<Message>::new());
-    for path in config.disks.iter().chain(&config.fast_disks) {
+    let paths = [&config.disks[..], &config.fast_disks].concat();
+    for (index, path) in paths.iter().enumerate() {
+        if let Some(other) = paths[..index].iter().find(|other| gemel_source::is_same_disk(other, path)) {
+            unusable.push(message!("format-disk-twice", path = path.display(), other = other.display()));
+            continue;
+        }
         match gemel_disk::open(engine, path, &OpenOptions::default()) {
             Ok(disk) => {
                 used.extend(block_on(engine, contents(&disk, &encryption)));

@@ -32,9 +32,9 @@ impl ChapAlgorithm {
     /// The algorithm of a CHAP_A value.
     #[must_use]
     pub fn of_number(number: &str) -> Option<Self> {
-        match number {
-            "5" => Some(Self::Md5),
-            "7" => Some(Self::Sha256),
+        match crate::text::parse_number(number)? {
+            5 => Some(Self::Md5),
+            7 => Some(Self::Sha256),
             _ => None,
         }
     }
@@ -48,16 +48,4 @@ impl ChapAlgorithm {
             Self::Sha256 => Sha256::digest(message).to_vec(),
         }
     }
-}
-
-/// Binary as `0x...`.
-pub(super) fn to_hexadecimal(bytes: &[u8]) -> String {
-    format!("0x{}", hex::encode(bytes))
-}
-
-/// Binary from `0x...`, the only form that targets in use send.
-pub(super) fn from_hexadecimal(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"))?;
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    digits.len().is_multiple_of(2).then(|| digits.as_bytes().chunks(2).map(byte).collect())?
 }

@@ -3,18 +3,23 @@
 //! Each request waits for its response. Text that the target sends in parts is gathered first, up to
 //! 64 KiB.
 
-use super::challenge::{ChapAlgorithm, from_hexadecimal, to_hexadecimal};
+use super::challenge::ChapAlgorithm;
 use super::connection::Serials;
 use super::{Connection, InitiatorError, LoginSettings, Parameters, ReceiveBuffer};
 use crate::pdu::framing::append_pdu;
 use crate::pdu::{
     Digests, InitiatorTaskTag, LoginRequest, LoginResponse, LoginStatus, SerialNumber, Stage, TargetPdu,
 };
+use crate::text::{binary_text, parse_binary, parse_number};
 
 /// A login in progress.
 #[derive(Debug)]
 pub struct Login {
     settings: LoginSettings,
+    /// Whether the target may insist on digests, or do without CHAP.
+    is_flexible: bool,
+    /// The challenge of mutual CHAP.
+    challenge: [u8; 16],
     phase: Phase,
     parameters: Parameters,
     text: Vec<u8>,
@@ -33,6 +38,8 @@ enum Phase {
     Algorithm,
     /// CHAP_N and CHAP_R, with the challenge to the target.
     Response { algorithm: ChapAlgorithm },
+    /// No keys: the target takes another round to end the security stage.
+    Transit,
     /// The operational keys.
     Operational,
 }
@@ -46,10 +53,20 @@ pub enum LoginProgress {
     Connected(Connection),
 }
 
+/// Starts a login at a target whose settings are unknown. `challenge` must be random.
+#[must_use]
+pub fn foreign_login(settings: LoginSettings, challenge: [u8; 16]) -> Login {
+    Login::start(settings, true, challenge)
+}
+
 impl Login {
     /// Starts a login and queues the first request.
     #[must_use]
     pub fn new(settings: LoginSettings) -> Self {
+        Self::start(settings, false, TEST_CHALLENGE)
+    }
+
+    fn start(settings: LoginSettings, is_flexible: bool, challenge: [u8; 16]) -> Self {
         let parameters = Parameters {
             digests: Digests::default(),
             target_receive_length: DEFAULT_RECEIVE_LENGTH,
@@ -63,6 +80,8 @@ impl Login {
         let receive = ReceiveBuffer::new((settings.maximum_receive_length + 4096).max(RECEIVE_SIZE));
         let mut login = Self {
             settings,
+            is_flexible,
+            challenge,
             phase: Phase::Method,
             parameters,
             text: Vec::new(),
@@ -136,17 +155,28 @@ impl Login {
             None => keys.push(("SessionType", "Discovery".to_owned())),
         }
         let with_chap = self.settings.chap.is_some();
-        keys.push(("AuthMethod", if with_chap { "CHAP" } else { "None" }.to_owned()));
+        let methods = match with_chap {
+            true if self.is_flexible && self.settings.mutual_chap.is_none() => "CHAP,None",
+            true => "CHAP",
+            false => "None",
+        };
+        keys.push(("AuthMethod", methods.to_owned()));
         self.request(!with_chap, &keys);
     }
 
     /// Handles a complete response. Returns true if the login has finished.
     fn handle_response(&mut self, response: &LoginResponse) -> Result<bool, InitiatorError> {
         let text = std::mem::take(&mut self.text);
-        let keys = parse_keys(&text)?;
+        let keys = parse_keys_lossy(&text)?;
         let value = |key: &str| keys.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str());
         match self.phase {
-            Phase::Method if response.next_stage == Some(Stage::Operational) => self.offer(),
+            Phase::Method if response.next_stage.is_some() || value("AuthMethod") == Some("None") => {
+                if self.settings.mutual_chap.is_some() {
+                    return Err(InitiatorError::Authentication);
+                }
+                self.end_security(response);
+            }
+            Phase::Transit => self.end_security(response),
             Phase::Method => match value("AuthMethod") {
                 Some("CHAP") if self.settings.chap.is_some() => {
                     self.phase = Phase::Algorithm;
@@ -157,8 +187,8 @@ impl Login {
             },
             Phase::Algorithm => {
                 let algorithm = value("CHAP_A").and_then(ChapAlgorithm::of_number);
-                let identifier = value("CHAP_I").and_then(|text| text.parse().ok());
-                let challenge = value("CHAP_C").and_then(from_hexadecimal);
+                let identifier = value("CHAP_I").and_then(|text| parse_number(text)?.try_into().ok());
+                let challenge = value("CHAP_C").and_then(chap_value);
                 let (Some(algorithm), Some(identifier), Some(challenge)) = (algorithm, identifier, challenge)
                 else {
                     return Err(InitiatorError::Protocol("an incomplete CHAP challenge"));
@@ -167,16 +197,13 @@ impl Login {
             }
             Phase::Response { algorithm } => {
                 if let Some(mutual) = &self.settings.mutual_chap {
-                    let expected = algorithm.respond(MUTUAL_IDENTIFIER, &mutual.secret, &MUTUAL_CHALLENGE);
-                    let answer = value("CHAP_R").and_then(from_hexadecimal);
+                    let expected = algorithm.respond(MUTUAL_IDENTIFIER, &mutual.secret, &self.challenge);
+                    let answer = value("CHAP_R").and_then(chap_value);
                     if answer != Some(expected) || value("CHAP_N") != Some(&mutual.name) {
                         return Err(InitiatorError::Authentication);
                     }
                 }
-                if response.next_stage != Some(Stage::Operational) {
-                    return Err(InitiatorError::Protocol("the target did not end the security stage"));
-                }
-                self.offer();
+                self.end_security(response);
             }
             Phase::Operational => {
                 keys.iter().try_for_each(|(key, value)| self.agree(key, value))?;
@@ -189,13 +216,21 @@ impl Login {
         Ok(false)
     }
 
+    fn end_security(&mut self, response: &LoginResponse) {
+        if response.next_stage == Some(Stage::Operational) {
+            return self.offer();
+        }
+        self.phase = Phase::Transit;
+        self.request(true, &[]);
+    }
+
     fn authenticate(&mut self, algorithm: ChapAlgorithm, identifier: u8, challenge: &[u8]) {
         let Some(chap) = &self.settings.chap else { unreachable!("CHAP is asked for only with a secret") };
         let response = algorithm.respond(identifier, &chap.secret, challenge);
-        let mut keys = vec![("CHAP_N", chap.name.clone()), ("CHAP_R", to_hexadecimal(&response))];
+        let mut keys = vec![("CHAP_N", chap.name.clone()), ("CHAP_R", binary_text(&response))];
         if self.settings.mutual_chap.is_some() {
             keys.push(("CHAP_I", MUTUAL_IDENTIFIER.to_string()));
-            keys.push(("CHAP_C", to_hexadecimal(&MUTUAL_CHALLENGE)));
+            keys.push(("CHAP_C", binary_text(&self.challenge)));
         }
         self.phase = Phase::Response { algorithm };
         self.request(true, &keys);
@@ -206,7 +241,8 @@ impl Login {
         self.phase = Phase::Operational;
         let settings = &self.settings;
         let yes = |flag: bool| if flag { "Yes" } else { "No" }.to_owned();
-        let digest = |flag: bool| if flag { "CRC32C,None" } else { "None" }.to_owned();
+        let unasked = if self.is_flexible { "None,CRC32C" } else { "None" };
+        let digest = |flag: bool| if flag { "CRC32C,None" } else { unasked }.to_owned();
         let mut keys = vec![
             ("HeaderDigest", digest(settings.digests.header)),
             ("DataDigest", digest(settings.digests.data)),
@@ -232,16 +268,24 @@ impl Login {
 
     /// Handles one operational key from the target.
     fn agree(&mut self, key: &str, value: &str) -> Result<(), InitiatorError> {
+        // These answers leave a key as it was (RFC 7143 section 6.2).
+        if matches!(value, "Irrelevant" | "NotUnderstood" | "Reject") {
+            return Ok(());
+        }
         let wrong = || InitiatorError::Key { key: key.to_owned(), value: value.to_owned() };
-        let length =
-            || value.parse::<usize>().ok().filter(|length| (512..1 << 24).contains(length)).ok_or_else(wrong);
+        let length = || {
+            parse_number(value)
+                .map(|length| length as usize)
+                .filter(|length| (512..1 << 24).contains(length))
+                .ok_or_else(wrong)
+        };
         let flag = || match value {
             "Yes" => Ok(true),
             "No" => Ok(false),
             _ => Err(wrong()),
         };
         let digest = |asked: bool| match value {
-            "CRC32C" if asked => Ok(true),
+            "CRC32C" if asked || self.is_flexible => Ok(true),
             "None" => Ok(false),
             _ => Err(wrong()),
         };
@@ -301,11 +345,24 @@ pub fn parse_keys(text: &[u8]) -> Result<Vec<(String, String)>, InitiatorError> 
     pairs.split('\0').filter(|text| !text.is_empty()).map(pair).collect::<Option<_>>().ok_or(malformed)
 }
 
+/// As [`parse_keys`], for targets that omit the last NUL, or have an alias in another character set.
+///
+/// # Errors
+/// A pair without an equals sign.
+pub fn parse_keys_lossy(text: &[u8]) -> Result<Vec<(String, String)>, InitiatorError> {
+    parse_keys(format!("{}\0", String::from_utf8_lossy(text)).as_bytes())
+}
+
+/// A challenge or a response, of at most 1024 bytes (RFC 7143 section 12.1.3).
+fn chap_value(text: &str) -> Option<Vec<u8>> {
+    parse_binary(text, 1024)
+}
+
 /// MaxRecvDataSegmentLength until the login has declared another (RFC 7143 section 13.12).
 const DEFAULT_RECEIVE_LENGTH: usize = 8192;
 const FIRST_COMMAND_SN: SerialNumber = SerialNumber(1);
 const TEXT_LIMIT: usize = 64 << 10;
 const RECEIVE_SIZE: usize = 1 << 20;
-/// This initiator is only for tests and load generation, so a fixed challenge is sufficient.
-const MUTUAL_CHALLENGE: [u8; 16] = *b"a fixed question";
+/// A fixed challenge is sufficient for tests and load generation.
+const TEST_CHALLENGE: [u8; 16] = *b"a fixed question";
 const MUTUAL_IDENTIFIER: u8 = 77;

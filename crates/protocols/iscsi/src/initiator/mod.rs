@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 pub use challenge::{ChapAlgorithm, ChapSecret};
 pub use connection::{Connection, Serials};
-pub use login::{Login, LoginProgress, parse_keys};
+pub use login::{Login, LoginProgress, foreign_login, parse_keys, parse_keys_lossy};
 use stream::{ReceiveBuffer, TransmitQueue};
 
 use super::pdu::{

@@ -26,6 +26,42 @@ fn a_login_negotiates_downwards() {
 }
 
 #[test]
+fn unusual_but_legal_answers_are_accepted() {
+    let mut settings = LoginSettings::normal("iqn.i", "iqn.t");
+    settings.chap = Some(ChapSecret { name: "me".into(), secret: b"secret".into() });
+    let mut progress = LoginProgress::Negotiating(foreign_login(settings, [1; 16]));
+    let proof = hex::encode(ChapAlgorithm::Md5.respond(16, b"secret", b"abc"));
+    let operational = "FirstBurstLength=Irrelevant\0MaxBurstLength=0x10000\0HeaderDigest=CRC32C";
+    for (request, stage, next, answer) in [
+        ("CHAP,None", Stage::Security, None, "AuthMethod=CHAP\0"),
+        ("CHAP_A", Stage::Security, None, "CHAP_A=5\0CHAP_I=0x10\0CHAP_C=0bYWJj\0"),
+        (&proof, Stage::Security, None, ""),
+        ("", Stage::Security, Some(Stage::Operational), ""),
+        ("HeaderDigest=None,CRC32C", Stage::Operational, Some(Stage::FullFeature), operational),
+    ] {
+        let LoginProgress::Negotiating(mut login) = progress else { panic!("ended before {request}") };
+        assert!(text_of(&login.take_transmit()).contains(request), "{request}");
+        let response = Target::new().login_response(stage, next, LoginStatus::SUCCESS, answer);
+        let count = put(login.receive_space(), &response);
+        progress = login.handle_received(count).unwrap();
+    }
+    let LoginProgress::Connected(connection) = progress else { panic!("not logged in") };
+    assert!(connection.parameters().digests.header);
+    assert_eq!(connection.parameters().maximum_burst_length, 65_536);
+}
+
+#[test]
+fn a_target_cannot_skip_mutual_chap() {
+    let secret = Some(ChapSecret { name: "me".into(), secret: b"secret".into() });
+    let mut settings = LoginSettings::normal("iqn.i", "iqn.t");
+    (settings.chap, settings.mutual_chap) = (secret.clone(), secret);
+    let (mut login, next) = (foreign_login(settings, [1; 16]), Some(Stage::Operational));
+    let response = Target::new().login_response(Stage::Security, next, LoginStatus::SUCCESS, "");
+    let count = put(login.receive_space(), &response);
+    assert_eq!(login.handle_received(count).err(), Some(InitiatorError::Authentication));
+}
+
+#[test]
 fn a_refused_login_is_an_error() {
     let target = Target::new();
     let mut login = Login::new(LoginSettings::normal("iqn.i", "iqn.t"));

@@ -262,8 +262,9 @@ impl Sites {
         for own in (0..=THIRD).filter_map(|place| self.replicator(place)) {
             let (site, observed) =
                 (own.site(), Observations { replication: own.activities().clone(), ..Default::default() });
-            let alerts =
-                site.state(|state| crate::jobs::alerts(state, site.node(), site.clocks().unix_ms, &observed));
+            let alerts = site.state(|state| {
+                crate::jobs::alerts(state, site.node(), site.clocks().unix_ms, &observed, |_| None)
+            });
             assert!(
                 alerts.iter().all(|(kind, _)| !kind.starts_with("replica") && kind != "writes-left-behind"),
                 "{alerts:?}"

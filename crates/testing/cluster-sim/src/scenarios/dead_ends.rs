@@ -339,8 +339,8 @@ fn alerts(cluster: &Cluster, boards: &mut [Board; 2]) -> Vec<Remedy> {
         let mut troubles = Trouble::of_jobs(&state, board, &data.progress, now);
         let migrations = board.jobs().filter(|job| job.id.kind == JobKind::Migration);
         troubles.extend(migrations.cloned().filter_map(Trouble::of_migration));
-        let alerts =
-            crate::jobs::alerts(&state, &data.name, 0, &Observations { troubles, ..Default::default() });
+        let observed = Observations { troubles, ..Default::default() };
+        let alerts = crate::jobs::alerts(&state, &data.name, 0, &observed, |volume| data.node.report(volume));
         remedies.extend(board.jobs().filter_map(|job| {
             let remedy = board.stall(job.id, now).map(|(_, wait)| wait).or(job.wait.as_ref())?.remedy;
             let advises = |(kind, action): &(String, String)| match remedy {

@@ -12,7 +12,7 @@ use crate::{Cluster, NAMES, micros};
 use gemel_base::clocks::{Clocks, ExpiryCutoff, SteadyTime};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
-use gemel_cluster::rotation::{self, ListedSnapshot};
+use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule};
 use gemel_jobs::schedule::{ScheduledVolume, follow};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};

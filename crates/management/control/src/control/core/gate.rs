@@ -19,8 +19,8 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::ProposalError;
-use gemel_cluster::state::Command;
 use gemel_cluster::state::scope::Scope;
+use gemel_cluster::state::{Command, Outcome};
 use gemel_message::{Message, message};
 use gemel_model::facts::Facts;
 use gemel_model::impact::{Change, Consequence, Purpose, Verdict};
@@ -41,6 +41,7 @@ pub struct Gate {
     source: FactSource,
     facts: OnceCell<Facts>,
     has_asked: AtomicBool,
+    is_no_change: AtomicBool,
     consequences: Mutex<Vec<Consequence>>,
     notes: Mutex<Vec<Message>>,
     warnings: Mutex<Vec<Message>>,
@@ -63,6 +64,7 @@ impl Gate {
         let (facts, has_asked, consequences, notes, claims) = Default::default();
         Arc::new(Self {
             warnings: Mutex::default(),
+            is_no_change: AtomicBool::default(),
             purpose,
             scope,
             is_own_dry_run,
@@ -91,6 +93,11 @@ impl Gate {
         self.warnings().into_iter().chain(stops.then(|| message!("change-would-stop"))).collect()
     }
 
+    /// Whether the commands at which a dry run has ended would leave the control state as it is.
+    pub fn is_no_change(&self) -> bool {
+        self.is_no_change.load(Ordering::Relaxed)
+    }
+
     /// The plan of a dry run.
     pub fn impact(&self) -> Impact {
         let consequences = self.consequences.lock();
@@ -99,6 +106,7 @@ impl Gate {
         let worst = consequences.iter().map(verdict).max().unwrap_or(Verdict::GoesAhead);
         Impact {
             act: String::new(),
+            unchanged: false,
             claims: self
                 .claims
                 .lock()
@@ -273,6 +281,11 @@ impl Core {
             return Err(Refusal::Impossible(message!("change-would-lose", losses)));
         }
         gate.consequences.lock().extend(consequences);
+        if is_dry_run && let Change::Commands(commands) = change {
+            let outcomes = super::applied(&self.state(), commands.clone()).map(|(_, outcomes)| outcomes);
+            let is_no_change = outcomes.is_ok_and(|all| all.iter().all(|own| *own == Outcome::Unchanged));
+            gate.is_no_change.store(is_no_change, Ordering::Relaxed);
+        }
         // Only now: a call may try something else after a refusal.
         gate.has_asked.store(true, Ordering::Relaxed);
         Ok(())

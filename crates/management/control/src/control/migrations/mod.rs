@@ -29,7 +29,7 @@ use gemel_node::engine::Request;
 use gemel_node::internal_requests::MigrationRequest;
 use gemel_rpc::management::MigrateVolumeRequest;
 use gemel_rpc::size::show;
-use gemel_source::{Access, Description};
+use gemel_source::{Access, ArrayAddress, Description, Initiator, ListedDisk};
 use gemel_store_api::source::SourceLink;
 
 /// The migrations of the cluster's volumes, and this node's part in them.
@@ -140,22 +140,48 @@ impl Migrations {
         self.core.check_all(
             plan.create.iter().chain(&plan.decisions).cloned().chain([set_command(&plan)]).collect(),
         )?;
-        plan.lines = [self.plan_lines(&plan).await?, plan.lines].concat();
+        plan.lines = [self.plan_lines(&plan, &found).await?, plan.lines].concat();
         Ok(plan)
     }
 
-    /// Checks that this node finds the disk that the other node has found.
-    pub async fn check_source(&self, encoded: &[u8]) -> Result<(), Refusal> {
+    /// The disks that can be migrated, if the request's source is an array or a target.
+    pub async fn list_disks(&self, request: &MigrateVolumeRequest) -> Result<Option<Vec<Message>>, Refusal> {
+        let Some(array) = ArrayAddress::parse(&request.source) else { return Ok(None) };
+        let initiator = self.initiator(&settings_of(request, None)?);
+        let nothing = message!("migration-no-disks", initiator = initiator.name);
+        let listing = gemel_source::list(initiator, array).await.map_err(|reason| self.unusable(reason))?;
+        if listing.disks.is_empty() {
+            return Err(
+                self.unusable(Message::clauses(listing.failures.into_iter().rev().take(3).chain([nothing])))
+            );
+        }
+        let disks = listing.disks.into_iter().map(|ListedDisk { url, identifier, size_bytes }| {
+            message!("migration-plan-disk", url, identifier, size = show(size_bytes))
+        });
+        Ok(Some(
+            disks
+                .chain(self.failure_lines(&listing.failures))
+                .chain([message!("migration-plan-choose")])
+                .collect(),
+        ))
+    }
+
+    fn failure_lines(&self, reasons: &[Message]) -> impl Iterator<Item = Message> {
+        reasons.iter().map(|reason| message!("migration-plan-unusable", node = self.core.node, reason))
+    }
+
+    /// Checks that this node finds the disk that the other node has found. Returns its warnings.
+    pub async fn check_source(&self, encoded: &[u8]) -> Result<Vec<Message>, Refusal> {
         let settings: MigrationSettings =
             serde_json::from_slice(encoded).map_err(|error| Refusal::Invalid(Message::plain(error)))?;
-        let found = self.describe(&settings).await?.identity;
+        let Description { identity: found, unusable_portals, .. } = self.describe(&settings).await?;
         if !found.is_same_disk(&settings.identity) || found.was_written(&settings.identity) {
             return Err(Refusal::Impossible(message!(
                 "migration-nodes-see-other-disks",
                 node = self.core.node
             )));
         }
-        Ok(())
+        Ok(self.failure_lines(&unusable_portals).collect())
     }
 
     /// Carries a plan out.
@@ -206,7 +232,7 @@ impl Migrations {
         })
     }
 
-    async fn plan_lines(&self, plan: &MigrationPlan) -> Result<Vec<Message>, Refusal> {
+    async fn plan_lines(&self, plan: &MigrationPlan, found: &Description) -> Result<Vec<Message>, Refusal> {
         let (volume, MigrationSettings { address, identity, limit_bytes_per_second: limit, .. }) =
             (&plan.volume, &plan.settings);
         let size = show(identity.size_bytes);
@@ -220,6 +246,11 @@ impl Migrations {
             0 => message!("migration-plan-unlimited"),
             limit => message!("migration-plan-limit", limit = show(*limit)),
         });
+        lines.extend(self.failure_lines(&found.unusable_portals));
+        lines.extend(found.has_holes.then(|| match plan.settings.trusts_holes {
+            true => message!("migration-plan-holes-trusted"),
+            false => message!("migration-plan-holes-read"),
+        }));
         if plan.create.is_some() {
             lines.push(if plan.is_mirrored {
                 message!("migration-plan-mirrored", volume)
@@ -241,20 +272,31 @@ impl Migrations {
     }
 
     async fn describe(&self, settings: &MigrationSettings) -> Result<Description, Refusal> {
-        let unusable = |reason| {
-            Refusal::Impossible(message!("migration-source-unusable", node = self.core.node, reason))
-        };
-        gemel_source::describe(self.access(settings).await?).await.map_err(unusable)
+        gemel_source::describe(self.access(settings).await?).await.map_err(|reason| self.unusable(reason))
+    }
+
+    fn unusable(&self, reason: Message) -> Refusal {
+        Refusal::Impossible(message!("migration-source-unusable", node = self.core.node, reason))
+    }
+
+    /// The secrets of `settings` must be open.
+    fn initiator(&self, settings: &MigrationSettings) -> Initiator {
+        let cluster =
+            self.core.look(|state| state.cluster().map(|own| own.name.to_string())).unwrap_or_default();
+        let clear = |(user, secret): &(String, Secret)| Some((user.clone(), secret.clear()?.to_owned()));
+        Initiator {
+            name: format!("iqn.2026-11.io.gemel:{cluster}:node:{}", self.core.node),
+            chap: settings.chap.as_ref().and_then(clear),
+            mutual_chap: settings.mutual_chap.as_ref().and_then(clear),
+        }
     }
 
     async fn access(&self, settings: &MigrationSettings) -> Result<Access, Refusal> {
         let (settings, report) = (self.opened(settings)?, self.data_plane.report_in_time().await?);
-        let cluster =
-            self.core.look(|state| state.cluster().map(|own| own.name.to_string())).unwrap_or_default();
         Ok(Access {
             address: settings.address.parse().map_err(Refusal::Invalid)?,
-            initiator: format!("iqn.2026-11.io.gemel:{cluster}:node:{}", self.core.node),
-            chap: settings.chap.and_then(|(user, secret)| Some((user, secret.clear()?.to_owned()))),
+            initiator: self.initiator(&settings),
+            trusts_holes: settings.trusts_holes,
             protected: report
                 .pool
                 .disks
@@ -267,7 +309,7 @@ impl Migrations {
 
     fn opened(&self, settings: &MigrationSettings) -> Result<MigrationSettings, Refusal> {
         let mut settings = settings.clone();
-        let opened = settings.secret_mut().map_or(Ok(()), |secret| self.secrets.open(secret));
+        let opened = settings.secrets_mut().try_for_each(|secret| self.secrets.open(secret));
         opened.map(|()| settings).map_err(|_| Refusal::Broken(self.secrets.missing_key()))
     }
 
@@ -296,14 +338,20 @@ fn settings_of(
 ) -> Result<MigrationSettings, Refusal> {
     let given = Some(request.source.trim()).filter(|source| !source.is_empty());
     let address = given.or(known.as_ref().map(|own| own.address.as_str())).unwrap_or_default().to_owned();
-    let chap = match (request.chap_user.len(), request.chap_secret.len()) {
-        // Another address must not get the secret.
-        (0, 0) => known.as_ref().filter(|own| own.address == address).and_then(|own| own.chap.clone()),
-        (1..=255, 1..=255) if !request.chap_user.contains('\0') => {
-            Some((request.chap_user.clone(), Secret::new(request.chap_secret.clone())))
-        }
-        _ => return Err(Refusal::Invalid(message!("migration-chap-invalid"))),
-    };
+    // Another address must not get the secrets.
+    let kept = known.as_ref().filter(|own| own.address == address && request.chap_user.is_empty());
+    let chap =
+        credential(&request.chap_user, &request.chap_secret)?.or(kept.and_then(|own| own.chap.clone()));
+    let mutual_chap = credential(&request.mutual_user, &request.mutual_secret)?
+        .or(kept.and_then(|own| own.mutual_chap.clone()));
+    // With one secret for both directions, an impostor could reflect the challenge.
+    if mutual_chap
+        .as_ref()
+        .is_some_and(|(_, theirs)| chap.as_ref().is_none_or(|(_, own)| own.clear() == theirs.clear()))
+    {
+        return Err(Refusal::Invalid(message!("migration-mutual-invalid")));
+    }
+    let trusts_holes = request.trust_holes || known.as_ref().is_some_and(|own| own.trusts_holes);
     let limit = request.limit_bytes_per_second.or(known.as_ref().map(|own| own.limit_bytes_per_second));
     if limit.is_some_and(|limit| (1..BLOCK_SIZE as u64).contains(&limit)) {
         return Err(Refusal::Invalid(message!("migration-limit-invalid")));
@@ -316,7 +364,19 @@ fn settings_of(
         limit_bytes_per_second: limit.unwrap_or(DEFAULT_LIMIT),
         is_forced,
         accepted_user,
+        mutual_chap,
+        trusts_holes,
     })
+}
+
+fn credential(user: &str, secret: &str) -> Result<Option<(String, Secret)>, Refusal> {
+    match (user.len(), secret.len()) {
+        (0, 0) => Ok(None),
+        (1..=255, 1..=255) if !user.contains('\0') => {
+            Ok(Some((user.to_owned(), Secret::new(secret.to_owned()))))
+        }
+        _ => Err(Refusal::Invalid(message!("migration-chap-invalid"))),
+    }
 }
 
 fn set_command(plan: &MigrationPlan) -> Command {

@@ -109,6 +109,7 @@ impl Migrations {
             waiting_text,
             stopped,
             changes_accepted: own.accepts_changes,
+            holes_trusted: own.settings.trusts_holes,
         }
     }
 

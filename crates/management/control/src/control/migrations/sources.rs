@@ -76,6 +76,8 @@ impl Migrations {
                 own.source.is_ok()
                     && (&own.settings.address, &own.settings.chap, &own.settings.identity)
                         == (&settings.address, &settings.chap, &settings.identity)
+                    && (&own.settings.mutual_chap, own.settings.trusts_holes)
+                        == (&settings.mutual_chap, settings.trusts_holes)
             };
             if !self.sources.lock().get(&volume).is_some_and(is_open) {
                 let access = self.access(settings).await.map_err(|refusal| refusal.to_message());

@@ -35,6 +35,7 @@ pub fn grade(status: &Status, measurements: Vec<Measurement>, silent: Option<&st
         report(name, 1, format!("node {node} has not reported"));
     }
     Checks {
+        standby: false,
         cluster: status.cluster.clone(),
         time_ms: gemel_service::now_ms(),
         checks: checks.into(),

@@ -140,28 +140,23 @@ impl Remotes {
         })
     }
 
-    /// Raises a replica's quota by the space of its recovery points, if they would leave it nearly full after its promotion.
+    /// Keeps the recovery points of a replica from using up its quota after its promotion. They hold whatever hosts overwrite.
     pub async fn fit_quota(&self, id: VolumeId) -> Result<(), Refusal> {
         let state = self.core.state();
         let Some(record) = state.volume_by_id(id).filter(|record| record.limits.quota_bytes > 0) else {
             return Ok(());
         };
-        let (report, volume, mut limits) =
-            (self.data_plane.report().await?, record.name.clone(), record.limits);
+        let (report, quota) = (self.data_plane.report().await?, record.limits.quota_bytes);
         let Some(own) = report.volume(id) else { return Ok(()) };
-        let is_tight =
-            own.snapshot_bytes > 0 && own.used_bytes + own.snapshot_bytes > limits.quota_bytes / 4 * 3;
-        if is_tight || own.used_bytes > limits.quota_bytes {
-            // Going back to an earlier point may rewrite as much as the points hold.
-            limits.quota_bytes = limits.quota_bytes.max(own.used_bytes / 2 * 3)
-                + own.snapshot_bytes
-                + own.snapshot_bytes.min(record.size_bytes);
-            let message =
-                message!("replica-quota-raised", volume, quota = gemel_rpc::size::show(limits.quota_bytes));
-            self.apply_replication_batch(vec![Command::SetVolumeLimits { volume, limits }]).await?;
-            self.core.events.log_info("replication-changed", message, &[]);
+        // An intruder at the source may have chosen a quota below the disk's contents.
+        let shortfall = if own.used_bytes > quota { own.used_bytes / 2 * 3 - quota } else { 0 };
+        let bytes = own.used_bytes + own.snapshot_bytes + shortfall;
+        let command = Command::from(gemel_cluster::state::third_site::ThirdSiteCommand::Allowance(id, bytes));
+        if command.format() > state.format() {
+            Ok(())
+        } else {
+            self.apply_replication_batch(vec![command]).await
         }
-        Ok(())
     }
 
     /// What the replicator is doing, shared with its thread.

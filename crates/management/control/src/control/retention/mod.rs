@@ -131,7 +131,13 @@ impl Retention {
                     state
                         .live_volumes()
                         .filter(|record| record.primary == self.core.node && !state.is_replica(record.id))
-                        .map(|record| VolumeWindow::new(record, state.window_in_effect(record)))
+                        .map(|record| {
+                            VolumeWindow::new(
+                                record,
+                                state.window_in_effect(record),
+                                state.quota_in_effect(record),
+                            )
+                        })
                         .collect()
                 });
                 all_progress.retain(|id, _| all.binary_search_by_key(id, |kept| kept.id).is_ok());
@@ -349,7 +355,7 @@ impl Retention {
 }
 
 impl VolumeWindow {
-    fn new(record: &VolumeRecord, window: Option<RetentionSeconds>) -> Self {
+    fn new(record: &VolumeRecord, window: Option<RetentionSeconds>, quota_bytes: u64) -> Self {
         let window_ms = window.map_or(0, |seconds| u64::from(seconds.get()) * 1000);
         let interval_ms = recovery_point_interval_seconds(window_ms / 1000) * 1000 - SLACK_MS;
         Self {
@@ -358,7 +364,7 @@ impl VolumeWindow {
             window_ms,
             interval_ms,
             is_behind: record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2,
-            quota_bytes: record.limits.quota_bytes,
+            quota_bytes,
         }
     }
 }

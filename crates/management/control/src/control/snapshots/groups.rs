@@ -116,17 +116,27 @@ impl Snapshots {
         }
         if !gemel_replication::is_cut_name(&name) && mark != Some(MARK) {
             let series = mark.and(name.get(..name.len().saturating_sub(TIME_CHARS))).unwrap_or_default();
-            self.record_roster(series, &members, &taken).await;
+            self.record_roster(
+                series,
+                members.iter().map(|own| (own.id, own.volume.clone())).collect(),
+                &taken,
+            )
+            .await;
         }
         Ok(taken)
     }
 
     /// The snapshots count without it, and the next ones try again.
-    async fn record_roster(&self, series: &str, members: &[GroupVolume], taken: &[Snapshot]) {
+    pub(super) async fn record_roster(
+        &self,
+        series: &str,
+        members: std::collections::BTreeMap<VolumeId, VolumeName>,
+        taken: &[Snapshot],
+    ) {
         let roster = gemel_cluster::state::roster::Roster {
             series: series.to_owned(),
             since_unix_ms: taken.iter().map(|own| own.taken_ms).min().unwrap_or_default(),
-            members: members.iter().map(|own| (own.id, own.volume.clone())).collect(),
+            members,
         };
         let (state, command) = (self.core.state(), gemel_cluster::state::Command::AddRoster(roster.clone()));
         if state.format() >= command.format() && state.is_new_roster(&roster) {

@@ -83,7 +83,9 @@ impl Snapshots {
         };
         let message = message!("snapshot-created", volume, snapshot = name);
         self.core.events.log_info("snapshot-created", message, &[("volume", volume.to_string())]);
-        Ok(self.snapshot_message(&volume, &taken))
+        let taken = self.snapshot_message(&volume, &taken);
+        self.record_roster("", [(id, volume)].into(), std::slice::from_ref(&taken)).await;
+        Ok(taken)
     }
 
     /// Whether this is a dry run, and the volume has a snapshot of this name. A real call learns that from the data plane.

@@ -33,7 +33,7 @@ impl DiskPool {
         let mut to_wipe = Vec::new();
         for (index, path) in paths.iter().enumerate() {
             let earlier = Vec::from_iter(paths[..index].iter().map(|path| path.display().to_string()));
-            if blocking::find_same(earlier, path).await.is_some() {
+            if blocking::find_same_disk(earlier, path).await.is_some() {
                 return Err(message!("pool-expand-disk-twice", path = path.display()).into());
             }
             self.refuse_own(path).await?;
@@ -142,10 +142,13 @@ impl DiskPool {
     async fn refuse_own(&self, path: &Path) -> Result<(), PoolError> {
         let array = self.store.array();
         let members = array.status().into_iter().chain(array.successor_status()).filter_map(|disk| disk.path);
-        if blocking::find_same(members, path).await.is_some() {
+        if blocking::find_same_disk(members, path).await.is_some() {
             return Err(message!("pool-expand-disk-is-member", path = path.display()).into());
         }
-        match blocking::find_same(array.spares().into_iter().map(|spare| spare.path), path).await.is_some() {
+        match blocking::find_same_disk(array.spares().into_iter().map(|spare| spare.path), path)
+            .await
+            .is_some()
+        {
             true => Err(message!("pool-expand-disk-is-spare", path = path.display()).into()),
             false => Ok(()),
         }
