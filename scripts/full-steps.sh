@@ -51,6 +51,7 @@ try_release() {
 
 lint_python() {
     PATH=$PWD/target/tools/python-lint/bin:$PATH
+    python3 -B scripts/bill_of_materials.py --validate >/dev/null || return
     others="scripts/bill_of_materials.py deploy/ansible/roles/gemel/library"
     ruff="--no-cache --config scripts/shapes/pyproject.toml"
     # shellcheck disable=SC2086 # lists of arguments
@@ -65,7 +66,7 @@ steps() {
     check deny deny "deny.toml Cargo.lock *Cargo.toml" "cargo deny --log-level error --workspace check licenses bans sources"
     # New advisories appear for the same sources.
     check advisories deny "deny.toml Cargo.lock scripts/advisories.sh" "scripts/advisories.sh # $(date +%F)"
-    check python python "scripts/bill_of_materials.py scripts/shapes scripts/full-steps.sh scripts/prerequisites.sh deploy/ansible" \
+    check python python "Cargo.lock scripts/bill_of_materials.py scripts/shapes scripts/full-steps.sh scripts/prerequisites.sh deploy/ansible" \
         lint_python
     # Two crates are empty outside their tests.
     check rustdoc "" "$rust" "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --locked --workspace --lib \
@@ -98,6 +99,7 @@ steps() {
     system_group disks '^(pair_disks|disk_healing|double_parity|compression|power_cuts)::'
     system_group interfaces '^(api|browser_hosts|conformance|conformance_pair|directory)::'
     system_group linux-host '^pair_linux_(host|nvme)::'
+    system_group shared-disk '^pair_linux_shared::'
     system_group linux-luns '^pair_linux_luns::'
     system_group linux-initiator '^pair_linux_initiator::'
     system_group platforms '^(pair_linux_kubelet|platform_disaster)::'

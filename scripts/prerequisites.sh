@@ -144,10 +144,11 @@ if [ "$1" = api ] && [ ! -x target/tools/schemathesis/bin/schemathesis ]; then
 fi
 
 # The linters and the type checker for the Python scripts and the Ansible role.
-if [ "$1" = python ] && [ ! -x target/tools/python-lint/bin/ansible-lint ]; then
-    echo "prerequisites: installing ruff, mypy and ansible-lint into target/tools/python-lint"
+if [ "$1" = python ] && ! target/tools/python-lint/bin/python3 -c 'import ansiblelint, cyclonedx' 2>/dev/null; then
+    echo "prerequisites: installing ruff, mypy, ansible-lint and the CycloneDX schema into target/tools/python-lint"
     python3 -m venv target/tools/python-lint
-    target/tools/python-lint/bin/pip install --quiet ruff==0.17.8 mypy==2.5.0 ansible-lint==25.1.3 ansible-core==2.18.2
+    target/tools/python-lint/bin/pip install --quiet ruff==0.17.8 mypy==2.5.0 ansible-lint==25.1.3 ansible-core==2.18.2 \
+        'cyclonedx-python-lib[json-validation]==11.14.0'
 fi
 
 case "$1" in demo | site | cost | deb | release | api | python) exit 0 ;; esac

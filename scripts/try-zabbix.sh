@@ -36,15 +36,18 @@ call() {
         curl -sS --noproxy '*' -H 'Content-Type: application/json' -d @- 127.0.0.1:8080/api_jsonrpc.php | tee "$place/api.log" |
         on z jq -ce "if .error then error else .result | ${3:-.} end"
 }
-has_problems() { call problem.get "{hostids: $host}" "map(.name | ltrimstr(\"gemel: \")) | sort | ., $1"; }
+has_problems() { call problem.get "{hostids: [$host, $second]}" "map(.name | ltrimstr(\"gemel: \")) | sort | ., $1"; }
 
 session=$(call user.login '{username: "Admin", password: "zabbix"}')
 must call configuration.import '{format: "yaml", source: $template,
     rules: ([{("groups", "templates", "items", "triggers", "discoveryRules"): {createMissing: true}}] | add)}'
 template=$(call template.get '{filter: {host: "gemel by HTTP"}, output: ["templateid"]}')
-host=$(call host.create "{host: \"a\", groups: [{groupid: 2}], templates: $template, macros: (
-    {URL: \"https://127.0.0.1:3262\", TOKEN: \"$token\", INTERVAL: \"3s\", SILENCE: \"30s\"} | to_entries |
-    map({macro: (\"{\$GEMEL.\" + .key + \"}\"), value}))}" '.hostids[0]')
+add_host() { # add_host NAME ADDRESS
+    call host.create "{host: \"$1\", groups: [{groupid: 2}], templates: $template, macros: (
+        {URL: \"https://$2:3262\", TOKEN: \"$token\", INTERVAL: \"3s\", SILENCE: \"30s\"} | to_entries |
+        map({macro: (\"{\$GEMEL.\" + .key + \"}\"), value}))}" '.hostids[0]'
+}
+host=$(add_host a 127.0.0.1) second=$(add_host b 127.0.0.2)
 on z zabbix_server --foreground --config /opt/server.conf >"$place/server.log" 2>&1 &
 
 until_true "not all items are discovered and have values" call item.get "{hostids: $host}" \
@@ -54,10 +57,13 @@ until_true "a trigger cannot be evaluated" call trigger.get "{hostids: $host}" '
 until_true "a healthy cluster has problems" has_problems '. == []'
 kill_node() { on z sh -c "kill -KILL \$(cat /srv/demo/$1/gemeld.pid)"; }
 kill_node b
-until_true "the lost node is not reported" has_problems '. == ["redundancy is critical"]'
+until_true "the lost node is not reported" has_problems 'map(.[:10]) == ["redundancy", "the node d"]'
 must on z gemel demo restart b --dir /srv/demo
-must call usermacro.create "{hostid: $host, macro: \"{\$GEMEL.MAX:snapshot_age_seconds demo}\", value: \"1s\"}"
+for node in "$host" "$second"; do
+    must call usermacro.create "{hostid: $node, macro: \"{\$GEMEL.MAX:snapshot_age_seconds demo}\", value: \"1s\"}"
+done
+sleep 20
 until_true "the problem stays, or the limit is ignored" has_problems '. == ["snapshot_age_seconds demo is above its limit"]'
 kill_node a
-until_true "the silent node is not reported" has_problems 'contains(["does not answer"])'
+until_true "the second node does not take over" has_problems 'map(.[:10]) == ["redundancy", "snapshot_a", "the node d"]'
 echo "try-zabbix: $(call item.get "{hostids: $host}" length) items work, and problems begin and end with their causes"

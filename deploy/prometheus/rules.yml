@@ -4,42 +4,49 @@ groups:
   - name: gemel
     rules:
       - alert: GemelServiceLost
-        expr: max by (job) (gemel_health) == 2
+        expr: max by (job, cluster) (gemel_health) == 2
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "A volume is not served, or a pool is offline"
           description: "Run gemel status for the cause and the remedy. See not-served and pool-offline in docs/manual/runbook.md."
+      - alert: GemelCheckCritical
+        expr: max by (job, cluster, check) (gemel_check_state) == 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster grades its check {{ $labels.check }} as critical"
+          description: "Run gemel status for the cause and the remedy."
       - alert: GemelRedundancyReduced
-        expr: max by (job) (gemel_health) == 1
+        expr: max by (job, cluster) (gemel_health) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Redundancy is reduced, or another alert is active"
           description: "Hosts are served. Run gemel status for the alerts and for the impact of another failure."
       - alert: GemelNodeSilent
-        expr: up{job="gemel"} == 0
+        expr: up{job=~"gemel.*"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not responding"
           description: "Start the node or fix its network; it rejoins automatically. If it is running, check the Targets page of Prometheus."
       - alert: GemelAllNodesSilent
-        expr: max by (job) (up{job="gemel"}) == 0
+        expr: max by (job, cluster) (up{job=~"gemel.*"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "No node is responding: hosts have probably lost access"
           description: "Power on the nodes or fix their network. If hosts are working, only Prometheus is cut off."
       - alert: GemelMemberUnreachable
-        expr: min by (member) (gemel_member_reachable) == 0
+        expr: min by (job, cluster, member) (gemel_member_reachable) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is unreachable from the other members"
           description: "The cluster tolerates the loss of one member; losing a second may interrupt service. See member-unreachable in docs/manual/runbook.md."
       - alert: GemelAttention
-        expr: max by (kind, about, node, severity) (gemel_attention{severity!="info"}) == 1
+        expr: max by (job, cluster, kind, about, node) (gemel_attention{severity!="info"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -59,35 +66,35 @@ groups:
           summary: "The pool of {{ $labels.instance }} will be full within a week at the current rate"
           description: "Delete unneeded data, or unmap free space on the hosts. To add disks, see docs/manual/disks.md."
       - alert: GemelSlowWrites
-        expr: sum by (volume) (rate(gemel_volume_write_slow_total[5m])) / sum by (volume) (rate(gemel_volume_write_operations_total[5m])) > 0.01
+        expr: sum by (job, cluster, volume) (rate(gemel_volume_write_slow_total[5m])) / sum by (job, cluster, volume) (rate(gemel_volume_write_operations_total[5m])) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Write latency p99 of {{ $labels.volume }} is above 134 ms"
           description: "Check for a slow disk, a resync or a full pool: gemel status, gemel disk list."
       - alert: GemelSpaceLow
-        expr: max by (job) (gemel_check_state{check="space"}) > 0
+        expr: max by (job, cluster) (gemel_check_state{check="space"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A pool or a quota is filling up"
           description: "See pool-filling and volume-quota in docs/manual/runbook.md."
       - alert: GemelPathMissing
-        expr: max by (job) (gemel_check_state{check="paths"}) > 0
+        expr: max by (job, cluster) (gemel_check_state{check="paths"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A host lacks a path, or was turned away"
           description: "Run gemel host list, and gemel initiator check on the host."
       - alert: GemelSnapshotLate
-        expr: max by (job) (gemel_check_state{check="snapshots"}) > 0 or max by (job, volume) (gemel_snapshot_age_seconds) > 8 * 86400
+        expr: max by (job, cluster) (gemel_check_state{check="snapshots"}) > 0 or max by (job, cluster, volume) (gemel_snapshot_age_seconds) > 8 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Scheduled snapshots fail or are old {{ $labels.volume }}"
           description: "See snapshot-failed and policy-failed in docs/manual/runbook.md."
       - alert: GemelReplicaLate
-        expr: max by (job) (gemel_check_state{check="replication"}) > 0
+        expr: max by (job, cluster) (gemel_check_state{check="replication"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -108,7 +115,7 @@ groups:
           summary: "The clock of {{ $labels.instance }} differs from that of Prometheus"
           description: "Schedules and recovery points go by this clock. Check NTP on both machines."
       - alert: GemelExpiry
-        expr: max by (job) (gemel_check_state{check="expiry"}) > 0
+        expr: max by (job, cluster) (gemel_check_state{check="expiry"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:

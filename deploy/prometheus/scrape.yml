@@ -12,3 +12,7 @@ scrape_configs:
     # tls_config: {ca_file: /etc/prometheus/gemel-console-ca.crt}
     static_configs:
       - targets: ["192.0.2.1:3262", "192.0.2.2:3262"]
+        labels: {cluster: main}
+      # Each further cluster gets an entry with a label of its own.
+      # - targets: ["198.51.100.5:3262"]
+      #   labels: {cluster: dr}

@@ -8,7 +8,7 @@ zabbix_export:
     - uuid: 890108b8e4724054af4e104b22cfe68b
       template: gemel by HTTP
       name: gemel by HTTP
-      description: Link this to both nodes. Each reports on the whole cluster.
+      description: Link this to both nodes. The first that is up raises the cluster's problems.
       groups:
         - name: Templates/SAN
       macros:
@@ -43,6 +43,15 @@ zabbix_export:
           value_type: TEXT
           history: '0'
           trends: '0'
+        - uuid: 3f0c6b1e52a94d7c8b41e6a9d07f25c3
+          name: Standby
+          key: gemel.standby
+          type: DEPENDENT
+          master_item: {key: gemel.checks}
+          delay: '0'
+          description: 1 while the other node raises the cluster's problems.
+          preprocessing:
+            - {type: JAVASCRIPT, parameters: ['return JSON.parse(value).standby ? 1 : 0;']}
         - uuid: c8d763b6ea2442eb875561424c5b3821
           name: Clock
           key: gemel.time
@@ -108,12 +117,16 @@ zabbix_export:
           trigger_prototypes:
             - uuid: 910773400b1244b290c034841322b266
               name: 'gemel: {#CHECK} has a warning'
-              expression: 'last(/gemel by HTTP/gemel.state[{#CHECK}])=1 and length(last(/gemel by HTTP/gemel.problems[{#CHECK}]))>=0'
+              expression: >-
+                last(/gemel by HTTP/gemel.state[{#CHECK}])=1 and length(last(/gemel by HTTP/gemel.problems[{#CHECK}]))>=0
+                and last(/gemel by HTTP/gemel.standby)=0 and nodata(/gemel by HTTP/gemel.standby,{$GEMEL.SILENCE})=0
               priority: WARNING
               opdata: '{ITEM.LASTVALUE2}'
             - uuid: 5157e9d1cc3549b1920341bc51f536ec
               name: 'gemel: {#CHECK} is critical'
-              expression: 'last(/gemel by HTTP/gemel.state[{#CHECK}])=2 and length(last(/gemel by HTTP/gemel.problems[{#CHECK}]))>=0'
+              expression: >-
+                last(/gemel by HTTP/gemel.state[{#CHECK}])=2 and length(last(/gemel by HTTP/gemel.problems[{#CHECK}]))>=0
+                and last(/gemel by HTTP/gemel.standby)=0 and nodata(/gemel by HTTP/gemel.standby,{$GEMEL.SILENCE})=0
               priority: HIGH
               opdata: '{ITEM.LASTVALUE2}'
         - uuid: 391a752ad9714e37994b36405f6b1cdb
@@ -147,5 +160,7 @@ zabbix_export:
               trigger_prototypes:
                 - uuid: fb6ef9293895405cba2a30ca52373af9
                   name: 'gemel: {#NAME} {#ABOUT} is above its limit'
-                  expression: '{$GEMEL.MAX:"{#NAME} {#ABOUT}"}>0 and last(/gemel by HTTP/gemel.value[{#NAME},{#ABOUT}])>{$GEMEL.MAX:"{#NAME} {#ABOUT}"}'
+                  expression: >-
+                    {$GEMEL.MAX:"{#NAME} {#ABOUT}"}>0 and last(/gemel by HTTP/gemel.value[{#NAME},{#ABOUT}])>{$GEMEL.MAX:"{#NAME} {#ABOUT}"}
+                    and last(/gemel by HTTP/gemel.standby)=0 and nodata(/gemel by HTTP/gemel.standby,{$GEMEL.SILENCE})=0
                   priority: WARNING

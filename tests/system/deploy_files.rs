@@ -185,7 +185,7 @@ fn prometheus_has_data_for_every_panel_and_rule() {
     };
     for query in queries() {
         // The value that Grafana substitutes with a default data source.
-        let query = query.replace("$__rate_interval", "1m0s");
+        let query = query.replace("$__rate_interval", "1m0s").replace("$cluster", "main");
         assert!(!query.contains('$'), "a variable that is not known here: {query}");
         wait_for_data(&query);
     }

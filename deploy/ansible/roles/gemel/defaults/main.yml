@@ -23,11 +23,17 @@ gemel_options: []
 
 # More sections for a node's gemeld.toml. A running node is not restarted.
 gemel_configuration: ""
+# Single keys, also of the sections that the file has already, such as {console: {open_metrics: everyone}}.
+gemel_settings: {}
 
 # Objects by name, with the fields of the REST API. docs/manual/ansible.md has the rules.
 gemel_hosts: {}
 gemel_host_groups: {}
 gemel_volumes: {}
 gemel_policies: {}
+# Keep their secrets in Ansible Vault. For example: {"host:db1": {incoming: {user: db1, secret: SECRET}}}
+gemel_chap: {}
+# For example: {pager: {webhook: {url: URL}, severity: error}}
+gemel_alerts: {}
 # If the consoles have a certificate of your own: a file on the node with its CA.
 gemel_ca_file: ""

@@ -1,5 +1,8 @@
 #!/usr/bin/python
-"""Makes hosts, groups, volumes, access lists and policies as declared. Runs as root on a node.
+"""Makes hosts, groups, volumes, access lists, policies, CHAP and alert recipients as declared.
+
+It runs as root on a node, with a token that it revokes at the end. The array's dry run decides whether a
+declaration changes something.
 
 Each object is read, edited and put back over the REST API. Objects and fields that are not declared stay.
 """
@@ -8,10 +11,14 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 import re
 import secrets
-import socket
 import ssl
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -27,7 +34,11 @@ COLLECTIONS = {
     "host_groups": "host-groups",
     "volumes": "volumes",
     "policies": "policies",
+    "chap": "chap",
+    "alerts": "alerts",
 }
+# The API does not return their secrets.
+WITH_SECRETS = ("chap", "alerts")
 # What can be declared. The API would ignore a field that only reports state.
 SETTINGS = {
     "named-hosts": "initiators",
@@ -38,14 +49,28 @@ SETTINGS = {
     "policies": "volumes attached_labels schedules time_zone consistent group_by retention_seconds remote "
     "replication_every_seconds replication_objective_seconds",
     "access": "lun read_only",
+    "chap": "incoming outgoing",
+    "alerts": "mail webhook severity repeat_hours summary_at",
 }
-SCHEDULE = {"every_seconds": 86400, "at": "00:00", "days": "", "protect_seconds": 0}
+LISTS = ("initiators", "hosts", "volumes", "attached_labels", "access", "labels", "to")
+SWITCHES = ("mirrored", "compress", "consistent", "read_only")
+SCHEDULE = {"every_seconds": 86400, "at": "00:00", "days": ""}
+# The words that YAML reads as false and as true.
+SPELLINGS = (("no", "false", "off"), ("yes", "true", "on"))
 SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400, "day": 86400, "days": 86400}
-BYTES = {unit: 1024**power for power, unit in enumerate(["", "K", "M", "G", "T"])}
+BYTES = {"": 1} | {
+    unit + ending: 1024**power
+    for power, unit in enumerate("kmgtp", 1)
+    for ending in ("", "b", "i", "ib", "o", "io")
+}
 
 
 class RefusedError(Exception):
     """The cluster has refused, or the declaration is invalid."""
+
+
+class StateError(RefusedError):
+    """The request is valid, but something is missing or in its way."""
 
 
 class Api:
@@ -55,7 +80,7 @@ class Api:
         self.module = module
         ca_file = module.params["ca_file"]
         trust = ["--ca-file", ca_file] if ca_file else ["--fingerprint", own_fingerprint()]
-        self.options = ["--api", module.params["api"], "--token-file", module.params["token_file"], *trust]
+        self.options = ["--api", module.params["api"], *trust]
 
     def gemel(self, *arguments: str, data: str | None = None) -> list[Fields]:
         code, output, errors = self.module.run_command(["gemel", "--json", *arguments], data=data)
@@ -63,44 +88,66 @@ class Api:
             raise RefusedError(errors.strip())
         return [json.loads(line) for line in output.splitlines()]
 
-    def create_token(self, file: Path) -> None:
-        user = next((user for user in self.gemel("user", "list") if user["name"] == "ansible"), None)
-        name = "role-" + hashlib.sha256(socket.gethostname().encode()).hexdigest()[:8]
-        if user is None:
-            self.gemel("user", "add", "ansible", "--role", "administrator", data=secrets.token_hex(24))
-        elif any(token["name"] == name for token in user["tokens"]):
-            self.gemel("user", "token", "remove", "ansible", name)
-        partial = file.with_suffix(".new")
-        partial.touch(mode=0o600)
-        partial.write_text(self.gemel("user", "token", "create", "ansible", name)[0]["token"])
-        partial.rename(file)
+    @contextmanager
+    def temporary_token(self) -> Iterator[None]:
+        """If the run is killed, its token expires, and a later run removes it."""
+        name = "run-" + secrets.token_hex(4)
+        with ExitStack() as cleanup:
+            if all(user["name"] != "ansible" for user in self.gemel("user", "list")):
+                self.gemel("user", "add", "ansible", "--role", "administrator", data=secrets.token_hex(24))
+                if self.module.check_mode:
+                    cleanup.callback(self.module.run_command, ["gemel", "user", "remove", "ansible"])
+            created = self.gemel("user", "token", "create", "ansible", name, "--valid", "1h")[0]
+            cleanup.callback(self.gemel, "user", "token", "remove", "ansible", name)
+            file = cleanup.enter_context(tempfile.NamedTemporaryFile(buffering=0))
+            file.write(created["token"].encode())
+            self.options += ["--token-file", file.name]
+            yield
+
+    def old_tokens(self) -> list[str]:
+        """Those of killed runs, and the lasting ones that earlier versions of this role created."""
+        users = self.gemel("user", "list")
+        return [
+            token["name"]
+            for user in users
+            for token in user["tokens"]
+            if user["name"] == "ansible"
+            and re.fullmatch("(role|run)-[0-9a-f]{8}", token["name"])
+            and (token.get("until_ms") or 0) < time.time() * 1000
+        ]
 
     def send(self, method: str, path: str, body: Fields | None = None) -> Fields:
         """Returns an empty object for a GET of something that does not exist."""
-        command = ["gemel", "--json", "api", *self.options, method, path, json.dumps(body or {})]
-        code, output, errors = self.module.run_command(command, expand_user_and_vars=False)
+        text = json.dumps(body or {})
+        argument, data = ("-", text) if path.startswith(WITH_SECRETS) else (text, None)
+        command = ["gemel", "--json", "api", *self.options, method, path, argument]
+        code, output, errors = self.module.run_command(command, data=data, expand_user_and_vars=False)
         answer: Fields = json.loads(output or "{}")
         if code != 0 and (method, answer.get("status")) != ("GET", 404):
-            raise RefusedError(f"{path}: {errors.strip()}")
+            raise (StateError if answer.get("status") in (404, 409) else RefusedError)(
+                f"{path}: {errors.strip()}"
+            )
         for warning in answer.get("warnings", []):
             self.module.warn(warning)
         return answer if code == 0 else {}
 
-    def plan(self, method: str, path: str, body: Fields | None, *, is_first: bool) -> None:
+    def plan(self, method: str, path: str, body: Fields | None, pending: set[str]) -> Fields:
         """Makes a dry run, and fails if the real request would lose what it was not asked to destroy."""
         try:
             impact = self.send(method, f"{path}?dry_run=true", body)
-        except RefusedError as error:
-            if is_first:
+        except StateError as error:
+            named = set(re.findall(r"\w(?:[\w.-]*\w)?", str(error).partition(" ")[2]))
+            if not (pending & named or (pending and method == "DELETE")):
                 raise
             # It may need an earlier change of this run, which check mode has not made.
             self.module.warn(f"not checked: {error}")
-            return
+            return {}
         messages = [own["message"] for own in impact["consequences"]]
         if impact["verdict"] == "stops":
             raise RefusedError(f"{path}: {'; '.join(messages)}")
-        for message in messages:
+        for message in messages if self.module.check_mode else []:
             self.module.warn(message)
+        return impact
 
 
 class Run:
@@ -121,8 +168,49 @@ class Run:
         """Makes a changing request, or only its dry run in check mode."""
         if not self.is_dry:
             return self.api.send(method, path, body)
-        self.api.plan(method, path, body, is_first=not self.after)
+        self.api.plan(method, path, body, self.pending())
         return {}
+
+    def pending(self) -> set[str]:
+        """The objects whose changes check mode has left out, in this task or in the one before."""
+        paths = [*self.after, *self.api.module.params["earlier_changes"]]
+        return {path.split("/")[1] for path in paths if self.is_dry}
+
+    def would_change(self, path: str, body: Fields) -> bool:
+        """Whether a PUT is more than another spelling of what there is."""
+        return not self.api.plan("PUT", path, body, self.pending()).get("unchanged")
+
+    @cached_property
+    def attached_labels(self) -> set[str]:
+        """The labels that policies have in the cluster or in the declaration."""
+        policies = [*self.api.gemel("policy", "list"), *self.api.module.params["policies"].values()]
+        return {label for own in policies for label in normalized(own or {}).get("attached_labels", [])}
+
+    def label_text(self, key: str, value: Any, present: Fields) -> str:
+        """YAML forgets how a boolean was written. A policy's spelling counts, or else the present one."""
+        if not isinstance(value, bool):
+            if isinstance(value, float):
+                self.api.module.warn(f"label {key} is taken as {value}: put its value in quotes")
+            return str(value)
+        attached = [own.partition("=")[2] for own in self.attached_labels if own.startswith(f"{key}=")]
+        for known in attached, [present.get(key, "")]:
+            spellings = [str(text) for text in known if text.lower() in SPELLINGS[value]]
+            if len(spellings) > 1:
+                raise RefusedError(
+                    f"policies use {key} with {' and '.join(spellings)}: put its value in quotes"
+                )
+            if spellings:
+                return spellings[0]
+        self.api.module.warn(f"label {key} is taken as {SPELLINGS[value][0]}: put its value in quotes")
+        return SPELLINGS[value][0]
+
+    def revoke_old_tokens(self, file: str) -> None:
+        for name in self.api.old_tokens():
+            self.note(f"users/ansible/tokens/{name}", "present", "absent")
+            if not self.is_dry:
+                self.api.gemel("user", "token", "remove", "ansible", name)
+                if name.startswith("role-"):
+                    Path(file).unlink(missing_ok=True)
 
     def note(self, path: str, before: Any, after: Any) -> None:
         if before != after and path not in self.before:
@@ -154,6 +242,16 @@ class Run:
                 return
             self.api.gemel("volume", "undelete", name)
             current = self.api.send("GET", path)
+        if collection in WITH_SECRETS:
+            self.declare_with_secrets(path, current, fields)
+            return
+        if "labels" in fields:
+            present = current.get("labels", {})
+            fields["labels"] = {
+                str(key): self.label_text(str(key), own, present) for key, own in fields["labels"].items()
+            }
+        if "schedules" in fields:
+            fields["schedules"] = normalized([protected(own, current) for own in fields["schedules"]])
         if not current:
             current = self.create(collection, name, fields)
             self.note(path, "absent", fields)
@@ -161,7 +259,22 @@ class Run:
             # The cluster moves volumes, so this counts only for a new one.
             self.update(path, current, without(fields, "primary"))
 
+    def declare_with_secrets(self, path: str, current: Fields, fields: Fields) -> None:
+        """A declared channel or credential is complete. The diff shows no values."""
+        is_complete = bool(fields.keys() & {"mail", "webhook", "incoming"})
+        kept = without(current, "mail", "webhook", "outgoing", "delivered_ms") if is_complete else current
+        kept = without(kept, "initiator") or ({"repeat_hours": 24} if path.startswith("alerts") else {})
+        if isinstance(mail := fields.get("mail"), dict):
+            mail.setdefault("port", {"tls": 465, "none": 25}.get(mail.get("security", ""), 587))
+        if self.would_change(path, {**kept, **fields}):
+            if not self.is_dry:
+                self.api.send("PUT", path, {**kept, **fields})
+            self.note(path, "other settings" if current else "absent", "as declared")
+
     def create(self, collection: str, name: str, fields: Fields) -> Fields:
+        for volume in fields.get("volumes", []):
+            if volume not in self.pending() and not self.api.send("GET", f"volumes/{quote(str(volume))}"):
+                raise RefusedError(f"policy {name}: there is no volume {volume}")
         if collection == "host-groups":
             members = fields.get("initiators", []) + [f"host:{host}" for host in fields.get("hosts", [])]
             return self.change("PUT", f"{collection}/{quote(name, safe='')}", {"initiators": members})
@@ -175,7 +288,9 @@ class Run:
             raise RefusedError(
                 f"{path} has {before['size_bytes']} bytes, and this role does not shrink volumes"
             )
-        if before != fields and self.change("PUT", path, {**current, **fields}):
+        if before == fields or (self.is_dry and not self.would_change(path, {**current, **fields})):
+            return
+        if not self.is_dry and self.change("PUT", path, {**current, **fields}):
             # The declaration may only be another spelling of what there was.
             current = self.api.send("GET", path)
             fields = normalized({key: current.get(key) for key in fields})
@@ -229,8 +344,14 @@ def checked(collection: str, name: str, declared: Any) -> Fields:
             raise RefusedError(f"{name} has no setting {key}: use {', '.join(known)}")
         if value is None:
             raise RefusedError(f"{key} of {name} has no value")
+    if str(fields.get("protocol", "iscsi")).lower() not in ("iscsi", "nvme"):
+        raise RefusedError(f"the protocol of {name} must be iscsi or nvme")
     if fields["state"] not in ("present", "absent"):
         raise RefusedError(f"the state of {name} must be present or absent")
+    if not isinstance(fields.get("labels", {}), dict) or None in fields.get("labels", {}).values():
+        raise RefusedError(f"the labels of {name} must be a mapping with values, or a list of KEY=VALUE")
+    if not all(isinstance(own, dict) for own in fields.get("schedules", [])):
+        raise RefusedError(f"the schedules of {name} must be a list of mappings")
     if any(str(own).startswith("host:") for own in fields.get("initiators", [])):
         raise RefusedError(f"the hosts of {name} belong in hosts, not in initiators")
     if (access := fields.get("access")) is not None:
@@ -241,14 +362,25 @@ def checked(collection: str, name: str, declared: Any) -> Fields:
     return fields
 
 
+def protected(schedule: Fields, policy: Fields) -> Fields:
+    """Unless it is declared, a schedule keeps its protection. A new one gets that of the most similar."""
+    known = policy.get("schedules", [])
+    for key in SCHEDULE:
+        known = [own for own in known if own[key] == schedule[key]] or known
+    return {"protect_seconds": max((own["protect_seconds"] for own in known), default=0), **schedule}
+
+
 def normalized(value: Any, key: str = "") -> Any:
     """A value as the API returns it, as far as that is known here. Lists are sorted."""
-    if key == "labels" and isinstance(value, dict):
-        # YAML reads yes and no as booleans.
-        return {
-            name: ["no", "yes"][text] if isinstance(text, bool) else str(text) for name, text in value.items()
-        }
+    if key == "labels":
+        if isinstance(value, list) and all("=" in str(item) for item in value):
+            return dict(str(item).split("=", 1) for item in value)
+        return value
     if isinstance(value, dict):
+        value = {
+            name: inner.replace(",", " ").split() if name in LISTS and isinstance(inner, str) else inner
+            for name, inner in value.items()
+        }
         complete = {**SCHEDULE, **value} if key == "schedules" else value
         return {name: normalized(inner, name) for name, inner in complete.items()}
     if isinstance(value, list):
@@ -257,13 +389,25 @@ def normalized(value: Any, key: str = "") -> Any:
         )
     if key == "initiators" and str(value).lower().startswith("iqn."):
         return value.lower()
-    if key == "at" and isinstance(value, int) and value >= 60:
+    if key in ("at", "summary_at") and isinstance(value, int) and value >= 60:
         # YAML reads 14:00 as a number in base 60.
         return f"{value // 60:02}:{value % 60:02}"
-    units = SECONDS if key.endswith("_seconds") else BYTES if "bytes" in key else {}
-    if (match := re.fullmatch(r"(\d+) ?([A-Za-z]*)", str(value))) and match[2] in units:
-        return int(match[1]) * units[match[2]]
-    return str(value) if key == "days" else value
+    if (
+        key.endswith("_seconds")
+        and (match := re.fullmatch(r"(\d+) ?([a-z]*)", str(value)))
+        and match[2] in SECONDS
+    ):
+        return int(match[1]) * SECONDS[match[2]]
+    if "bytes" in key and (match := re.fullmatch(r"(\d+(?:[.,]\d\d?)?) ?([a-z]*)", str(value).lower())):
+        unit = BYTES.get(match[2], 0)
+        # The array reads all other values. It rounds a fraction up to whole blocks.
+        if unit and match[1].isdigit():
+            return int(match[1]) * unit
+        if unit > 1024:
+            return math.ceil(float(match[1].replace(",", ".")) * unit / 4096) * 4096
+    if key in SWITCHES and str(value).lower() in SPELLINGS[0] + SPELLINGS[1]:
+        return str(value).lower() in SPELLINGS[1]
+    return str(value) if key in ("days", "description", "user") and value is not None else value
 
 
 def without(fields: Fields, *keys: str) -> Fields:
@@ -282,16 +426,20 @@ def main() -> None:
     texts = {
         name: {"type": "str", "required": True, "no_log": False} for name in ("api", "ca_file", "token_file")
     }
-    objects = {name: {"type": "dict", "default": {}} for name in COLLECTIONS}
-    module = AnsibleModule(argument_spec={**texts, **objects}, supports_check_mode=True)
-    run, token_file = Run(module), Path(module.params["token_file"])
+    objects = {name: {"type": "dict", "default": {}, "no_log": name in WITH_SECRETS} for name in COLLECTIONS}
+    module = AnsibleModule(
+        argument_spec={
+            **texts,
+            **objects,
+            "earlier_changes": {"type": "list", "elements": "str", "default": []},
+        },
+        supports_check_mode=True,
+    )
+    run = Run(module)
     try:
-        if not token_file.exists():
-            if not run.is_dry:
-                run.api.create_token(token_file)
-            run.note(str(token_file), "absent", "present")
-        if token_file.exists():
+        with run.api.temporary_token():
             run.declare_all(module.params)
+        run.revoke_old_tokens(module.params["token_file"])
     except RefusedError as error:
         module.fail_json(msg=str(error), changed=bool(run.after), changes=list(run.after))
     module.exit_json(

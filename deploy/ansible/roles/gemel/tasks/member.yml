@@ -14,6 +14,14 @@
       when: gemel_is_node
       notify: Ask for a restart
 
+    - name: Set single keys
+      gemel_settings:
+        path: "{{ gemel_configuration_file }}"
+        settings: "{{ gemel_settings }}"
+        validate: "{{ not gemel_member.is_new }}"
+      when: gemel_is_node and gemel_settings | length > 0
+      notify: Ask for a restart
+
     - name: Format the disks of a new node
       ansible.builtin.shell:
         cmd: gemeld format && rm {{ gemel_unformatted_file }}

@@ -18,4 +18,16 @@
     host_groups: "{{ gemel_host_groups }}"
     volumes: "{{ gemel_volumes }}"
     policies: "{{ gemel_policies }}"
+  register: gemel_declared
   when: "[gemel_hosts, gemel_host_groups, gemel_volumes, gemel_policies] | select | list | length > 0"
+
+# Ansible hides these values in all output of their task.
+- name: Declare CHAP and alert recipients
+  gemel_objects:
+    api: "{{ gemel_console }}"
+    ca_file: "{{ gemel_ca_file }}"
+    token_file: "{{ gemel_token_file }}"
+    chap: "{{ gemel_chap }}"
+    alerts: "{{ gemel_alerts }}"
+    earlier_changes: "{{ gemel_declared.changes | default([]) }}"
+  when: "[gemel_chap, gemel_alerts] | select | list | length > 0"
