@@ -90,7 +90,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         self.save_horizon(before.taken_unix_ms, lock.clone()).await;
         // No acknowledged write may lie between the two snapshots.
         let blocks = Rc::new(self.shared.locks.acquire(0..u64::MAX, LockMode::Exclusive).await);
-        let kept = kept.map(|kept| self.settle(vec![kept], ()));
+        // The write keeps the lock if the caller is dropped. Otherwise a retry could take a second snapshot of this name.
+        let kept = kept.map(|kept| self.settle(vec![kept], lock.clone()));
         let version = taken.unwrap_or(self.latest_version());
         try_join_all(kept).await?;
         let mark = SnapshotRecord {

@@ -34,12 +34,15 @@ impl DataPlane {
             (Feature::MirrorChanges, runner.run(Unmirrors(node)).boxed_local()),
             (Feature::GroupRollbacks, runner.run(GroupRollbacks(node)).boxed_local()),
         ];
+        // A scenario without features runs no jobs.
+        let verifications = (!self.cluster.features.is_empty())
+            .then(|| runner.run(gemel_jobs::verification::Verifications(node)).boxed_local());
         futures::future::join_all(
             kinds
                 .into_iter()
                 .filter(|(feature, _)| self.cluster.has(*feature))
                 .map(|(_, kind)| kind)
-                .chain([runner.run(gemel_jobs::verification::Verifications(node)).boxed_local()]),
+                .chain(verifications),
         )
         .await;
     }

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use futures::future::{maybe_done, select};
+use gemel_base::runtime::Runtime;
 use gemel_volume::cuts::CutClock;
 use gemel_volume::recovery_line::recovery_line;
 use gemel_volume::{PruneRule, VolumeControl, recovery_point_at};
@@ -195,3 +196,22 @@ fn a_cut_delays_only_volumes_that_are_held_and_written() {
 }
 
 const ROUNDS: u64 = 40;
+
+#[test]
+fn an_abandoned_rollback_and_its_retry_take_one_undo_snapshot() {
+    for seed in 0..200 {
+        let rig = Rig::new(seed, 4096, 16);
+        rig.run(async {
+            let to = rig.volume.take_snapshot(&snapshot("good")).await.unwrap();
+            let (control, before) =
+                (VolumeControl(&rig.volume), SnapshotRecord { id: 77, ..snapshot("undo") });
+            let first = Box::pin(control.roll_back_once(to, &before));
+            drop(select(first, rig.world.sleep(Duration::from_micros(seed))).await);
+            if control.roll_back_once(to, &before).await.is_err() {
+                control.roll_back_once(to, &before).await.unwrap();
+            }
+            let listed = rig.volume.snapshots().await.unwrap();
+            assert_eq!(listed.iter().filter(|(_, own)| own.name == "undo").count(), 1, "seed {seed}");
+        });
+    }
+}
