@@ -238,7 +238,7 @@ impl Lun {
     async fn execute(&self, cdb: &[u8], length: u32) -> Result<Vec<u8>, Fault> {
         let lun = (u64::from(self.address) << 48).to_be_bytes();
         let command = Command { lun, ..Command::new(cdb).with_data_in(length) };
-        let (began, mut aborts) = (Instant::now(), 0);
+        let (began, mut aborts, mut is_retry) = (Instant::now(), 0, false);
         loop {
             let outcome = self.session.execute(command.clone()).await.map_err(Fault::Lost)?;
             aborts += usize::from(matches!(outcome.sense_codes(), Some((ABORTED_COMMAND, ..))));
@@ -247,11 +247,11 @@ impl Lun {
             }
             // An array that aborts nothing else has a bad sector here, or lacks this command.
             let is_strained = self.strained_at.get().is_some_and(|at| at.elapsed() < RETRY_TIME);
-            let is_hopeless =
-                aborts > MAX_ABORTS && !is_strained || began.elapsed() > RETRY_TIME && aborts != 1;
+            let is_hopeless = aborts > MAX_ABORTS && !is_strained || began.elapsed() > RETRY_TIME && is_retry;
             if is_hopeless || !is_transient(&outcome) {
                 return result_of(outcome);
             }
+            is_retry = true;
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
