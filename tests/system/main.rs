@@ -29,6 +29,7 @@ mod deploy_files;
 mod directory;
 mod disaster_recovery;
 mod disk_healing;
+mod disk_names;
 mod double_parity;
 mod drill;
 mod encryption;
