@@ -77,6 +77,12 @@ pub const SCENARIOS: &[Scenario] = &[
         ],
     },
     Scenario {
+        name: "mirrored-large",
+        is_mirrored: true,
+        io_threads: 1,
+        cases: &[(Iscsi, Case { length: Length::BusyCycles(6), ..LARGE_WRITE }), (Iscsi, BULK_WRITE)],
+    },
+    Scenario {
         name: "threads",
         is_mirrored: false,
         io_threads: 2,
@@ -89,6 +95,7 @@ const CACHED_READ: Case = Case { name: "cached-4k-32", range_bytes: 1 << 20, ..R
 const WRITE: Case = Case::new("write-4k-32", Workload::random(100, 4096, 32), Length::Cycles(2));
 const LARGE_WRITE: Case =
     Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), Length::BusyCycles(12));
+const BULK_WRITE: Case = Case::new("write-1m-8", Workload::random(100, 1 << 20, 8), Length::BusyCycles(6));
 const LONE_WRITE: Case = Case::new("write-8k-1", Workload::random(100, 8192, 1), Length::Cycles(1));
 
 impl Case {
@@ -186,7 +193,8 @@ fn log_in(endpoints: &[Endpoint; 2]) -> Result<[Load; 2]> {
 
 /// Writes until every node has ended `cycles` more cycles. Returns the number of commands.
 fn write_cycles(nodes: &Nodes, load: &mut Load, case: Case, cycles: usize) -> Result<u64> {
-    let (before, step) = (nodes.cycles(), (1 << 20) / u64::from(case.workload.block_bytes));
+    let step = ((1 << 20) / u64::from(case.workload.block_bytes)).max(MIN_STEP_COMMANDS);
+    let before = nodes.cycles();
     for steps in 1..=4 * VOLUME_MIB {
         run_commands(load, step)?;
         if nodes.cycles().iter().zip(&before).all(|(now, before)| now - before >= cycles) {
@@ -337,6 +345,8 @@ const VOLUME_MIB: u64 = 200;
 /// The map fits in its cache. The first reads fill the read cache.
 const POOL: &str = "map_memory = \"8M\"\ncache_memory = \"6M\"\nspin_us = 0\ndefragment = false";
 
+/// Fewer would not fill the queue of a case with large commands.
+const MIN_STEP_COMMANDS: u64 = 8;
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const WARM_UP_PERIOD: u32 = 1;
 const FIRST_PERIOD: u32 = 2;
