@@ -25,6 +25,9 @@ pub struct Operations {
     open: Vec<Open>,
     /// For each disk: the number of its writes that its flush covers.
     covered: [u64; MAX_SLOTS],
+    /// Flushes whose disk has left, each with the other disks on its device. They are not waited for, but their errors count: a
+    /// device that has lost its cache reports that only once.
+    abandoned: Vec<(Started, MemberSet)>,
     /// What else must end first.
     rare: Vec<LocalBoxFuture<'static, ()>>,
     excluding: Option<LocalBoxFuture<'static, Result<(), ArrayError>>>,
@@ -50,8 +53,8 @@ impl Operations {
     /// None is in progress.
     #[must_use]
     pub fn new(array: &Array) -> Self {
-        let ((open, rare, excluding), left) = (Default::default(), array.membership().left.wait());
-        Self { array: array.clone(), open, covered: [0; MAX_SLOTS], rare, excluding, left }
+        let ((open, abandoned, rare, excluding), left) = (Default::default(), array.membership().left.wait());
+        Self { array: array.clone(), open, covered: [0; MAX_SLOTS], abandoned, rare, excluding, left }
     }
 
     /// Starts to write part of a stripe. It is not durable before a flush. `is_linked` is as in [`Request::Write`].
@@ -130,6 +133,15 @@ impl Operations {
             let open = self.open.swap_remove(index);
             self.finish(open, result);
         }
+        self.abandoned.retain_mut(|(flush, slots)| {
+            let Poll::Ready(result) = flush.poll_unpin(context) else { return true };
+            if let Err(error) = result {
+                slots.iter().for_each(|slot| self.array.membership().disk_error(slot, &error));
+                // A commit that has ended did not exclude these.
+                self.excluding = None;
+            }
+            false
+        });
         self.rare.retain_mut(|future| future.poll_unpin(context).is_pending());
         if !self.open.is_empty() && self.left.poll_unpin(context).is_ready() {
             self.left = self.array.membership().left.wait();
@@ -139,13 +151,13 @@ impl Operations {
             return Poll::Pending;
         }
         if self.excluding.is_none() && self.array.membership().is_settled() {
+            self.abandoned.clear();
             return Poll::Ready(Ok(()));
         }
-        let array = self.array.clone();
-        let excluding =
-            self.excluding.get_or_insert_with(|| Box::pin(async move { array.membership().settled().await }));
-        let result = ready!(excluding.poll_unpin(context));
+        let exclude = || self.array.commit_in_task(async |array| array.membership().settled().await);
+        let result = ready!(self.excluding.get_or_insert_with(exclude).poll_unpin(context));
         self.excluding = None;
+        self.abandoned.clear();
         Poll::Ready(result)
     }
 
@@ -176,8 +188,15 @@ impl Operations {
 
     /// Handles the result of an operation. There is none if its disk has left.
     #[inline]
-    fn finish(&mut self, Open { slot, occupant, purpose, .. }: Open, result: Option<Result<(), DiskError>>) {
+    fn finish(
+        &mut self,
+        Open { slot, occupant, purpose, started, .. }: Open,
+        result: Option<Result<(), DiskError>>,
+    ) {
         let membership = self.array.membership();
+        if let (Purpose::Flush(slots), None) = (&purpose, &result) {
+            self.abandoned.push((started, slots.without(slot)));
+        }
         match (purpose, result) {
             (Purpose::Write(..), Some(Ok(()))) => {
                 membership.watch(slot).written.update(|written| written + 1)
@@ -219,5 +238,45 @@ impl Operations {
 impl Drop for Operations {
     fn drop(&mut self) {
         self.open.iter().for_each(|open| self.array.membership().watch(open.slot).end(open.ticket, None));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+    use std::time::Duration;
+
+    use futures::future::join;
+    use gemel_base::buffer::BufferPool;
+    use gemel_base::event::discard;
+    use gemel_disk::Disk;
+    use gemel_testkit::disk::SimulatedDisk;
+    use gemel_testkit::executor::Executor;
+    use gemel_testkit::fault::{Effect, Fault};
+    use gemel_testkit::medium::{FlushGroup, SimulatedMedium};
+
+    use super::*;
+    use crate::FormatOptions;
+    use crate::superblock::{LogKey, Uuid};
+
+    #[test]
+    fn a_failed_flush_fails_all_disks_of_its_device_even_if_its_own_has_left() {
+        let (executor, shared) = (Executor::new(1), FlushGroup::shared(1));
+        let world = executor.world("node");
+        let media = [&shared, &shared, &FlushGroup::shared(2)]
+            .map(|group| SimulatedMedium::in_group("disk", 8 << 20, 1, group));
+        let disks = Vec::from_iter(
+            media.iter().map(|medium| SimulatedDisk::open(medium, world.clone()) as Rc<dyn Disk>),
+        );
+        let check = async {
+            let options = FormatOptions { segment_bytes: Some(64 << 10), ..FormatOptions::default() };
+            Array::format(&disks, &options, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
+            let (array, _) = Array::open(disks, world.clone(), BufferPool::new(0), discard()).await.unwrap();
+            media[0].inject(Fault::once(Operation::Flush, Effect::Fail(DiskErrorKind::Io(5))));
+            media[1].inject(Fault::once(Operation::Flush, Effect::Stall(Duration::from_millis(100))));
+            let (flushed, _) = join(array.flush(), array.fail(Slot(0), "test")).await;
+            assert_eq!(flushed, Err(ArrayError::Offline));
+        };
+        executor.block_on(check).unwrap();
     }
 }
