@@ -9,13 +9,13 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::sync::oneshot;
 
-use super::frame::{Outbox, Outgoing, Positions};
+use super::frame::{Outbox, Outgoing};
 use super::queue::Queue;
 use gemel_mirror::ToReplica;
 use gemel_peer::messages::{MirrorPosition, MirrorReceipt};
 
 /// The decoded messages of one connection, with their positions.
-pub(super) type Inbox = Queue<(ToReplica, Positions)>;
+pub(super) type Inbox = Queue<(ToReplica, Vec<MirrorPosition>)>;
 
 /// Merges the connections of one session.
 pub(super) struct Merger {
@@ -88,7 +88,7 @@ impl Merger {
                 }
             }
         }
-        self.waker.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
+        self.waker = Some(context.waker().clone());
         Poll::Pending
     }
 

@@ -5,7 +5,6 @@ mod figures;
 mod forwards;
 mod lanes;
 mod ordering;
-mod records;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;

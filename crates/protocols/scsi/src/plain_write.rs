@@ -32,8 +32,8 @@ pub struct WriteBatch<D, T> {
 
 /// The outcome of a batch.
 pub enum Written<D, T> {
-    /// All have this result. Call [`PlainWrite::respond`] for each.
-    Together(Vec<(PlainWrite<D>, T)>, Result<(), DeviceError>),
+    /// The response to each write. See [`Admitted::execute`].
+    Together(Vec<(Option<Response>, T)>),
     /// Nothing was written. Call [`PlainWrite::execute`] for each.
     Apart(Vec<(PlainWrite<D>, T)>),
 }
@@ -56,8 +56,7 @@ impl<D: BlockDevice + 'static> PlainWrite<D> {
         self.admitted.resume(self.command).await
     }
 
-    /// The response after a batch. See [`Admitted::execute`].
-    pub fn respond(self, result: &Result<(), DeviceError>) -> Option<Response> {
+    fn respond(self, result: &Result<(), DeviceError>) -> Option<Response> {
         let context = Context::new(&self.admitted.task);
         context.wants(self.bytes as u64);
         if result.is_ok() {
@@ -105,13 +104,15 @@ impl<D: BlockDevice + 'static, T> WriteBatch<D, T> {
         let Some(device) = device.filter(|_| !writes().any(|write| write.admitted.task.is_stopped())) else {
             return Written::Apart(self.writes);
         };
-        let data: smallvec::SmallVec<[(u64, &[Bytes]); 1]> =
+        let data: Vec<(u64, &[Bytes])> =
             writes().map(|write| (write.blocks.start, &write.command.data_out[..])).collect();
         let result = device.write_together(&data).await;
         // A drain must find the device released when the tasks end.
-        drop((device, data));
+        drop(device);
         match result {
-            Some(result) => Written::Together(self.writes, result),
+            Some(result) => Written::Together(
+                self.writes.into_iter().map(|(write, tag)| (write.respond(&result), tag)).collect(),
+            ),
             None => Written::Apart(self.writes),
         }
     }

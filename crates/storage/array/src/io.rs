@@ -13,32 +13,39 @@ use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
 
 use super::disks::{Array, ArrayError};
 use super::geometry::{Location, MemberSet, SegmentIndex, Slot};
+use super::superblock::EXPANSION_FORMAT;
 use crate::mutant::{self, Mutant, own};
 
 impl Array {
-    /// Writes to a slot: to its disk if that is in use, and to its successor. An error fails the disk.
-    pub(super) async fn write_column(&self, slot: Slot, offset: u64, pieces: &[Bytes]) {
+    /// Writes the `length` bytes that `pieces` produces to a slot: to its disk if that is in use, and to its successor. An error
+    /// fails the disk.
+    pub(super) async fn write_column(
+        &self,
+        slot: Slot,
+        place: (u64, usize),
+        pieces: impl Fn() -> Vec<Bytes> + Clone + Send + 'static,
+    ) {
         let Some(successor) = self.membership().successor().filter(|open| open.slot == slot) else {
-            return self.write_member(slot, offset, pieces).await;
+            return self.write_member(slot, place, pieces).await;
         };
-        join(
-            self.write_member(slot, offset, pieces),
-            self.membership().write_on(&successor, offset, pieces.to_vec()),
-        )
-        .await;
+        let data = pieces();
+        let copy = self.membership().write_on(&successor, place.0, data.clone());
+        // Boxed, because it is rare.
+        Box::pin(join(self.write_member(slot, place, move || data.clone()), copy)).await;
     }
 
-    pub(super) fn count_write(&self, bytes: usize) {
-        add(&self.counters().writes, 1);
-        add(&self.counters().written_bytes, bytes as u64);
-    }
-
-    pub(super) async fn write_member(&self, slot: Slot, offset: u64, pieces: &[Bytes]) {
+    pub(super) async fn write_member(
+        &self,
+        slot: Slot,
+        (offset, length): (u64, usize),
+        pieces: impl Fn() -> Vec<Bytes> + Clone + Send + 'static,
+    ) {
         let mut space_waits = None;
         loop {
             let Some(disk) = self.membership().disk(slot) else { return };
-            self.count_write(pieces.iter().map(Bytes::len).sum());
-            let writing = disk.write(offset, pieces.to_vec());
+            add(&self.counters().writes, 1);
+            add(&self.counters().written_bytes, length as u64);
+            let writing = disk.write_prepared(offset, length, Box::new(pieces.clone()));
             match self.membership().watched(slot, Operation::Write, writing).await {
                 Some(Err(error))
                     if error.kind == DiskErrorKind::NoSpace && !mutant::is(Mutant::NoSpaceFailsDisk) =>
@@ -60,18 +67,65 @@ impl Array {
     /// Makes durable all writes that completed before this call. Completes only when every disk has either flushed or
     /// been durably excluded.
     pub async fn flush(&self) -> Result<(), ArrayError> {
-        self.flush_disks(true).await
+        self.flush_where(|_| true).await
     }
 
     /// Like [`Array::flush`], but leaves out the disks that have had no write since their last flush.
     pub async fn flush_written(&self) -> Result<(), ArrayError> {
-        self.flush_disks(false).await
+        let watch = |slot| self.membership().watch(slot);
+        // In the earlier formats, every stripe is on every disk.
+        let has_all = self.format_version() < EXPANSION_FORMAT;
+        self.flush_where(|slot| has_all || watch(slot).flushed.get() != Some(watch(slot).written.get())).await
     }
 
-    async fn flush_disks(&self, has_all: bool) -> Result<(), ArrayError> {
-        let mut flushes = super::operations::Operations::new(self);
-        flushes.flush(has_all, self.runtime().now());
-        flushes.complete().await
+    async fn flush_where(&self, is_needed: impl Fn(Slot) -> bool) -> Result<(), ArrayError> {
+        let mut groups: Vec<(Option<u64>, MemberSet)> = Vec::new();
+        for slot in self.live().iter() {
+            let Some(disk) = self.membership().disk(slot) else { continue };
+            let group = disk.properties().flush_group;
+            match groups.iter_mut().find(|(known, _)| group.is_some() && *known == group) {
+                Some((_, slots)) => *slots = slots.with(slot),
+                None => groups.push((group, MemberSet::EMPTY.with(slot))),
+            }
+        }
+        groups.retain(|(_, slots)| slots.iter().any(&is_needed));
+        if mutant::is(Mutant::FlushOneDisk) {
+            groups.truncate(1);
+        }
+        let members = join_all(groups.into_iter().map(|(_, slots)| self.flush_device(slots)));
+        match self.membership().successor() {
+            None => drop(members.await),
+            Some(_) => drop(Box::pin(join(members, self.membership().flush_successor())).await),
+        }
+        self.membership().settled().await
+    }
+
+    /// Flushes the device that backs `slots`. If the flush fails, all of these disks fail.
+    async fn flush_device(&self, slots: MemberSet) {
+        let Some(first) = slots.iter().next() else { return };
+        let Some(disk) = self.membership().disk(first) else { return };
+        add(&self.counters().flushes, 1);
+        let watches = || slots.iter().map(|slot| self.membership().watch(slot));
+        let covered: smallvec::SmallVec<[u64; 2]> = watches().map(|watch| watch.written.get()).collect();
+        let occupant = self.membership().watch(first).occupant.get();
+        let mut flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
+        if mutant::is(Mutant::RetryFailedFlush) && matches!(flushed, Some(Err(_))) {
+            flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
+        }
+        // If the disk was failed in the meantime, the commit that excludes it flushes the others.
+        match flushed {
+            Some(Err(error)) => slots.iter().for_each(|slot| self.membership().disk_error(slot, &error)),
+            Some(Ok(())) => watches().zip(covered).for_each(|(watch, covered)| {
+                let covered =
+                    if mutant::is(Mutant::FlushCoversLaterWrites) { watch.written.get() } else { covered };
+                watch.flushed.set(watch.flushed.get().max(Some(covered)));
+            }),
+            // A successor has taken the slot, and the other disks on the old one's device still need their flush.
+            None if self.membership().watch(first).occupant.get() != occupant => {
+                _ = Box::pin(self.flush()).await
+            }
+            None => {}
+        }
     }
 
     /// Reads `count` rows of one column.
@@ -187,7 +241,7 @@ impl Array {
             let (watch, offset, length) =
                 (self.membership().watch(slot), self.offset(segment, row), data.len());
             add(&watch.repairs, (length / BLOCK_SIZE) as u64);
-            self.write_column(slot, offset, &[data]).await;
+            self.write_column(slot, (offset, length), move || vec![data.clone()]).await;
             watch.read_errors.forget(segment, row..row + (length / BLOCK_SIZE) as u32);
         }
     }

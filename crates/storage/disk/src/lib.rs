@@ -16,7 +16,6 @@ pub mod open;
 mod reply;
 mod request;
 pub mod signature;
-pub mod started;
 pub mod threads;
 pub mod uring;
 mod write_cache;

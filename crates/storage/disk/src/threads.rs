@@ -216,8 +216,8 @@ fn execute(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKind>
         let position = work.position();
         let result = match work {
             Work::Read { buffer, done, .. } => file.file.read_at(&mut buffer[*done..], position),
-            Work::Write { flags, .. } => {
-                let flags = *flags;
+            Work::Write { length, .. } => {
+                let flags = file.write_flags(*length);
                 work.segments(&mut segments);
                 write_vectored(file, &segments, position, flags)
             }

@@ -17,7 +17,6 @@
 
 mod aside;
 pub(super) mod connection;
-mod in_flight;
 mod reconcile;
 pub(super) mod volumes;
 

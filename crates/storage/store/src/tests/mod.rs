@@ -24,7 +24,6 @@ mod released;
 #[path = "../../../../testing/store-sim/src/removal.rs"]
 mod removal;
 mod restore;
-mod scattered;
 mod scrub;
 pub(crate) mod small_pool;
 mod space;

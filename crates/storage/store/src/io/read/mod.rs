@@ -7,7 +7,6 @@ mod degraded;
 mod elevator;
 mod fetch;
 mod plan;
-mod scattered;
 mod uncopied;
 
 use std::cell::{Cell, RefCell};

@@ -13,7 +13,7 @@ use gemel_array::{Location, MemberSet, SegmentIndex, Slot, Tier};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::compute;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_format::batch::{BatchHeader, Content};
+use gemel_format::batch::{BatchHeader, Content, is_directory};
 use gemel_format::block::{Block, Item};
 use gemel_format::frame::DECOMPRESSION_COST;
 use gemel_map::{MapEntry, MapValue};
@@ -48,7 +48,7 @@ impl Relocator {
     ) -> Result<Collected, StoreError> {
         self.bitmaps.rebuild_for(segment);
         let (array, info) = (&self.env.array, self.segments.get(segment));
-        let victim = Victim { env: &self.env, array, segment, info, on_progress };
+        let victim = Victim { array, segment, info, on_progress };
         let end = End { last_batch: info.last_batch, incarnation: self.log.position().incarnation };
         let read_whole = async || {
             let image = SegmentImage::read_beside_hosts(&self.env, array, segment, on_progress).await;
@@ -62,8 +62,15 @@ impl Relocator {
             && self.segments.table().live_space(segment) == info.live_blocks
             && !self.env.seeks(array.tier_of(segment))
             && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
-        let listed =
-            if is_sparse { victim.read_headers().await.list(&self.env, info, end).await } else { None };
+        let mut listed = None;
+        if is_sparse {
+            let headers = victim.read_headers().await;
+            let is_plain = |batches: &Vec<BatchHeader>| {
+                batches.iter().all(|header| !header.entries.iter().any(is_directory))
+            };
+            let list = move || Some(blocks_of(&headers.batches(&info, end).filter(is_plain)?, Vec::new()));
+            listed = compute(&*self.env.runtime, header_bytes, list).await;
+        }
         let ((listed, has_all_headers), image) = match listed {
             Some(listed) => ((listed, true), None),
             None => {
@@ -76,7 +83,6 @@ impl Relocator {
             }
         };
         let (mut referenced, unknown) = self.drop_dead(segment, listed, has_unkeyed);
-        self.env.next_slice().await;
         // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
         let has_many = referenced.len() as u64 * 3 > array.data_blocks(info.members);
         if has_many && !self.env.options.has_hard_disks {
@@ -170,7 +176,7 @@ impl Relocator {
             let (more, others) = compute(runtime, some.len() * BLOCK_SIZE, search).await;
             likely.extend(more);
             kept.extend(others);
-            self.env.next_slice().await;
+            self.env.runtime.give_way().await;
         }
         // If the map is unreadable there, they can still be moved.
         kept.extend(self.look_up(&likely).await.map_or(likely, |(live, _)| live));
@@ -182,7 +188,7 @@ impl Relocator {
         let (mut live, mut older, mut blocks) = (Vec::new(), Vec::new(), blocks.to_vec());
         // Neighbours share their reads of the map.
         blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
-        for some in blocks.chunks(LOOKUPS_PER_SLICE) {
+        for some in blocks.chunks(BLOCKS_PER_SLICE) {
             let lookups = self
                 .contents
                 .borrow()
@@ -199,7 +205,7 @@ impl Relocator {
                     older.extend(is_older.then_some(*block));
                 }
             }
-            self.env.next_slice().await;
+            self.env.runtime.give_way().await;
         }
         Ok((live, older))
     }
@@ -232,7 +238,11 @@ impl Relocator {
     ) -> (Vec<Item>, Vec<Block>) {
         let (mut moves, mut lost) = (Vec::with_capacity(blocks.len()), Vec::new());
         let cost = if blocks.iter().any(|block| block.place.is_packed()) { DECOMPRESSION_COST } else { 1 };
-        let slice = (self.env.step_bytes() / BLOCK_SIZE).div_ceil(cost);
+        let slice = if cost == 1 && self.env.runtime.offloads(BLOCKS_PER_JOB * BLOCK_SIZE) {
+            BLOCKS_PER_JOB
+        } else {
+            BLOCKS_PER_SLICE
+        };
         for some in blocks.chunks(slice) {
             let (image, buffers, some) = (image.clone(), self.env.array.buffers().clone(), some.to_vec());
             let bytes = some.len() * BLOCK_SIZE * cost;
@@ -240,7 +250,7 @@ impl Relocator {
                 compute(&*self.env.runtime, bytes, move || copy(&image, members, &some, &buffers)).await;
             moves.extend(copied);
             lost.extend(failed);
-            self.env.next_slice().await;
+            self.env.runtime.give_way().await;
         }
         (moves, lost)
     }
@@ -260,7 +270,7 @@ impl Relocator {
                 verdicts
             };
             verdicts = compute(runtime, bytes, check).await;
-            self.env.next_slice().await;
+            runtime.give_way().await;
         }
         let (verdicts, mut moves) = (Arc::new(verdicts), Vec::with_capacity(blocks.len()));
         for some in blocks.chunks(BLOCKS_PER_SLICE).map(<[Block]>::to_vec) {
@@ -276,7 +286,7 @@ impl Relocator {
                 ))
             };
             moves.extend(compute(runtime, bytes, convert).await);
-            self.env.next_slice().await;
+            runtime.give_way().await;
         }
         moves
     }
@@ -335,11 +345,9 @@ fn copy(
     (copied, lost)
 }
 
-const LOOKUPS_PER_SLICE: usize = 32;
-
-/// Blocks that are searched for in filters, or converted, before yielding to other tasks.
+/// Blocks looked up or copied before yielding to other tasks.
 const BLOCKS_PER_SLICE: usize = 64;
-/// Blocks that an I/O thread searches for at a time.
+/// Blocks that an I/O thread copies at a time.
 const BLOCKS_PER_JOB: usize = 256;
 /// Decoding and sorting a header entry takes as long as copying this many bytes.
 const ENTRY_COST_BYTES: usize = 512;
