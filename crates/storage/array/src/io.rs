@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::{join, join_all};
+use futures::future::{Either, join, join_all, select};
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
@@ -108,11 +108,12 @@ impl Array {
         let watches = || slots.iter().map(|slot| self.membership().watch(slot));
         let covered: smallvec::SmallVec<[u64; 2]> = watches().map(|watch| watch.written.get()).collect();
         let occupant = self.membership().watch(first).occupant.get();
-        let mut flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
+        let shared = (slots.width() > 1).then(|| disk.flush().shared());
+        let flush = shared.clone().map_or_else(|| disk.flush(), |shared| shared.boxed_local());
+        let mut flushed = self.membership().watched(first, Operation::Flush, flush).await;
         if mutant::is(Mutant::RetryFailedFlush) && matches!(flushed, Some(Err(_))) {
             flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
         }
-        // If the disk was failed in the meantime, the commit that excludes it flushes the others.
         match flushed {
             Some(Err(error)) => slots.iter().for_each(|slot| self.membership().disk_error(slot, &error)),
             Some(Ok(())) => watches().zip(covered).for_each(|(watch, covered)| {
@@ -120,11 +121,23 @@ impl Array {
                     if mutant::is(Mutant::FlushCoversLaterWrites) { watch.written.get() } else { covered };
                 watch.flushed.set(watch.flushed.get().max(Some(covered)));
             }),
-            // A successor has taken the slot, and the other disks on the old one's device still need their flush.
-            None if self.membership().watch(first).occupant.get() != occupant => {
-                _ = Box::pin(self.flush()).await
+            None => {
+                // The other disks on the device still need their flush. If the disk was failed, its exclusion does that.
+                let others = match self.membership().watch(first).occupant.get() != occupant {
+                    true => self.flush().boxed_local(),
+                    false if shared.is_some() => self.membership().settled().boxed_local(),
+                    false => return,
+                };
+                let Some(abandoned) = shared else { return others.map(drop).await };
+                // A device that has lost its cache reports that only once, so an error still counts.
+                if let Either::Left((result, others)) = select(abandoned, others).await {
+                    if let Err(error) = result {
+                        let rest = slots.without(first).iter();
+                        rest.for_each(|slot| self.membership().disk_error(slot, &error));
+                    }
+                    _ = others.await;
+                }
             }
-            None => {}
         }
     }
 
@@ -299,3 +312,42 @@ fn add(counter: &std::cell::Cell<u64>, amount: u64) {
 
 /// The number of locations probed to decide whether a disk is readable at all.
 const PROBES: u32 = 8;
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+    use std::time::Duration;
+
+    use futures::future::join;
+    use gemel_base::buffer::BufferPool;
+    use gemel_base::event::discard;
+    use gemel_testkit::disk::SimulatedDisk;
+    use gemel_testkit::executor::Executor;
+    use gemel_testkit::fault::{Effect, Fault};
+    use gemel_testkit::medium::{FlushGroup, SimulatedMedium};
+
+    use super::*;
+    use crate::FormatOptions;
+    use crate::superblock::{LogKey, Uuid};
+
+    #[test]
+    fn a_failed_flush_fails_all_disks_of_its_device_even_if_its_own_has_left() {
+        let (executor, shared) = (Executor::new(1), FlushGroup::shared(1));
+        let world = executor.world("node");
+        let media = [&shared, &shared, &FlushGroup::shared(2)]
+            .map(|group| SimulatedMedium::in_group("disk", 8 << 20, 1, group));
+        let disks = Vec::from_iter(
+            media.iter().map(|medium| SimulatedDisk::open(medium, world.clone()) as Rc<dyn Disk>),
+        );
+        let check = async {
+            let options = FormatOptions { segment_bytes: Some(64 << 10), ..FormatOptions::default() };
+            Array::format(&disks, &options, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
+            let (array, _) = Array::open(disks, world.clone(), BufferPool::new(0), discard()).await.unwrap();
+            media[0].inject(Fault::once(Operation::Flush, Effect::Fail(DiskErrorKind::Io(5))));
+            media[1].inject(Fault::once(Operation::Flush, Effect::Stall(Duration::from_millis(100))));
+            let (flushed, _) = join(array.flush(), array.fail(Slot(0), "test")).await;
+            assert_eq!(flushed, Err(ArrayError::Offline));
+        };
+        executor.block_on(check).unwrap();
+    }
+}
