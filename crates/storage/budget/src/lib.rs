@@ -43,6 +43,8 @@ pub struct Budget {
 pub enum Share {
     /// This much, or less if it slows hosts.
     UpTo(f64),
+    /// The same for work that nobody has asked for, which may hardly slow hosts at all.
+    Spare(f64),
     /// This much in any case, because redundancy or the hosts' own speed depends on it.
     Fixed(f64),
 }
@@ -90,7 +92,7 @@ impl Budget {
 
     /// Begins a step of a task that has `share` now.
     pub fn turn(&self, share: Share) -> Turn<'_> {
-        let (began, is_measured) = (self.runtime.now(), matches!(share, Share::UpTo(_)));
+        let (began, is_measured) = (self.runtime.now(), !matches!(share, Share::Fixed(_)));
         self.tasks.update(|tasks| tasks + 1);
         self.hosts.borrow_mut().at(began).turns += u32::from(is_measured);
         Turn { budget: self, began, is_measured }
@@ -107,12 +109,12 @@ impl Budget {
 
     fn rest_after(&self, worked: Duration, share: Share) -> Duration {
         let rest = |stretch: f64| worked.mul_f64((stretch - 1.0).max(0.0));
-        let (Share::UpTo(part) | Share::Fixed(part)) = share;
-        let loss = match share {
-            Share::UpTo(_) => self.hosts.borrow_mut().at(self.runtime.now()).loss(),
-            Share::Fixed(_) => 0.0,
+        let loss = || self.hosts.borrow_mut().at(self.runtime.now()).loss() * f64::from(self.tasks.get());
+        let (part, for_hosts) = match share {
+            Share::UpTo(part) => (part, rest(loss() / MAX_HOST_LOSS)),
+            Share::Spare(part) => (part, rest(loss() / MAX_SPARE_LOSS)),
+            Share::Fixed(part) => (part, Duration::ZERO),
         };
-        let for_hosts = rest(loss * f64::from(self.tasks.get()) / MAX_HOST_LOSS);
         for_hosts.clamp(rest(1.0 / part).min(MAX_IDLE_REST), MAX_REST)
     }
 }
@@ -214,6 +216,7 @@ impl HostSpeed {
 
 /// Hosts should keep 0.7 of their speed. The margin is for the checkpoints, merges and cleaning that moves cause later.
 const MAX_HOST_LOSS: f64 = 0.2;
+const MAX_SPARE_LOSS: f64 = 0.02;
 const MAX_REST: Duration = Duration::from_secs(30);
 /// The longest rest that is not for the sake of hosts.
 const MAX_IDLE_REST: Duration = Duration::from_secs(1);

@@ -22,6 +22,13 @@ fn tasks_get_equal_time_and_less_the_more_they_slow_hosts() {
 }
 
 #[test]
+fn unrequested_work_takes_only_the_time_that_hosts_do_not_miss() {
+    let [unnoticed, severe] = [1000, 20_000].map(|latency_us| time_of(Share::Spare(0.25), latency_us));
+    assert!(unnoticed.iter().all(|time| *time > 0.15), "{unnoticed:?}");
+    assert!(severe.iter().all(|time| (0.002..0.015).contains(time)), "{severe:?}");
+}
+
+#[test]
 fn a_fixed_share_does_not_depend_on_hosts() {
     let times = time_of(Share::Fixed(0.2), 20_000);
     assert!(times.iter().all(|time| (0.19..0.21).contains(time)), "{times:?}");

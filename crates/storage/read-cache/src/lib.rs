@@ -5,6 +5,9 @@
 //!
 //! Eviction is S3-FIFO. New entries go to a small queue, and move on to the main queue only if they are read again, so a
 //! scan displaces only the small one. Large reads are admitted only the second time.
+//!
+//! The kernel takes half as long to provide new memory as a large read takes. So while the cache grows, such reads add only a small
+//! part of what they miss.
 
 pub mod heat;
 mod history;
@@ -32,6 +35,8 @@ pub struct ReadCache {
     /// Each entry is in one of them.
     queues: [Queue; 2],
     history: History,
+    /// The new memory that large reads have taken ahead of their part.
+    growth_debt: u64,
     usage: CacheUsage,
 }
 
@@ -101,7 +106,8 @@ impl ReadCache {
     pub fn offer(&mut self, rows: Rows<'_>, read_blocks: u64, data: impl FnOnce() -> Bytes) {
         let cost = cost(rows.checksums.len());
         let is_repeated = self.history.take(rows.place, rows.generation);
-        if cost > self.usage.capacity_bytes / SMALL_PART || (read_blocks >= LARGE_BLOCKS && !is_repeated) {
+        let is_turned_away = read_blocks >= LARGE_BLOCKS && !self.admits_large(cost, is_repeated);
+        if is_turned_away || cost > self.usage.capacity_bytes / SMALL_PART {
             return self.history.add(rows.place, rows.generation, cost);
         }
         let Rows { place, generation, checksums } = rows;
@@ -130,6 +136,17 @@ impl ReadCache {
         };
         self.queues[usize::from(entry.queue)].bytes += cost;
         self.evict();
+    }
+
+    /// Whether a part of a large read is kept.
+    fn admits_large(&mut self, cost: u64, is_repeated: bool) -> bool {
+        self.growth_debt = self.growth_debt.saturating_sub(cost / GROWTH_PART);
+        if !is_repeated || self.used_bytes() + cost > self.usage.capacity_bytes {
+            return is_repeated;
+        }
+        let may_grow = self.growth_debt < MAX_GROWTH_DEBT;
+        self.growth_debt += if may_grow { cost } else { 0 };
+        may_grow
     }
 
     /// The entry that has the rows, and the number of its rows before them.
@@ -216,6 +233,9 @@ const MAX_CHANCES: u32 = 1024;
 const MAX_CANDIDATES: usize = 4;
 /// Reads from 128 KiB on are mostly parts of a scan.
 const LARGE_BLOCKS: u64 = 32;
+/// Large reads may grow the cache by this much at once, and then by a sixteenth of what they miss.
+const MAX_GROWTH_DEBT: u64 = 64 << 20;
+const GROWTH_PART: u64 = 16;
 
 #[cfg(test)]
 mod tests {
@@ -281,6 +301,24 @@ mod tests {
         let mut cache = cache();
         assert_eq!((hits(&mut cache, 0..512, 64), cache.usage().used_bytes), (0, 0));
         assert_eq!([(); 2].map(|()| hits(&mut cache, 0..512, 64)), [0, 8]);
+    }
+
+    #[test]
+    fn a_long_repeated_scan_grows_the_cache_slowly() {
+        let (mut cache, data) = (ReadCache::new(1 << 30), Bytes::from(vec![0; 64 * BLOCK_SIZE]));
+        let checksums = [Crc32(0); 64];
+        let mut scan = || {
+            for first in (0..1 << 17).step_by(64) {
+                let rows = Rows { place: place(first), generation: 1, checksums: &checksums };
+                if cache.get(rows).is_none() {
+                    cache.offer(rows, 64, || data.clone());
+                }
+            }
+            cache.usage().used_bytes >> 20
+        };
+        let [first, second, third] = [(); 3].map(|()| scan());
+        assert_eq!(first, 0);
+        assert!((64..=97).contains(&second) && (20..32).contains(&(third - second)), "{second}, {third} MiB");
     }
 
     #[test]

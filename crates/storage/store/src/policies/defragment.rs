@@ -226,7 +226,8 @@ fn runs_when_moved(blocks: usize, rows: usize, columns: usize) -> usize {
     blocks / batch * columns + (blocks % batch).min(columns)
 }
 
-const SHARE: Share = Share::UpTo(0.5);
+/// Hosts that do not write may still be busy reading.
+const SHARE: Share = Share::Spare(0.5);
 /// Without a pause in host writes, a turn is due after this many times the idle period.
 const OVERDUE_FACTOR: u32 = 30;
 /// Blocks that are examined and moved together: 4 MiB.
