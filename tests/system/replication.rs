@@ -168,6 +168,8 @@ fn a_replica_shows_whole_recovery_points_and_a_transfer_resumes() {
     assert!(
         source.refuse(&["replication", "add", "db", "--to", "dr"]).1.contains("another volume is named db")
     );
+    // A cluster without remotes or tokens closes its port, and could not say why it refuses.
+    third.succeed(&["remote", "token"]);
     third.succeed(&["remote", "remove", "test"]);
     assert!(
         source
