@@ -147,6 +147,8 @@ pub fn run(folder: &Path, name: &str) -> Result<()> {
     progress("warming up");
     for load in &mut loads {
         load.restart(WRITE.workload, WHOLE_VOLUME, 0);
+        // A pair may still report the state that its restart has ended in.
+        load.run_commands(1024)?;
         write_cycles(&nodes, load, WRITE, 1)?;
     }
     let cases = || scenario.cases.iter().zip(FIRST_PERIOD..);
