@@ -4,10 +4,11 @@
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::net::{SocketAddr, TcpListener};
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -15,17 +16,19 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tonic::{Code, Status};
 
-use super::connection::{Call, Connection, Role, Running, spawn_lane};
+use super::connection::{Call, Connection, Role, spawn_lane};
 use super::dispatch::LANE_BYTES;
-use super::forwards::{Ending, Forwards};
-use super::frame::{Inbound, Outbox, Reader};
+use super::forwards::Forwards;
+use super::frame::{Inbound, Outbox, Outgoing};
 use super::merge::{Inbox, Merger};
+use super::transport::Ending;
 use super::{
     ForwardHandler, Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorHandler, MirrorSetupError, Service,
     ServiceHandler,
 };
 use gemel_admission::Slots;
 use gemel_base::buffer::BufferPool;
+use gemel_base::woken::when_woken;
 use gemel_cluster::versions::MIRROR_HEALS_HISTORY;
 use gemel_message::{Message, message};
 use gemel_mirror::{FromReplica, ToReplica};
@@ -144,7 +147,7 @@ impl Server {
         let ((keep, over), status) = (oneshot::channel(), status.clone());
         newest.replace(Some(keep));
         status.borrow_mut().from_peer.address = Some(address.clone());
-        let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
+        let (role, outbox) = (connection.role, Outbox::default());
         let note_end = move |ending: &Status| {
             let reason = status::message(ending);
             tracing::warn!(address, reason = reason.as_str(), "connection from the peer closed");
@@ -155,16 +158,18 @@ impl Server {
         let timeout = self.greeting.timeout;
         match handler.clone() {
             Handler::Mirrors(handler) => {
-                let ((reader, mut running), inbox) = (connection.start(&outbox), Inbox::default());
+                let (connection, inbox) =
+                    (connection.start(&outbox, Some(self.buffers.clone())), Inbox::default());
                 let merger = RefCell::new(Merger::new(inbox.clone(), outbox.clone()));
                 // The client applies the real timeout: nothing on this node waits for these connections.
                 let (silence, buffers) = (timeout * (1 << MAX_TIMEOUT_DOUBLINGS), self.buffers.clone());
                 let session = Rc::new(Session { role, inbox, outbox, merger, buffers, silence });
                 self.session.replace(Rc::downgrade(&session));
                 gemel_threads::spawn_local(async move {
-                    let ending = session.run(&*handler, version, reader, &mut running, over).await;
+                    let mut connection = connection;
+                    let ending = session.run(handler, &mut connection, over).await;
                     note_end(&ending);
-                    running.end(ending).await;
+                    connection.end(ending).await;
                 })
             }
             Handler::Forwards(handler) => gemel_threads::spawn_local(async move {
@@ -185,86 +190,80 @@ impl Session {
     /// Delivers messages until the main connection ends or `over` completes, and returns the reason.
     async fn run(
         self: Rc<Self>,
-        handler: &dyn MirrorHandler,
-        version: u32,
-        reader: Reader,
-        running: &mut Running,
-        mut over: oneshot::Receiver<()>,
+        handler: Rc<dyn MirrorHandler>,
+        connection: &mut Connection,
+        over: oneshot::Receiver<()>,
     ) -> Status {
+        let mut delivering =
+            gemel_threads::spawn_local(self.clone().deliver(handler, connection.version, over));
+        let ending = tokio::select! {
+            biased;
+            _ = when_woken(&mut delivering) => return replaced(),
+            ending = decode(connection, (self.silence, None), &self.inbox) => ending,
+        };
+        // What has arrived is still delivered, and must not wait for the peer to read its responses.
+        self.inbox.close();
+        self.outbox.close();
+        let _ = delivering.await;
+        ending
+    }
+
+    async fn deliver(
+        self: Rc<Self>,
+        handler: Rc<dyn MirrorHandler>,
+        version: u32,
+        over: oneshot::Receiver<()>,
+    ) {
         let outbox = self.outbox.clone();
         let receiver = handler.accept(Box::new(move |answer| {
-            // An older release would close the connection on this response.
-            let is_known =
-                version >= MIRROR_HEALS_HISTORY || !matches!(answer, FromReplica::DamagedAt { .. });
-            if is_known {
-                outbox.send(vec![answer.encode()]);
+            match answer {
+                // An older release would close the connection on this response.
+                FromReplica::DamagedAt { .. } if version < MIRROR_HEALS_HISTORY => return false,
+                FromReplica::Durable { .. } => outbox.push(Outgoing::Answer(answer), size_of::<Outgoing>()),
+                // Only encoding tells the size of the others.
+                _ => outbox.send(vec![answer.encode()]),
             }
-            is_known
+            true
         }));
-        let ending = RefCell::new(None);
-        let reading = async {
-            ending.replace(Some(tokio::select! {
-                Err(status) = decode(reader, &self.inbox, self.buffers.clone()) => status,
-                () = running.until_silent(self.silence, None) => timed_out(),
-            }));
-            self.inbox.close();
-            std::future::pending::<Infallible>().await
-        };
-        let delivering = async {
-            loop {
-                let next = async {
-                    self.outbox.room(MAX_BACKLOG_BYTES).await;
-                    poll_fn(|context| self.merger.borrow_mut().poll_next(context)).await
-                };
-                let message = tokio::select! {
-                    biased;
-                    _ = &mut over => return,
-                    message = next => message,
-                };
-                let Some(message) = message else { return };
-                // The handling of a message is never cancelled midway.
-                receiver.receive(message).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            never = reading => match never {},
-            () = delivering => ending.take().unwrap_or_else(replaced),
-        }
+        let mut over = pin!(when_woken(over));
+        let mut messages = futures::stream::poll_fn(|context| match over.as_mut().poll(context) {
+            Poll::Ready(_) => Poll::Ready(None),
+            Poll::Pending if !self.outbox.has_room(context, MAX_BACKLOG_BYTES) => Poll::Pending,
+            Poll::Pending => self.merger.borrow_mut().poll_next(context),
+        });
+        receiver.receive_all(&mut messages).await;
     }
 
     fn add_lane(&self, connection: Connection, lane: u64) {
         let (inbox, main, buffers) = (Inbox::default(), self.outbox.clone(), self.buffers.clone());
         let (over, silence) = (self.merger.borrow_mut().add_lane(lane, inbox.clone()), self.silence);
         drop(spawn_lane(lane, move || async move {
-            let (reader, mut running) = connection.start(&Outbox::default());
+            let mut connection = connection.start(&Outbox::default(), Some(buffers));
             let ending = tokio::select! {
-                _ = over => replaced(),
-                () = running.until_silent(silence, Some(&main)) => timed_out(),
-                Err(status) = decode(reader, &inbox, buffers) => status,
+                biased;
+                _ = when_woken(over) => replaced(),
+                ending = decode(&mut connection, (silence, Some(main)), &inbox) => ending,
             };
             inbox.close();
             tracing::info!(lane, reason = ending.message(), "an additional connection from the peer closed");
-            running.end(ending).await;
+            connection.end(ending).await;
         }));
     }
 }
 
 /// Decodes the messages of a mirror connection, which verifies their checksums, and queues them.
-async fn decode(mut reader: Reader, inbox: &Inbox, buffers: BufferPool) -> Result<Infallible, Status> {
-    reader.align_blocks(buffers);
-    loop {
-        match reader.next().await? {
-            Inbound::Hello(_) => return Err(second_hello()),
-            Inbound::Message { start, blocks, positions } => {
-                let message = ToReplica::decode_split(&start, blocks).map_err(invalid)?;
-                let bytes = start.len().max(message.size_bytes() as usize);
-                inbox.push((message, positions), bytes);
-                inbox.room(LANE_BYTES).await;
-            }
-            Inbound::Heartbeat | Inbound::Receipt(_) => {}
+async fn decode(connection: &mut Connection, liveness: (Duration, Option<Outbox>), inbox: &Inbox) -> Status {
+    let handle = |inbound: Inbound<'_>| match inbound {
+        Inbound::Hello(_) => Err(second_hello()),
+        Inbound::Message { start, blocks, positions } => {
+            let message = ToReplica::decode_split(start, blocks).map_err(invalid)?;
+            let bytes = start.len().max(message.size_bytes() as usize);
+            inbox.push((message, positions), bytes);
+            Ok(())
         }
-    }
+        Inbound::Heartbeat | Inbound::Receipt(_) => Ok(()),
+    };
+    connection.run(liveness, handle, |context| inbox.has_room(context, LANE_BYTES)).await.into_status()
 }
 
 /// Passes forwarded commands to the handler. None has to wait, because the sender limits them and their responses.
@@ -275,20 +274,12 @@ async fn execute_forwarded(
 ) -> Result<Infallible, Status> {
     let receiver = handler.accept(Rc::new(move |answer| outbox.send(answer.encode())));
     loop {
-        match forwards.next().await {
-            Ok(message) => receiver.receive(message).map_err(invalid)?,
-            Err(Ending::Silence) => return Err(timed_out()),
-            Err(Ending::Closed(status) | Ending::Invalid(status)) => return Err(status),
-        }
+        receiver.receive(forwards.next().await.map_err(Ending::into_status)?).map_err(invalid)?;
     }
 }
 
 pub(super) fn replaced() -> Status {
     status::new(Code::Aborted, message!("mirror-link-replaced"))
-}
-
-fn timed_out() -> Status {
-    status::new(Code::Unavailable, message!("mirror-link-timed-out"))
 }
 
 pub(super) fn second_hello() -> Status {

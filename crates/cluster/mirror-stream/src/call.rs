@@ -10,17 +10,21 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use tokio::sync::oneshot;
+use tonic::{Code, Status};
 
+use super::accept::second_hello;
 use super::connection::{Connection, LANE_SLOTS, Role, spawn_lane};
 use super::dispatch::{Dispatcher, LaneKind, Sequenced};
-use super::forwards::{Ending, ForwardHandler, Forwards};
-use super::frame::{Inbound, Outbox, Reader};
+use super::forwards::{ForwardHandler, Forwards};
+use super::frame::{Inbound, Outbox};
+use super::transport::Ending;
 use super::{
     Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorHandler, MirrorStatus, RejectionCallback, Service,
 };
+use gemel_base::woken::when_woken;
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
-use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
+use gemel_mirror::{ReplicaLink, ToReplica, WireError, wire};
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
 use gemel_peer::status;
 use gemel_peer::tls::until_authority_is_replaced;
@@ -65,7 +69,8 @@ impl Dialer {
             let doublings = (timeouts / addresses.len() as u32).min(MAX_TIMEOUT_DOUBLINGS);
             let silence = self.greeting.timeout * (1 << doublings);
             let ended = tokio::select! {
-                () = until_authority_is_replaced(&self.greeting.keys) => {
+                biased;
+                () = when_woken(until_authority_is_replaced(&self.greeting.keys)) => {
                     Err(LinkFailure::unreachable(message!("mirror-link-replaced")))
                 }
                 ended = self.call(&addresses, index, silence) => ended,
@@ -128,12 +133,16 @@ impl Dialer {
                 .await;
             }
         };
-        let (reader, mut running) = connection.start(&outbox);
+        let mut connection = connection.start(&outbox, None);
+        let running = connection.run((silence, None), |inbound| connected.handle(handler, inbound), |_| true);
+        let beside = futures::future::join(
+            connected.keep_lanes(role, addresses, index),
+            self.excuse_congestion(handler),
+        );
         tokio::select! {
-            Err(trouble) = connected.read(handler, reader) => Err(trouble),
-            () = running.until_silent(silence, None) => Ok(()),
-            never = connected.keep_lanes(role, addresses, index) => match never {},
-            never = self.excuse_congestion(handler) => match never {},
+            biased;
+            ending = running => outcome_of(ending),
+            (never, _) = when_woken(beside) => match never {},
         }
     }
 
@@ -159,19 +168,20 @@ impl<'a> Connected<'a> {
         Self { caller, link }
     }
 
-    async fn read(&self, handler: &dyn MirrorHandler, mut reader: Reader) -> Result<Infallible, LinkFailure> {
-        let invalid = |error: String| LinkFailure::refused(message!("mirror-link-invalid-response", error));
-        loop {
-            match reader.next().await? {
-                Inbound::Hello(_) => return Err(LinkFailure::refused(message!("mirror-link-second-hello"))),
-                Inbound::Receipt(receipt) => self.link.dispatch(|to| to.handle_receipt(receipt)),
-                Inbound::Heartbeat => handler.heartbeat(),
-                Inbound::Message { start, .. } => {
-                    handler
-                        .received(FromReplica::decode(&start).map_err(|error| invalid(error.to_string()))?);
-                }
-            }
+    fn handle(&self, handler: &dyn MirrorHandler, inbound: Inbound<'_>) -> Result<(), Status> {
+        let invalid = |error: WireError| {
+            status::new(
+                Code::InvalidArgument,
+                message!("mirror-link-invalid-response", error = error.to_string()),
+            )
+        };
+        match inbound {
+            Inbound::Hello(_) => return Err(second_hello()),
+            Inbound::Receipt(receipt) => self.link.dispatch(|to| to.handle_receipt(receipt)),
+            Inbound::Heartbeat => handler.heartbeat(),
+            Inbound::Message { start, .. } => handler.received(wire::decode_answer(start).map_err(invalid)?),
         }
+        Ok(())
     }
 
     /// Keeps the lanes of a session open: a bulk lane for each link or I/O thread, whichever are more, and with I/O
@@ -262,20 +272,29 @@ async fn read_forwarded(
     loop {
         match forwards.next().await {
             Ok(answer) => handler.received(answer),
-            Err(Ending::Silence) => return Ok(()),
-            Err(Ending::Closed(status)) => return Err(status.into()),
-            Err(Ending::Invalid(status)) => return Err(LinkFailure::refused(status::message(&status))),
+            Err(ending) => return outcome_of(ending),
         }
+    }
+}
+
+fn outcome_of(ending: Ending) -> Result<(), LinkFailure> {
+    match ending {
+        Ending::Silence => Ok(()),
+        Ending::Closed(status) => Err(status.into()),
+        Ending::Invalid(status) => Err(LinkFailure::refused(status::message(&status))),
     }
 }
 
 /// Sends on a lane until it fails or `over` completes. A lane receives only heartbeats.
 async fn run_lane(connection: Connection, outbox: Outbox, silence: Duration, over: oneshot::Receiver<()>) {
-    let (mut reader, mut running) = connection.start(&outbox);
+    let mut connection = connection.start(&outbox, None);
+    let handle = |inbound: Inbound<'_>| {
+        matches!(inbound, Inbound::Heartbeat).then_some(()).ok_or_else(|| Status::aborted(""))
+    };
     tokio::select! {
-        () = async { while let Ok(Inbound::Heartbeat) = reader.next().await {} } => {}
-        () = running.until_silent(silence, None) => {}
-        _ = over => {}
+        biased;
+        _ = when_woken(over) => {}
+        _ = connection.run((silence, None), handle, |_| true) => {}
     }
 }
 

@@ -5,7 +5,7 @@
 //! and without acknowledgements TCP retransmits one packet at a time.
 
 use std::mem::offset_of;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,7 @@ pub(super) struct Packets {
 }
 
 impl Packets {
-    pub(super) fn of(socket: &OwnedFd) -> Self {
+    pub(super) fn of(socket: &impl AsRawFd) -> Self {
         let mut info = [0_u32; size_of::<libc::tcp_info>() / 4];
         let (descriptor, mut length) = (socket.as_raw_fd(), size_of_val(&info) as libc::socklen_t);
         // SAFETY: the kernel writes at most `length` bytes, which `info` has. If it fails, `info` stays zero.

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::frame::{Outbox, Outgoing};
+use super::frame::{Outbox, Outgoing, Positions};
 use gemel_mirror::ToReplica;
 use gemel_peer::messages::{MirrorPosition, MirrorReceipt};
 
@@ -33,7 +33,7 @@ pub(super) struct Dispatcher {
 /// A message with its place in the order of each volume that it involves.
 pub(super) struct Sequenced {
     pub(super) message: ToReplica,
-    pub(super) positions: Vec<MirrorPosition>,
+    pub(super) positions: Positions,
     number: u64,
     bytes: usize,
 }
@@ -218,7 +218,7 @@ impl Sequenced {
     /// A message for a peer that has only one connection.
     pub(super) fn single(message: ToReplica) -> (Outgoing, usize) {
         let bytes = message.size_bytes() as usize;
-        (Outgoing::Mirror(Arc::new(Self { message, positions: Vec::new(), number: 0, bytes })), bytes)
+        (Outgoing::Mirror(Arc::new(Self { message, positions: Positions::new(), number: 0, bytes })), bytes)
     }
 }
 

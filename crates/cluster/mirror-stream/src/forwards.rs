@@ -18,6 +18,8 @@ use super::dispatch::LANE_BYTES;
 use super::frame::{Inbound, Outbox};
 use super::load_tracker;
 use super::queue::Queue;
+use super::transport::Ending;
+use gemel_base::woken::when_woken;
 use gemel_scsi::forward::forwarder::{ForwardLink, Forwarder};
 use gemel_scsi::forward::message::{FromServing, ToServing};
 use gemel_scsi::forward::service::{Connection, Service};
@@ -83,15 +85,6 @@ pub(super) struct Forwards<M> {
     over: oneshot::Sender<Status>,
 }
 
-/// Why no more messages arrive.
-pub(super) enum Ending {
-    Silence,
-    /// The transport has failed, or the peer has ended the call.
-    Closed(Status),
-    /// The peer has broken the protocol.
-    Invalid(Status),
-}
-
 impl<M: Send + 'static> Forwards<M> {
     /// Runs a connection that sends from `outbox`, and is dead after `silence`.
     pub(super) fn start<E: ToString + 'static>(
@@ -103,25 +96,20 @@ impl<M: Send + 'static> Forwards<M> {
         let (inbox, (over, mut ended)) = (Queue::default(), oneshot::channel());
         let forwards = Self { inbox: inbox.clone(), over };
         drop(spawn_lane(LANE_SLOTS - 1, move || async move {
-            let (mut reader, mut running) = call.start(&outbox);
-            let reading = async {
-                loop {
-                    match reader.next().await {
-                        Err(status) => return Ending::Closed(status),
-                        Ok(Inbound::Hello(_)) => return Ending::Invalid(second_hello()),
-                        Ok(Inbound::Heartbeat | Inbound::Receipt(_)) => {}
-                        Ok(Inbound::Message { start, .. }) => match decode(&start) {
-                            Ok(message) => inbox.push(Ok(message), start.len()),
-                            Err(error) => return Ending::Invalid(invalid(error)),
-                        },
-                    }
-                    inbox.room(LANE_BYTES).await;
+            let mut call = call.start(&outbox, None);
+            let handle = |inbound: Inbound<'_>| match inbound {
+                Inbound::Hello(_) => Err(second_hello()),
+                Inbound::Heartbeat | Inbound::Receipt(_) => Ok(()),
+                Inbound::Message { start, .. } => {
+                    let encoded = Bytes::from(std::mem::take(start));
+                    decode(&encoded).map(|message| inbox.push(Ok(message), encoded.len())).map_err(invalid)
                 }
             };
+            let running = call.run((silence, None), handle, |context| inbox.has_room(context, LANE_BYTES));
             let ending = tokio::select! {
-                status = &mut ended => Err(status),
-                () = running.until_silent(silence, None) => Ok(Ending::Silence),
-                ending = reading => Ok(ending),
+                biased;
+                status = when_woken(&mut ended) => Err(status),
+                ending = running => Ok(ending),
             };
             let status = match ending {
                 Ok(ending) => {
@@ -131,7 +119,7 @@ impl<M: Send + 'static> Forwards<M> {
                 Err(status) => status,
             };
             if let Ok(status) = status {
-                running.end(status).await;
+                call.end(status).await;
             }
         }));
         forwards

@@ -33,12 +33,14 @@ mod dispatch;
 mod forwards;
 mod frame;
 pub mod fuzzing;
+mod http2;
 mod liveness;
 mod merge;
 mod queue;
-mod socket;
 #[cfg(test)]
 mod tests;
+mod tls;
+mod transport;
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -47,6 +49,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use tokio::task::AbortHandle;
 
 pub use forwards::{ForwardHandler, ForwardIncoming};
@@ -81,10 +84,18 @@ pub trait MirrorHandler {
     fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming>;
 }
 
+/// The messages of a session, in the order of their delivery.
+pub type Messages<'a> = &'a mut (dyn futures::Stream<Item = ToReplica> + Unpin);
+
 /// A connection from the peer.
 pub trait Incoming {
     /// Handles a message. Completes when the next one may be delivered.
     fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()>;
+
+    /// Handles all messages in turn. The handling of a message is never cancelled midway.
+    fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()> {
+        Box::pin(messages.for_each(|message| self.receive(message)))
+    }
 }
 
 impl<S: LocalStore + 'static> MirrorHandler for Node<S> {
@@ -112,6 +123,14 @@ impl<S: LocalStore + 'static> MirrorHandler for Node<S> {
 impl<S: LocalStore + 'static> Incoming for ReplicaStream<S> {
     fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()> {
         Box::pin(ReplicaStream::receive(self, message))
+    }
+
+    fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()> {
+        Box::pin(async {
+            while let Some(message) = messages.next().await {
+                ReplicaStream::receive(self, message).await;
+            }
+        })
     }
 }
 

@@ -8,57 +8,30 @@
 //! Data that arrives behind a gap, where it cannot be read yet, counts as received too. On a flooded link
 //! ([`super::congestion`]) a connection may be silent for longer.
 
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::task::{Context, Waker};
+use std::pin::Pin;
+use std::task::Context;
 use std::time::Duration;
 
-use h2::{Ping, PingPong};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::congestion::{Congestion, GRACE, Packets};
 use super::frame::{Outbox, Outgoing};
+use super::http2::Http2;
+use gemel_base::woken::Woken;
 
-/// Counts what a connection has received. Clones share the count.
-#[derive(Clone)]
-pub(super) struct Meter(Arc<Metered>);
-
-#[derive(Default)]
-struct Metered {
-    read_bytes: AtomicU64,
-    /// A second descriptor, because TLS and HTTP/2 own the first.
-    socket: OnceLock<OwnedFd>,
+/// Watches one connection.
+pub(super) struct Liveness {
+    timeout: Duration,
     congestion: Congestion,
-}
-
-impl Meter {
-    pub(super) fn new(congestion: &Congestion) -> Self {
-        Self(Arc::new(Metered { congestion: congestion.clone(), ..Metered::default() }))
-    }
-
-    pub(super) fn attach(&self, socket: &impl AsFd) -> io::Result<()> {
-        let socket = socket.as_fd().try_clone_to_owned()?;
-        self.0.socket.get_or_init(|| socket);
-        Ok(())
-    }
-
-    pub(super) fn add(&self, bytes: usize) {
-        self.0.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    /// The bytes read, and the kernel's counters.
-    fn received(&self) -> (u64, Packets) {
-        (self.0.read_bytes.load(Ordering::Relaxed), self.0.socket.get().map(Packets::of).unwrap_or_default())
-    }
-
-    /// Makes closing discard unsent data. Megabytes of it would compete with their own second copy for a slow link.
-    fn discard_on_close(&self) {
-        if let Some(socket) = self.0.socket.get() {
-            // A failure costs only time.
-            let _ = socket2::SockRef::from(socket).set_linger(Some(Duration::ZERO));
-        }
-    }
+    /// For a lane: the queue of its main connection, which gets its heartbeats too.
+    main: Option<Outbox>,
+    tick: Pin<Box<Sleep>>,
+    woken: Woken,
+    /// The bytes read, and the kernel's counters, at the last tick.
+    received: (u64, Packets),
+    /// Counted in ticks, so that time in which this thread did not run is not blamed on the peer.
+    silence: Duration,
+    flow: Flow,
 }
 
 /// Tells data that keeps arriving from a single message.
@@ -77,38 +50,43 @@ impl Flow {
     }
 }
 
-/// Sends pings, and heartbeats to each of `outboxes`. Completes when nothing has arrived for `timeout`; the
-/// connection must then be closed.
-pub(super) async fn until_silent(
-    meter: &Meter,
-    pings: &mut PingPong,
-    outboxes: &[&Outbox],
-    timeout: Duration,
-) {
-    let (mut received, mut silence, mut flow) = (meter.received(), Duration::ZERO, Flow::default());
-    let congestion = &meter.0.congestion;
-    while silence < timeout || silence < timeout + GRACE && congestion.is_recent() {
-        // Counted in ticks, so that time in which this thread did not run is not blamed on the peer.
-        tokio::time::sleep(TICK).await;
-        let (bytes, packets) = std::mem::replace(&mut received, meter.received());
-        congestion.observe(packets, received.1);
-        let out_of_order = received.1.out_of_order.wrapping_sub(packets.out_of_order);
-        let arrived = received.0 - bytes + u64::from(out_of_order) * PACKET_BYTES;
-        silence = if arrived == 0 { silence + TICK } else { Duration::ZERO };
-        if flow.continues(arrived) {
-            // Queued data serves as a heartbeat too.
-            outboxes
-                .iter()
-                .filter(|outbox| outbox.is_empty())
-                .for_each(|outbox| outbox.push(Outgoing::Heartbeat, 0));
-        }
-        if silence >= PING_AFTER {
-            // The meter has counted the last reply. Sending fails while that reply is outstanding.
-            let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
-            let _ = pings.send_ping(Ping::opaque());
-        }
+impl Liveness {
+    pub(super) fn new(timeout: Duration, congestion: Congestion, main: Option<Outbox>) -> Self {
+        let (woken, received, silence, flow) = Default::default();
+        Self { timeout, congestion, main, tick: Box::pin(sleep(TICK)), woken, received, silence, flow }
     }
-    meter.discard_on_close();
+
+    /// Queues pings and heartbeats. True when nothing has arrived for the timeout; the connection must then be closed.
+    #[inline]
+    pub(super) fn is_silent(&mut self, context: &Context<'_>, http: &mut Http2, outbox: &Outbox) -> bool {
+        let is_due =
+            self.woken.take(context).is_some_and(|mut own| self.tick.as_mut().poll(&mut own).is_ready());
+        is_due && !self.handle_tick(http, outbox)
+    }
+
+    /// Returns whether the connection is alive.
+    #[cold]
+    fn handle_tick(&mut self, http: &mut Http2, outbox: &Outbox) -> bool {
+        self.tick.as_mut().reset(Instant::now() + TICK);
+        self.woken.waker().wake_by_ref();
+        let (bytes, packets) = (http.tls.received_bytes, Packets::of(http.tls.socket()));
+        let before = std::mem::replace(&mut self.received, (bytes, packets));
+        self.congestion.observe(before.1, packets);
+        let out_of_order = packets.out_of_order.wrapping_sub(before.1.out_of_order);
+        let arrived = bytes - before.0 + u64::from(out_of_order) * PACKET_BYTES;
+        self.silence = if arrived == 0 { self.silence + TICK } else { Duration::ZERO };
+        if self.flow.continues(arrived) {
+            // Queued data serves as a heartbeat too.
+            let idle = [outbox].into_iter().chain(&self.main).filter(|outbox| outbox.is_empty());
+            idle.for_each(|outbox| outbox.push(Outgoing::Heartbeat, 0));
+        }
+        if self.silence < self.timeout || self.silence < self.timeout + GRACE && self.congestion.is_recent() {
+            return self.silence < PING_AFTER || http.ping().is_ok();
+        }
+        // Closing then discards unsent data. Megabytes of it would compete with their own second copy for a slow link.
+        let _ = socket2::SockRef::from(http.tls.socket()).set_linger(Some(Duration::ZERO));
+        false
+    }
 }
 
 pub(super) const TICK: Duration = Duration::from_millis(100);

@@ -9,13 +9,13 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::sync::oneshot;
 
-use super::frame::{Outbox, Outgoing};
+use super::frame::{Outbox, Outgoing, Positions};
 use super::queue::Queue;
 use gemel_mirror::ToReplica;
 use gemel_peer::messages::{MirrorPosition, MirrorReceipt};
 
 /// The decoded messages of one connection, with their positions.
-pub(super) type Inbox = Queue<(ToReplica, Vec<MirrorPosition>)>;
+pub(super) type Inbox = Queue<(ToReplica, Positions)>;
 
 /// Merges the connections of one session.
 pub(super) struct Merger {
@@ -88,7 +88,7 @@ impl Merger {
                 }
             }
         }
-        self.waker = Some(context.waker().clone());
+        self.waker.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
         Poll::Pending
     }
 

@@ -1,10 +1,9 @@
 //! A queue between one producer and one consumer, which may be on different threads.
 //!
 //! Guarantees: pushing never blocks. A task on another thread is woken at the end of the current turn of the event
-//! loop, so that items cross in batches. Left to the producer: limiting the queue, with [`Queue::room`].
+//! loop, so that items cross in batches. Left to the producer: limiting the queue, with [`Queue::has_room`].
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -17,12 +16,17 @@ struct State<T> {
     items: VecDeque<(T, usize)>,
     bytes: usize,
     is_closed: bool,
-    consumer: Option<Waiter>,
-    producer: Option<Waiter>,
+    consumer: Waiter,
+    producer: Waiter,
 }
 
-/// A waiting task, and its thread.
-struct Waiter(Waker, Option<Thread>);
+/// One end of a queue.
+#[derive(Default)]
+struct Waiter {
+    /// Its task and that one's thread, which are kept between waits.
+    task: Option<(Waker, Option<Thread>)>,
+    is_waiting: bool,
+}
 
 impl<T> Queue<T> {
     /// Appends an item, or drops it if the queue is closed.
@@ -31,7 +35,7 @@ impl<T> Queue<T> {
         if !state.is_closed {
             state.items.push_back((item, bytes));
             state.bytes += bytes;
-            Waiter::wake(&mut state.consumer);
+            state.consumer.wake();
         }
     }
 
@@ -48,40 +52,32 @@ impl<T> Queue<T> {
         if state.is_closed {
             return Poll::Ready(None);
         }
-        Waiter::register(&mut state.consumer, context);
+        state.consumer.register(context);
         Poll::Pending
     }
 
-    /// Waits for items, and takes them until their size reaches `max_bytes`. Empty if the queue is empty and closed.
-    pub(super) async fn take(&self, max_bytes: usize) -> Vec<T> {
-        poll_fn(|context| {
-            let mut state = self.lock();
-            if state.items.is_empty() && !state.is_closed {
-                Waiter::register(&mut state.consumer, context);
-                return Poll::Pending;
-            }
-            let (mut items, mut taken_bytes) = (Vec::new(), 0);
-            while taken_bytes < max_bytes {
-                let Some((item, bytes)) = state.pop() else { break };
-                items.push(item);
-                taken_bytes += bytes;
-            }
-            Poll::Ready(items)
-        })
-        .await
+    /// Appends items to `taken` until their size reaches `max_bytes`. If there are none, the next one wakes the task.
+    pub(super) fn take(&self, context: &Context<'_>, max_bytes: usize, taken: &mut Vec<T>) {
+        let (mut state, mut taken_bytes) = (self.lock(), 0);
+        if state.items.is_empty() {
+            state.consumer.register(context);
+        }
+        while taken_bytes < max_bytes
+            && let Some((item, bytes)) = state.pop()
+        {
+            taken.push(item);
+            taken_bytes += bytes;
+        }
     }
 
-    /// Waits until the queue holds at most `max_bytes`, or is closed.
-    pub(super) async fn room(&self, max_bytes: usize) {
-        poll_fn(|context| {
-            let mut state = self.lock();
-            if state.bytes <= max_bytes || state.is_closed {
-                return Poll::Ready(());
-            }
-            Waiter::register(&mut state.producer, context);
-            Poll::Pending
-        })
-        .await;
+    /// Whether the queue holds at most `max_bytes`, or is closed. If not, the task is woken when that may have changed.
+    pub(super) fn has_room(&self, context: &Context<'_>, max_bytes: usize) -> bool {
+        let mut state = self.lock();
+        let has_room = state.bytes <= max_bytes || state.is_closed;
+        if !has_room {
+            state.producer.register(context);
+        }
+        has_room
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -92,8 +88,8 @@ impl<T> Queue<T> {
     pub(super) fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
-        Waiter::wake(&mut state.consumer);
-        Waiter::wake(&mut state.producer);
+        state.consumer.wake();
+        state.producer.wake();
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
@@ -103,8 +99,13 @@ impl<T> Queue<T> {
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        let state =
-            State { items: VecDeque::new(), bytes: 0, is_closed: false, consumer: None, producer: None };
+        let state = State {
+            items: VecDeque::new(),
+            bytes: 0,
+            is_closed: false,
+            consumer: Waiter::default(),
+            producer: Waiter::default(),
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 }
@@ -119,31 +120,44 @@ impl<T> State<T> {
     fn pop(&mut self) -> Option<(T, usize)> {
         let (item, bytes) = self.items.pop_front()?;
         self.bytes -= bytes;
-        Waiter::wake(&mut self.producer);
+        self.producer.wake();
         Some((item, bytes))
     }
 }
 
 impl Waiter {
-    fn register(slot: &mut Option<Self>, context: &Context<'_>) {
-        if !slot.as_ref().is_some_and(|waiter| waiter.0.will_wake(context.waker())) {
-            *slot = Some(Self(context.waker().clone(), Thread::current()));
+    #[inline]
+    fn register(&mut self, context: &Context<'_>) {
+        self.is_waiting = true;
+        if !self.task.as_ref().is_some_and(|(known, _)| known.will_wake(context.waker())) {
+            self.task = Some((context.waker().clone(), Thread::current()));
         }
     }
 
-    fn wake(slot: &mut Option<Self>) {
-        let Some(Self(waker, thread)) = slot.take() else { return };
-        match thread.filter(|thread| Thread::current().as_ref() != Some(thread)) {
-            Some(thread) => thread.post(move || waker.wake()),
-            None => waker.wake(),
+    #[inline]
+    fn wake(&mut self) {
+        match self.task.as_ref().filter(|_| std::mem::take(&mut self.is_waiting)) {
+            Some((waker, Some(thread))) if !thread.is_current() => {
+                let waker = waker.clone();
+                thread.post(move || waker.wake());
+            }
+            Some((waker, _)) => waker.wake_by_ref(),
+            None => {}
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::FutureExt;
+impl<T> Queue<T> {
+    pub(super) fn take_now(&self, max_bytes: usize) -> Vec<T> {
+        let mut taken = Vec::new();
+        self.take(&Context::from_waker(Waker::noop()), max_bytes, &mut taken);
+        taken
+    }
+}
 
+#[cfg(test)]
+mod tests {
     use super::*;
 
     #[test]
@@ -152,17 +166,17 @@ mod tests {
         [(0, 10), (1, 10), (2, 100), (3, 10)].into_iter().for_each(|(item, bytes)| queue.push(item, bytes));
         queue.close();
         queue.push(4, 10);
-        let take = || queue.take(100).now_or_never().unwrap();
+        let take = || queue.take_now(100);
         assert_eq!([take(), take(), take()], [vec![0, 1, 2], vec![3], vec![]]);
     }
 
     #[test]
     fn a_full_queue_has_no_room_until_it_is_read_or_closed() {
         let queue = Queue::default();
-        let has_room = |max_bytes| queue.room(max_bytes).now_or_never().is_some();
+        let has_room = |max_bytes| queue.has_room(&Context::from_waker(Waker::noop()), max_bytes);
         (0..2).for_each(|item| queue.push(item, 10));
         assert!(!has_room(10));
-        queue.take(1).now_or_never().unwrap();
+        queue.take_now(1);
         assert!(has_room(10) && !has_room(9));
         queue.close();
         assert!(has_room(9));

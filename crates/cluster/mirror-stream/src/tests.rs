@@ -5,6 +5,7 @@ mod figures;
 mod forwards;
 mod lanes;
 mod ordering;
+mod records;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;

@@ -24,7 +24,7 @@ mod resync;
 mod tests;
 mod throttle;
 mod views;
-mod wire;
+pub mod wire;
 
 pub use coverage::{Coverage, CoverageStep, MAX_STEPS, StoredVersions, VOLUME_END};
 pub use message::{FromReplica, ReplicaFailure, StreamId, ToReplica, size_of_writes};

@@ -191,13 +191,9 @@ impl Keys {
         kind: SeatKind,
         stream: S,
     ) -> io::Result<client::TlsStream<S>> {
-        let name = ServerName::try_from(server_name(member, self.cluster)).map_err(io::Error::other)?;
-        let connected = TlsConnector::from(self.configs().calling.clone()).connect(name, stream).await?;
-        let leaf = connected.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let (leaf, key) = leaf
-            .zip(leaf.and_then(fingerprint))
-            .ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
-        self.check_key(member, kind, leaf, &key).map_err(io::Error::other)?;
+        let (config, name) = calling(self, member)?;
+        let connected = TlsConnector::from(config).connect(name, stream).await?;
+        check_callee(self, connected.get_ref().1.peer_certificates(), member, kind)?;
         Ok(connected)
     }
 
@@ -469,6 +465,33 @@ pub fn check_own_certificate(
 #[must_use]
 pub fn server_name(member: &NodeName, cluster: ClusterUuid) -> String {
     format!("{member}.{cluster}.gemel")
+}
+
+/// The settings and the server's name for a handshake with `member`. [`check_callee`] must follow it.
+pub fn calling(
+    keys: &Keys,
+    member: &NodeName,
+) -> io::Result<(Arc<rustls::ClientConfig>, ServerName<'static>)> {
+    let name = ServerName::try_from(server_name(member, keys.cluster)).map_err(io::Error::other)?;
+    Ok((keys.configs().calling.clone(), name))
+}
+
+/// Verifies that a server is `member`. The error wraps [`KeyRefused`] if the control state records a different key for it.
+pub fn check_callee(
+    keys: &Keys,
+    certificates: Option<&[CertificateDer<'static>]>,
+    member: &NodeName,
+    kind: SeatKind,
+) -> io::Result<()> {
+    let leaf = certificates.and_then(<[_]>::first);
+    let (leaf, key) =
+        leaf.zip(leaf.and_then(fingerprint)).ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
+    keys.check_key(member, kind, leaf, &key).map_err(io::Error::other)
+}
+
+/// The settings of [`Keys::accept`].
+pub fn accepting(keys: &Keys) -> Arc<rustls::ServerConfig> {
+    keys.acceptor(false).config().clone()
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use aes::cipher::{BlockCipherEncrypt, KeyInit};
 
 use super::checksum::Crc32;
 use super::units::BLOCK_SIZE;
+use crate::nh::Nh;
 
 /// The key of a pool's checksums, once it has one. Clones share it, so work in progress sees the key as soon as it is set.
 #[derive(Clone, Default)]
@@ -68,6 +69,28 @@ impl BlockKey {
         encrypt(cipher, TAG_DOMAIN | u128::from(hash.of(block))) as u32
     }
 
+    /// The hash that tags are made from, once the key is set.
+    #[inline]
+    #[must_use]
+    pub fn hash(&self) -> Option<&Nh> {
+        self.0.get().map(|derived| &derived.hash)
+    }
+
+    /// Appends the tags of the blocks with these hashes. The key must be set.
+    pub fn tags_of_hashes(&self, mut hashes: impl Iterator<Item = u64>, tags: &mut Vec<u32>) {
+        let (cipher, mut group) =
+            (&self.0.get().expect("the key is set").cipher, [aes::Block::default(); GROUP_BLOCKS]);
+        let mut count = GROUP_BLOCKS;
+        while count == GROUP_BLOCKS {
+            count = 0;
+            for (block, hash) in group.iter_mut().zip(&mut hashes) {
+                (*block, count) = ((TAG_DOMAIN | u128::from(hash)).to_le_bytes().into(), count + 1);
+            }
+            cipher.encrypt_blocks(&mut group[..count]);
+            tags.extend(group[..count].iter().map(|tag| u128::from_le_bytes((*tag).into()) as u32));
+        }
+    }
+
     /// The checksum with which a block is stored now.
     #[must_use]
     pub fn checksum(&self, block: &[u8]) -> Crc32 {
@@ -115,65 +138,7 @@ impl Derived {
     }
 }
 
-/// The NH hash of UMAC (RFC 4418, section 5.2.2) with little-endian words, for one block. Two different blocks have the same
-/// hash with a probability of at most 2⁻³². The hash must stay secret.
-pub struct Nh(Box<[u8]>);
-
-impl Nh {
-    /// Takes its key from `cipher` in counter mode, from block `first` on.
-    #[must_use]
-    pub fn derive(cipher: &Aes256, first: u128) -> Self {
-        Self((first..).flat_map(|number| encrypt(cipher, number).to_le_bytes()).take(BLOCK_SIZE).collect())
-    }
-
-    /// The hash of a block.
-    #[must_use]
-    pub fn of(&self, block: &[u8]) -> u64 {
-        debug_assert_eq!(block.len(), BLOCK_SIZE);
-        #[cfg(target_arch = "x86_64")]
-        if is_x86_feature_detected!("avx2") {
-            // SAFETY: the processor has AVX2.
-            return unsafe { avx2_nh(&self.0, block) };
-        }
-        portable_nh(&self.0, block)
-    }
-}
-
-fn portable_nh(key: &[u8], block: &[u8]) -> u64 {
-    let mut sums = [0u64; 4];
-    for (words, key) in block.as_chunks::<32>().0.iter().zip(key.as_chunks::<32>().0) {
-        let word = |bytes: &[u8; 32], index: usize| u32::from_le_bytes(bytes.as_chunks().0[index]);
-        let sum = |index| u64::from(word(words, index).wrapping_add(word(key, index)));
-        sums = std::array::from_fn(|index| sums[index].wrapping_add(sum(index) * sum(index + 4)));
-    }
-    sums.into_iter().fold(0, u64::wrapping_add)
-}
-
-#[cfg(target_arch = "x86_64")]
-#[target_feature(enable = "avx2")]
-fn avx2_nh(key: &[u8], block: &[u8]) -> u64 {
-    use std::arch::x86_64::{
-        __m256i, _mm256_add_epi32, _mm256_add_epi64, _mm256_mul_epu32, _mm256_permute2x128_si256,
-        _mm256_setzero_si256, _mm256_srli_epi64,
-    };
-    use std::mem::transmute;
-
-    let mut sums = _mm256_setzero_si256();
-    for (words, key) in block.as_chunks::<64>().0.iter().zip(key.as_chunks::<64>().0) {
-        // SAFETY: both types are plain bits of the same size.
-        let [one, other, key, other_key] =
-            unsafe { transmute::<[[u8; 64]; 2], [__m256i; 4]>([*words, *key]) };
-        let (one, other) = (_mm256_add_epi32(one, key), _mm256_add_epi32(other, other_key));
-        let low = _mm256_permute2x128_si256::<0x20>(one, other);
-        let high = _mm256_permute2x128_si256::<0x31>(one, other);
-        let odd = _mm256_mul_epu32(_mm256_srli_epi64::<32>(low), _mm256_srli_epi64::<32>(high));
-        sums = _mm256_add_epi64(sums, _mm256_add_epi64(_mm256_mul_epu32(low, high), odd));
-    }
-    // SAFETY: as above.
-    unsafe { transmute::<__m256i, [u64; 4]>(sums) }.into_iter().fold(0, u64::wrapping_add)
-}
-
-fn encrypt(cipher: &Aes256, number: u128) -> u128 {
+pub(crate) fn encrypt(cipher: &Aes256, number: u128) -> u128 {
     let mut block = number.to_le_bytes().into();
     cipher.encrypt_block(&mut block);
     u128::from_le_bytes(block.into())
@@ -224,12 +189,5 @@ mod tests {
             pages[wrong] = page(100);
             assert!(!key.matches_all(&pages.concat(), &checksums));
         }
-    }
-
-    #[test]
-    fn the_hash_is_the_same_on_every_processor() {
-        let cipher = Aes256::new(&[3; 32].into());
-        let (hash, block) = (Nh::derive(&cipher, 0), Nh::derive(&cipher, 1000).0);
-        assert_eq!(hash.of(&block), portable_nh(&hash.0, &block));
     }
 }

@@ -12,6 +12,7 @@ pub mod event;
 pub mod histogram;
 pub mod iscsi_name;
 pub mod mutant;
+pub mod nh;
 pub mod nqn;
 pub mod read_plan;
 pub mod runtime;
@@ -19,5 +20,6 @@ pub mod signal;
 pub mod slots;
 pub mod sync;
 pub mod units;
+pub mod woken;
 
 gemel_message::catalog!("base");

@@ -94,7 +94,7 @@ impl<T, I: 'static, O: 'static> Calls<T, I, O> {
         self.free.len() == self.slots.len()
     }
 
-    /// Begins a call, and returns its result if it ends at once. Otherwise [`Self::poll`] must follow.
+    /// Begins a call, and returns its result if it ends at once. Otherwise [`Self::poll`] or [`Self::register`] must follow.
     #[inline]
     pub fn start(&mut self, tag: T, input: I) -> Option<(T, O)> {
         let index = self.free.pop().unwrap_or_else(|| self.add_slot());
@@ -122,6 +122,16 @@ impl<T, I: 'static, O: 'static> Calls<T, I, O> {
             }
         }
         None
+    }
+
+    /// Has `task` woken when any call can continue.
+    pub fn register(&self, task: &Waker) {
+        for group in &self.groups {
+            group.task.register(task);
+            if group.woken.load(Ordering::Acquire) != 0 {
+                group.task.wake();
+            }
+        }
     }
 
     /// Drops the calls that `is_due` selects, and returns their tags.

@@ -58,6 +58,12 @@ impl Thread {
         OUTBOX.with_borrow(|outbox| outbox.as_ref().map(|outbox| outbox.own.clone()))
     }
 
+    /// Whether this is the calling thread.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        OUTBOX.with_borrow(|outbox| outbox.as_ref().is_some_and(|outbox| outbox.own == *self))
+    }
+
     /// The thread's runtime, for spawning tasks and registering sockets.
     #[must_use]
     pub fn runtime(&self) -> &Handle {

@@ -32,8 +32,8 @@ pub struct WriteBatch<D, T> {
 
 /// The outcome of a batch.
 pub enum Written<D, T> {
-    /// The response to each write. See [`Admitted::execute`].
-    Together(Vec<(Option<Response>, T)>),
+    /// All have this result. Call [`PlainWrite::respond`] for each.
+    Together(Vec<(PlainWrite<D>, T)>, Result<(), DeviceError>),
     /// Nothing was written. Call [`PlainWrite::execute`] for each.
     Apart(Vec<(PlainWrite<D>, T)>),
 }
@@ -56,7 +56,8 @@ impl<D: BlockDevice + 'static> PlainWrite<D> {
         self.admitted.resume(self.command).await
     }
 
-    fn respond(self, result: &Result<(), DeviceError>) -> Option<Response> {
+    /// The response after a batch. See [`Admitted::execute`].
+    pub fn respond(self, result: &Result<(), DeviceError>) -> Option<Response> {
         let context = Context::new(&self.admitted.task);
         context.wants(self.bytes as u64);
         if result.is_ok() {
@@ -104,15 +105,13 @@ impl<D: BlockDevice + 'static, T> WriteBatch<D, T> {
         let Some(device) = device.filter(|_| !writes().any(|write| write.admitted.task.is_stopped())) else {
             return Written::Apart(self.writes);
         };
-        let data: Vec<(u64, &[Bytes])> =
+        let data: smallvec::SmallVec<[(u64, &[Bytes]); 1]> =
             writes().map(|write| (write.blocks.start, &write.command.data_out[..])).collect();
         let result = device.write_together(&data).await;
         // A drain must find the device released when the tasks end.
-        drop(device);
+        drop((device, data));
         match result {
-            Some(result) => Written::Together(
-                self.writes.into_iter().map(|(write, tag)| (write.respond(&result), tag)).collect(),
-            ),
+            Some(result) => Written::Together(self.writes, result),
             None => Written::Apart(self.writes),
         }
     }

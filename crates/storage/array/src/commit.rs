@@ -25,6 +25,11 @@ impl Membership {
         }
     }
 
+    /// Whether [`Self::settled`] would succeed at once.
+    pub(super) fn is_settled(&self) -> bool {
+        self.failing() == MemberSet::EMPTY && !self.is_successor_failing() && !self.is_offline()
+    }
+
     /// Returns when every exclusion is durable, and so is the failure of a successor. A write that such a disk missed may be
     /// acknowledged only after this.
     pub(super) async fn settled(&self) -> Result<(), ArrayError> {

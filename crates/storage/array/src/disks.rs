@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::EventSink;
-use gemel_base::runtime::RuntimeHandle;
+use gemel_base::runtime::{LocalBoxFuture, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_message::{Message, ToMessage, message};
 
@@ -204,7 +205,20 @@ impl Array {
         if self.format_version() >= format {
             return Ok(());
         }
-        self.membership().commit_change(|record| record.format = record.format.max(format)).await
+        self.commit_in_task(async move |array| {
+            array.membership().commit_change(|record| record.format = record.format.max(format)).await
+        })
+        .await
+    }
+
+    /// Runs a commit to its end even if the caller is dropped. Otherwise the next commit could overtake its writes.
+    pub(super) fn commit_in_task(
+        &self,
+        commit: impl AsyncFnOnce(Self) -> Result<(), ArrayError> + 'static,
+    ) -> LocalBoxFuture<'static, Result<(), ArrayError>> {
+        let ((sender, result), array) = (oneshot::channel(), self.clone());
+        self.runtime().spawn(Box::pin(async move { _ = sender.send(commit(array).await) }));
+        Box::pin(async { result.await.unwrap_or(Err(ArrayError::Offline)) })
     }
 
     /// The slots of a tier, including empty ones.

@@ -22,37 +22,37 @@ pub(crate) fn divide(dividend: u8, divisor: u8) -> u8 {
 }
 
 /// `target = target + source`
-#[multiversion(targets("x86_64+avx2"))]
+#[multiversion(targets("x86_64+avx512f", "x86_64+avx2"))]
 pub(crate) fn add(target: &mut [u8], source: &[u8]) {
     update(target, [source], |target, source| target ^ source);
 }
 
 /// [`add`] for three sources. Reading them side by side hides the latency of memory.
-#[multiversion(targets("x86_64+avx2"))]
+#[multiversion(targets("x86_64+avx512f", "x86_64+avx2"))]
 pub(crate) fn add_three(target: &mut [u8], sources: [&[u8]; 3]) {
     update(target, sources, |target, source| target ^ source);
 }
 
 /// The same into a target whose contents do not count.
-#[multiversion(targets("x86_64+avx2"))]
+#[multiversion(targets("x86_64+avx512f", "x86_64+avx2"))]
 pub(crate) fn sum_of_three(target: &mut [u8], sources: [&[u8]; 3]) {
     update_from(target, sources, |_| 0, |target, source| target ^ source);
 }
 
 /// [`double_and_add`] for three sources.
-#[multiversion(targets("x86_64+avx2"))]
+#[multiversion(targets("x86_64+avx512f", "x86_64+avx2"))]
 pub(crate) fn double_and_add_three(target: &mut [u8], sources: [&[u8]; 3]) {
     update(target, sources, |target, source| double(target) ^ source);
 }
 
 /// `target = 2 · target + source`: one step of Horner's rule.
-#[multiversion(targets("x86_64+avx2"))]
+#[multiversion(targets("x86_64+avx512f", "x86_64+avx2"))]
 pub(crate) fn double_and_add(target: &mut [u8], source: &[u8]) {
     update(target, [source], |target, source| double(target) ^ source);
 }
 
 /// `target = own · target + other · source`
-#[multiversion(targets("x86_64+avx2"))]
+#[multiversion(targets("x86_64+avx512f", "x86_64+avx2"))]
 pub(crate) fn combine(target: &mut [u8], own: u8, source: &[u8], other: u8) {
     let masks = |factor: u8| [7, 6, 5, 4, 3, 2, 1, 0].map(|bit| u64::from(factor >> bit & 1).wrapping_neg());
     let (own, other) = (masks(own), masks(other));

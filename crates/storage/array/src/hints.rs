@@ -27,11 +27,8 @@ impl Array {
         }
         let checksum = Crc32::of(&block[TEXT_START..]).0.to_le_bytes();
         block[..TEXT_START].copy_from_slice(&[&MAGIC[..], &checksum].concat());
-        let block = block.freeze();
-        let write = |slot| {
-            let block = block.clone();
-            self.write_column(slot, (HINT_OFFSET, HINT_BYTES), move || vec![block.clone()])
-        };
+        let block = [block.freeze()];
+        let write = |slot| self.write_column(slot, HINT_OFFSET, &block);
         join_all(self.live().iter().map(write)).await;
         self.flush().await
     }

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::future::{Either, join, join_all, select};
+use futures::StreamExt;
+use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
@@ -13,39 +13,32 @@ use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
 
 use super::disks::{Array, ArrayError};
 use super::geometry::{Location, MemberSet, SegmentIndex, Slot};
-use super::superblock::EXPANSION_FORMAT;
 use crate::mutant::{self, Mutant, own};
 
 impl Array {
-    /// Writes the `length` bytes that `pieces` produces to a slot: to its disk if that is in use, and to its successor. An error
-    /// fails the disk.
-    pub(super) async fn write_column(
-        &self,
-        slot: Slot,
-        place: (u64, usize),
-        pieces: impl Fn() -> Vec<Bytes> + Clone + Send + 'static,
-    ) {
+    /// Writes to a slot: to its disk if that is in use, and to its successor. An error fails the disk.
+    pub(super) async fn write_column(&self, slot: Slot, offset: u64, pieces: &[Bytes]) {
         let Some(successor) = self.membership().successor().filter(|open| open.slot == slot) else {
-            return self.write_member(slot, place, pieces).await;
+            return self.write_member(slot, offset, pieces).await;
         };
-        let data = pieces();
-        let copy = self.membership().write_on(&successor, place.0, data.clone());
-        // Boxed, because it is rare.
-        Box::pin(join(self.write_member(slot, place, move || data.clone()), copy)).await;
+        join(
+            self.write_member(slot, offset, pieces),
+            self.membership().write_on(&successor, offset, pieces.to_vec()),
+        )
+        .await;
     }
 
-    pub(super) async fn write_member(
-        &self,
-        slot: Slot,
-        (offset, length): (u64, usize),
-        pieces: impl Fn() -> Vec<Bytes> + Clone + Send + 'static,
-    ) {
+    pub(super) fn count_write(&self, bytes: usize) {
+        add(&self.counters().writes, 1);
+        add(&self.counters().written_bytes, bytes as u64);
+    }
+
+    pub(super) async fn write_member(&self, slot: Slot, offset: u64, pieces: &[Bytes]) {
         let mut space_waits = None;
         loop {
             let Some(disk) = self.membership().disk(slot) else { return };
-            add(&self.counters().writes, 1);
-            add(&self.counters().written_bytes, length as u64);
-            let writing = disk.write_prepared(offset, length, Box::new(pieces.clone()));
+            self.count_write(pieces.iter().map(Bytes::len).sum());
+            let writing = disk.write(offset, pieces.to_vec());
             match self.membership().watched(slot, Operation::Write, writing).await {
                 Some(Err(error))
                     if error.kind == DiskErrorKind::NoSpace && !mutant::is(Mutant::NoSpaceFailsDisk) =>
@@ -67,78 +60,18 @@ impl Array {
     /// Makes durable all writes that completed before this call. Completes only when every disk has either flushed or
     /// been durably excluded.
     pub async fn flush(&self) -> Result<(), ArrayError> {
-        self.flush_where(|_| true).await
+        self.flush_disks(true).await
     }
 
     /// Like [`Array::flush`], but leaves out the disks that have had no write since their last flush.
     pub async fn flush_written(&self) -> Result<(), ArrayError> {
-        let watch = |slot| self.membership().watch(slot);
-        // In the earlier formats, every stripe is on every disk.
-        let has_all = self.format_version() < EXPANSION_FORMAT;
-        self.flush_where(|slot| has_all || watch(slot).flushed.get() != Some(watch(slot).written.get())).await
+        self.flush_disks(false).await
     }
 
-    async fn flush_where(&self, is_needed: impl Fn(Slot) -> bool) -> Result<(), ArrayError> {
-        let mut groups: Vec<(Option<u64>, MemberSet)> = Vec::new();
-        for slot in self.live().iter() {
-            let Some(disk) = self.membership().disk(slot) else { continue };
-            let group = disk.properties().flush_group;
-            match groups.iter_mut().find(|(known, _)| group.is_some() && *known == group) {
-                Some((_, slots)) => *slots = slots.with(slot),
-                None => groups.push((group, MemberSet::EMPTY.with(slot))),
-            }
-        }
-        groups.retain(|(_, slots)| slots.iter().any(&is_needed));
-        if mutant::is(Mutant::FlushOneDisk) {
-            groups.truncate(1);
-        }
-        let members = join_all(groups.into_iter().map(|(_, slots)| self.flush_device(slots)));
-        match self.membership().successor() {
-            None => drop(members.await),
-            Some(_) => drop(Box::pin(join(members, self.membership().flush_successor())).await),
-        }
-        self.membership().settled().await
-    }
-
-    /// Flushes the device that backs `slots`. If the flush fails, all of these disks fail.
-    async fn flush_device(&self, slots: MemberSet) {
-        let Some(first) = slots.iter().next() else { return };
-        let Some(disk) = self.membership().disk(first) else { return };
-        add(&self.counters().flushes, 1);
-        let watches = || slots.iter().map(|slot| self.membership().watch(slot));
-        let covered: smallvec::SmallVec<[u64; 2]> = watches().map(|watch| watch.written.get()).collect();
-        let occupant = self.membership().watch(first).occupant.get();
-        let shared = (slots.width() > 1).then(|| disk.flush().shared());
-        let flush = shared.clone().map_or_else(|| disk.flush(), |shared| shared.boxed_local());
-        let mut flushed = self.membership().watched(first, Operation::Flush, flush).await;
-        if mutant::is(Mutant::RetryFailedFlush) && matches!(flushed, Some(Err(_))) {
-            flushed = self.membership().watched(first, Operation::Flush, disk.flush()).await;
-        }
-        match flushed {
-            Some(Err(error)) => slots.iter().for_each(|slot| self.membership().disk_error(slot, &error)),
-            Some(Ok(())) => watches().zip(covered).for_each(|(watch, covered)| {
-                let covered =
-                    if mutant::is(Mutant::FlushCoversLaterWrites) { watch.written.get() } else { covered };
-                watch.flushed.set(watch.flushed.get().max(Some(covered)));
-            }),
-            None => {
-                // The other disks on the device still need their flush. If the disk was failed, its exclusion does that.
-                let others = match self.membership().watch(first).occupant.get() != occupant {
-                    true => self.flush().boxed_local(),
-                    false if shared.is_some() => self.membership().settled().boxed_local(),
-                    false => return,
-                };
-                let Some(abandoned) = shared else { return others.map(drop).await };
-                // A device that has lost its cache reports that only once, so an error still counts.
-                if let Either::Left((result, others)) = select(abandoned, others).await {
-                    if let Err(error) = result {
-                        let rest = slots.without(first).iter();
-                        rest.for_each(|slot| self.membership().disk_error(slot, &error));
-                    }
-                    _ = others.await;
-                }
-            }
-        }
+    async fn flush_disks(&self, has_all: bool) -> Result<(), ArrayError> {
+        let mut flushes = super::operations::Operations::new(self);
+        flushes.flush(has_all, self.runtime().now());
+        flushes.complete().await
     }
 
     /// Reads `count` rows of one column.
@@ -254,7 +187,7 @@ impl Array {
             let (watch, offset, length) =
                 (self.membership().watch(slot), self.offset(segment, row), data.len());
             add(&watch.repairs, (length / BLOCK_SIZE) as u64);
-            self.write_column(slot, (offset, length), move || vec![data.clone()]).await;
+            self.write_column(slot, offset, &[data]).await;
             watch.read_errors.forget(segment, row..row + (length / BLOCK_SIZE) as u32);
         }
     }
@@ -312,42 +245,3 @@ fn add(counter: &std::cell::Cell<u64>, amount: u64) {
 
 /// The number of locations probed to decide whether a disk is readable at all.
 const PROBES: u32 = 8;
-
-#[cfg(test)]
-mod tests {
-    use std::rc::Rc;
-    use std::time::Duration;
-
-    use futures::future::join;
-    use gemel_base::buffer::BufferPool;
-    use gemel_base::event::discard;
-    use gemel_testkit::disk::SimulatedDisk;
-    use gemel_testkit::executor::Executor;
-    use gemel_testkit::fault::{Effect, Fault};
-    use gemel_testkit::medium::{FlushGroup, SimulatedMedium};
-
-    use super::*;
-    use crate::FormatOptions;
-    use crate::superblock::{LogKey, Uuid};
-
-    #[test]
-    fn a_failed_flush_fails_all_disks_of_its_device_even_if_its_own_has_left() {
-        let (executor, shared) = (Executor::new(1), FlushGroup::shared(1));
-        let world = executor.world("node");
-        let media = [&shared, &shared, &FlushGroup::shared(2)]
-            .map(|group| SimulatedMedium::in_group("disk", 8 << 20, 1, group));
-        let disks = Vec::from_iter(
-            media.iter().map(|medium| SimulatedDisk::open(medium, world.clone()) as Rc<dyn Disk>),
-        );
-        let check = async {
-            let options = FormatOptions { segment_bytes: Some(64 << 10), ..FormatOptions::default() };
-            Array::format(&disks, &options, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
-            let (array, _) = Array::open(disks, world.clone(), BufferPool::new(0), discard()).await.unwrap();
-            media[0].inject(Fault::once(Operation::Flush, Effect::Fail(DiskErrorKind::Io(5))));
-            media[1].inject(Fault::once(Operation::Flush, Effect::Stall(Duration::from_millis(100))));
-            let (flushed, _) = join(array.flush(), array.fail(Slot(0), "test")).await;
-            assert_eq!(flushed, Err(ArrayError::Offline));
-        };
-        executor.block_on(check).unwrap();
-    }
-}

@@ -47,6 +47,8 @@ pub(super) struct Membership {
     space_waits: Vec<Cell<u32>>,
     /// Per slot.
     watches: Vec<IoTracker>,
+    /// Notified when any disk fails or is replaced.
+    pub(super) left: Signal,
 }
 
 /// A disk that was found, and the position of its superblock.
@@ -124,6 +126,7 @@ impl Membership {
             events,
             space_waits,
             watches,
+            left: Signal::default(),
         }
     }
 
@@ -214,7 +217,7 @@ impl Membership {
         let watch = self.watch(slot);
         let (outstanding, occupant) = (watch.begin(kind, self.runtime.now()), watch.occupant.get());
         let result = loop {
-            let left = watch.left.wait();
+            let left = self.left.wait();
             if !self.is_live(slot) || self.is_offline() || watch.occupant.get() != occupant {
                 break None;
             }
@@ -429,7 +432,7 @@ impl Membership {
             self.go_offline(&message!("array-last-disk-failed", slot = slot.0, path, reason));
         }
         self.changed.notify();
-        self.watches.iter().for_each(|watch| watch.left.notify());
+        self.left.notify();
     }
 
     /// Stops all I/O until the pool is opened again. This marks no disk as failed.

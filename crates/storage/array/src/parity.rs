@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use crate::galois;
 use crate::geometry::{MAX_SLOTS, Slot, StripeLayout};
-use crate::mutant::{self, Mutant};
 use gemel_base::units::BLOCK_SIZE;
 
 /// XORs `source` into `target`. Both have the same length, a multiple of 8.
@@ -19,36 +18,39 @@ pub fn xor_into(target: &mut [u8], source: &[u8]) {
 /// pieces of whole blocks, and all columns have as many blocks as `parity`.
 pub fn for_slot(layout: StripeLayout, slot: Slot, parity: &mut [u8], columns: &[Vec<Bytes>]) {
     let is_q = layout.q_slot() == Some(slot);
-    let one = if is_q { galois::double_and_add } else { galois::add };
-    let three = if is_q { galois::double_and_add_three } else { galois::add_three };
-    let height = parity.len() / BLOCK_SIZE;
     debug_assert!(
         columns.iter().all(|column| column.iter().map(|piece| piece.len()).sum::<usize>() == parity.len())
     );
-    let height = height - usize::from(mutant::is(Mutant::ParityMissesLastRow));
     let mut columns =
         Vec::from_iter(columns.iter().map(|column| column.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))));
-    let mut row = [&ZEROS[..]; MAX_SLOTS];
-    for target in parity.chunks_mut(BLOCK_SIZE).take(height) {
+    let mut row = [&ZEROS.0[..]; MAX_SLOTS];
+    for target in parity.chunks_mut(BLOCK_SIZE) {
         for (block, column) in row.iter_mut().zip(columns.iter_mut().rev()) {
             *block = column.next().expect("a column has a block in each row");
         }
-        let others = match &row[..columns.len()] {
-            [one, two, three, others @ ..] if !is_q => {
-                galois::sum_of_three(target, [one, two, three]);
-                others
-            }
-            all => {
-                // Starting from zeros saves a step if the columns are a multiple of three.
-                let (first, others) = all.split_at(usize::from(!all.len().is_multiple_of(3)));
-                target.copy_from_slice(first.first().unwrap_or(&&ZEROS[..]));
-                others
-            }
-        };
-        let (triples, rest) = others.as_chunks();
-        triples.iter().for_each(|blocks| three(target, *blocks));
-        rest.iter().for_each(|block| one(target, block));
+        of_row(target, &row[..columns.len()], is_q);
     }
+}
+
+/// Writes P or Q of one row, given its blocks from the last column to the first.
+pub(crate) fn of_row(target: &mut [u8], row: &[&[u8]], is_q: bool) {
+    let one = if is_q { galois::double_and_add } else { galois::add };
+    let three = if is_q { galois::double_and_add_three } else { galois::add_three };
+    let others = match row {
+        [one, two, three, others @ ..] if !is_q => {
+            galois::sum_of_three(target, [one, two, three]);
+            others
+        }
+        all => {
+            // Starting from zeros saves a step if the columns are a multiple of three.
+            let (first, others) = all.split_at(usize::from(!all.len().is_multiple_of(3)));
+            target.copy_from_slice(first.first().unwrap_or(&&ZEROS.0[..]));
+            others
+        }
+    };
+    let (triples, rest) = others.as_chunks();
+    triples.iter().for_each(|blocks| three(target, *blocks));
+    rest.iter().for_each(|block| one(target, block));
 }
 
 /// The result of [`reconstruct`].
@@ -156,7 +158,7 @@ impl<B: AsRef<[u8]>> Row<'_, B> {
         let length = sum.len();
         sum.fill(0);
         for column in (0..self.columns).rev() {
-            galois::double_and_add(sum, self.input(column, start, length).unwrap_or(&ZEROS[..length]));
+            galois::double_and_add(sum, self.input(column, start, length).unwrap_or(&ZEROS.0[..length]));
         }
         self.input(self.columns + 1, start, length).into_iter().for_each(|q| galois::add(sum, q));
     }
@@ -166,7 +168,15 @@ impl<B: AsRef<[u8]>> Row<'_, B> {
     }
 }
 
-static ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
+/// A block of zeros, shared.
+pub fn zero_block() -> Bytes {
+    Bytes::from_static(&ZEROS.0)
+}
+
+#[repr(align(4096))]
+pub(crate) struct ZeroBlock(pub(crate) [u8; BLOCK_SIZE]);
+
+pub(crate) static ZEROS: ZeroBlock = ZeroBlock([0; BLOCK_SIZE]);
 
 #[cfg(test)]
 mod tests {

@@ -172,13 +172,13 @@ impl Array {
         row: u32,
         data: Bytes,
     ) -> bool {
-        let place = (self.offset(segment, row), data.len());
+        let offset = self.offset(segment, row);
         match self.membership().successor().filter(|open| open.slot == slot) {
             Some(successor) if successor.uuid == disk => {
-                self.membership().write_on(&successor, place.0, vec![data]).await
+                self.membership().write_on(&successor, offset, vec![data]).await
             }
             None if self.membership().with_record(|record| record.disks[slot.index()].uuid == disk) => {
-                self.write_member(slot, place, move || vec![data.clone()]).await;
+                self.write_member(slot, offset, &[data]).await;
             }
             _ => {}
         }

@@ -197,7 +197,7 @@ impl Array {
         self.membership().commit_confirmed(change).await?;
         self.membership().successor.borrow_mut().take_if(|open| slots.contains(open.slot));
         for slot in slots.iter() {
-            self.membership().watch(slot).left.notify();
+            self.membership().left.notify();
             self.membership().let_go(slot);
         }
         Ok(())

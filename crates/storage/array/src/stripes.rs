@@ -1,19 +1,19 @@
 //! Stripes on the disks: writes each member's column with the parity, and reconstructs a column from the others.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-
-use super::disks::{Array, ArrayError};
-use super::geometry::{Location, MemberSet, SegmentIndex, Slot, StripeLayout};
-use super::parity::{self, Reconstruction};
-use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
+
+use super::disks::{Array, ArrayError};
+use super::geometry::{Location, MemberSet, SegmentIndex, Slot, StripeLayout};
+use super::operations::Operations;
+use super::parity::{self, Reconstruction};
+use super::stripe::{Part, Stripe};
+use crate::mutant::{self, Mutant};
 
 impl Array {
     /// Writes one stripe. `columns[c]` holds the blocks of data column `c`, and all columns have the same height.
@@ -26,51 +26,30 @@ impl Array {
         layout: StripeLayout,
         columns: Vec<Vec<Bytes>>,
     ) -> Result<(), ArrayError> {
-        self.write_stripe_part((segment, first_row), layout, columns, |_| 0..u32::MAX).await
-    }
-
-    /// Like [`Array::write_stripe`], but each member gets only those rows of the stripe that `rows_of` selects.
-    pub async fn write_stripe_part(
-        &self,
-        (segment, first_row): (SegmentIndex, u32),
-        layout: StripeLayout,
-        columns: Vec<Vec<Bytes>>,
-        rows_of: impl Fn(Slot) -> Range<u32>,
-    ) -> Result<(), ArrayError> {
         assert_eq!(columns.len(), layout.data_columns());
-        let offset = self.offset(segment, first_row);
-        if mutant::is(Mutant::ReadBeforeWrite) {
-            let _ = self.read_rows(segment, layout.data_slot(0), first_row, 1).await;
-        }
         let height = columns[0].iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE;
         debug_assert!(
             columns.iter().all(|column| column.iter().map(Bytes::len).sum::<usize>() == height * BLOCK_SIZE),
             "the columns of a stripe differ in height"
         );
-        let stripe = Arc::new((columns, self.buffers().clone()));
-        let write = |(slot, column): (Slot, Option<usize>)| {
-            let (rows, stripe) = (rows_of(slot), stripe.clone());
-            let bytes = rows.start as usize * BLOCK_SIZE..height.min(rows.end as usize) * BLOCK_SIZE;
-            let place = (offset + bytes.start as u64, bytes.len());
-            let pieces = move || {
-                let (columns, buffers) = &*stripe;
-                if let Some(column) = column {
-                    return part_of(&columns[column], &bytes);
-                }
-                let mut buffer = buffers.get(bytes.len());
-                if bytes.len() == height * BLOCK_SIZE {
-                    parity::for_slot(layout, slot, &mut buffer, columns);
-                } else {
-                    let parts = Vec::from_iter(columns.iter().map(|column| part_of(column, &bytes)));
-                    parity::for_slot(layout, slot, &mut buffer, &parts);
-                }
-                vec![buffer.freeze()]
-            };
-            (place.1 > 0).then(|| self.write_column(slot, place, pieces))
-        };
-        let data = (0..layout.data_columns()).map(|column| (layout.data_slot(column), Some(column)));
-        join_all(layout.parity_slots().map(|slot| (slot, None)).chain(data).filter_map(write)).await;
-        self.membership().settled().await
+        let (mut stripe, buffers) = (Stripe::default(), self.buffers().clone());
+        stripe.begin(layout, (height, 0), columns.into_iter().flatten());
+        let computing = compute(&**self.runtime(), stripe.bytes(), move || {
+            stripe.add_parity(&buffers, &mut |_, _| {});
+            stripe
+        });
+        self.write_computed((segment, first_row), &computing.await).await
+    }
+
+    /// The same for a stripe that has its parity.
+    pub async fn write_computed(
+        &self,
+        place: (SegmentIndex, u32),
+        stripe: &Stripe,
+    ) -> Result<(), ArrayError> {
+        let mut writes = Operations::new(self);
+        writes.write(place, (stripe, Part::All), false, self.runtime().now());
+        writes.complete().await
     }
 
     /// Reconstructs `count` rows of one column from the other `members` of its segment. The caller verifies the result:
@@ -132,15 +111,4 @@ impl Array {
         let columns = join_all(slots.iter().map(read)).await.into_iter().flatten().collect();
         if self.is_offline() { Err(ArrayError::Offline) } else { Ok(columns) }
     }
-}
-
-/// The pieces that make up a range of a column.
-fn part_of(column: &[Bytes], bytes: &Range<usize>) -> Vec<Bytes> {
-    let (mut part, mut start) = (Vec::with_capacity(column.len()), 0);
-    for piece in column {
-        let wanted = bytes.start.saturating_sub(start)..bytes.end.saturating_sub(start).min(piece.len());
-        part.extend((!wanted.is_empty()).then(|| piece.slice(wanted)));
-        start += piece.len();
-    }
-    part
 }

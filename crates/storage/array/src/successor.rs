@@ -94,8 +94,8 @@ impl Array {
         let membership = self.membership();
         let cancel = |record: &mut PoolRecord| _ = record.successor.take_if(|own| own.uuid == uuid);
         membership.commit_confirmed(cancel).await?;
-        if let Some(open) = membership.successor.borrow_mut().take_if(|open| open.uuid == uuid) {
-            membership.watch(open.slot).left.notify();
+        if membership.successor.borrow_mut().take_if(|open| open.uuid == uuid).is_some() {
+            membership.left.notify();
         }
         self.changed().notify();
         Ok(membership.with_record(|record| record.disks.iter().all(|disk| disk.uuid != uuid)))
@@ -146,7 +146,7 @@ impl Membership {
             || self.is_live(*slot) && self.with_record(|record| record.disks[slot.index()].uuid == *uuid);
         let outstanding = watch.begin(kind, self.runtime.now());
         let result = loop {
-            let left = self.watch(*slot).left.wait();
+            let left = self.left.wait();
             if self.is_offline() || self.successor().is_none_or(|open| open.uuid != *uuid) && !is_member() {
                 break None;
             }
@@ -223,7 +223,7 @@ impl Membership {
     pub(super) fn fail_successor(&self, uuid: Uuid, cause: Cause, reason: Message) {
         let Some(failed) = self.successor.borrow_mut().take_if(|open| open.uuid == uuid) else { return };
         self.report_failed_successor(failed.slot, &failed.open.disk.properties().path, cause, reason);
-        self.watch(failed.slot).left.notify();
+        self.left.notify();
         self.changed().notify();
     }
 
@@ -266,7 +266,7 @@ impl Membership {
             let watch = self.watch(slot);
             watch.occupant.update(|occupant| occupant + 1);
             watch.reset_counts();
-            watch.left.notify();
+            self.left.notify();
         }
         drop(lock);
         self.changed().notify();

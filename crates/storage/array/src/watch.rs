@@ -33,8 +33,6 @@ pub(super) struct IoTracker {
     pub(super) busy: Cell<Duration>,
     /// The share of reads in these two.
     pub(super) reads: Cell<(u64, Duration)>,
-    /// Notified when any disk fails.
-    pub(super) left: Signal,
     /// Writes and flushes that are outstanding.
     writing: Cell<u32>,
     /// Whether the disk is so far behind the others that reads are reconstructed from parity.
@@ -53,6 +51,13 @@ pub(super) struct IoTracker {
 /// disk.
 pub(super) struct Outstanding<'a> {
     watch: &'a IoTracker,
+    ticket: Ticket,
+    ended: Option<Instant>,
+}
+
+/// An outstanding operation whose owner calls [`IoTracker::end`].
+#[derive(Clone, Copy)]
+pub(super) struct Ticket {
     number: u64,
     began: Instant,
     operation: Operation,
@@ -60,6 +65,10 @@ pub(super) struct Outstanding<'a> {
 
 impl IoTracker {
     pub(super) fn begin(&self, operation: Operation, now: Instant) -> Outstanding<'_> {
+        Outstanding { watch: self, ticket: self.ticket(operation, now), ended: None }
+    }
+
+    pub(super) fn ticket(&self, operation: Operation, now: Instant) -> Ticket {
         if self.is_idle() {
             self.progress.set(now);
         }
@@ -70,7 +79,23 @@ impl IoTracker {
             outstanding.push_back((number, now));
         }
         self.writing.set(self.writing.get() + u32::from(is_writing(operation)));
-        Outstanding { watch: self, number, began: now, operation }
+        Ticket { number, began: now, operation }
+    }
+
+    /// Records when an operation completed or its disk failed, or else that it was abandoned.
+    pub(super) fn end(&self, Ticket { number, began, operation }: Ticket, ended: Option<Instant>) {
+        if let Some(now) = ended {
+            self.progress.set(now);
+            self.newest_done.set(self.newest_done.get().max(began));
+            self.count(operation, now.since(began));
+        }
+        let mut outstanding = self.outstanding.borrow_mut();
+        if outstanding.front().is_some_and(|(oldest, _)| *oldest == number) {
+            outstanding.pop_front();
+        } else if let Ok(index) = outstanding.binary_search_by_key(&number, |(number, _)| *number) {
+            outstanding.remove(index);
+        }
+        self.writing.set(self.writing.get() - u32::from(is_writing(operation)));
     }
 
     /// Counts a completed operation.
@@ -128,23 +153,14 @@ impl IoTracker {
 
 impl Outstanding<'_> {
     /// Records that the operation completed or the disk failed.
-    pub(super) fn end(self, now: Instant) {
-        let watch = self.watch;
-        watch.progress.set(now);
-        watch.newest_done.set(watch.newest_done.get().max(self.began));
-        watch.count(self.operation, now.since(self.began));
+    pub(super) fn end(mut self, now: Instant) {
+        self.ended = Some(now);
     }
 }
 
 impl Drop for Outstanding<'_> {
     fn drop(&mut self) {
-        let mut outstanding = self.watch.outstanding.borrow_mut();
-        if outstanding.front().is_some_and(|(oldest, _)| *oldest == self.number) {
-            outstanding.pop_front();
-        } else if let Ok(index) = outstanding.binary_search_by_key(&self.number, |(number, _)| *number) {
-            outstanding.remove(index);
-        }
-        self.watch.writing.set(self.watch.writing.get() - u32::from(is_writing(self.operation)));
+        self.watch.end(self.ticket, self.ended);
     }
 }
 

@@ -9,6 +9,7 @@
 //! - A rest ends as soon as the task's share becomes [`Share::ALL`].
 
 pub mod pacing;
+pub mod slices;
 pub mod stall;
 
 #[cfg(test)]

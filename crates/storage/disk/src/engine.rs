@@ -17,10 +17,11 @@ use futures::FutureExt;
 
 use super::reply::{self, Reply};
 use super::request::{DiscardMethod, Finished, OpenFile, Work};
+use super::started::{Dispatch, Issued, Request, Started};
 use super::threads::ThreadEngine;
 use super::uring::{RegisteredFile, UringEngine};
 use super::{Disk, DiskError, DiskFuture, DiskProperties, Inspect, Operation, assert_transfer, joined};
-use gemel_base::buffer::{AlignedBuf, BufferPool, is_block_aligned};
+use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, ToMessage};
 
@@ -197,6 +198,7 @@ pub(super) fn park(descriptor: RawFd) {
 pub struct SharedDisk {
     file: Arc<OpenFile>,
     properties: Arc<DiskProperties>,
+    pub(super) dispatch: Option<Dispatch>,
 }
 
 impl SharedDisk {
@@ -228,6 +230,23 @@ pub fn read_shared(
     })
 }
 
+/// Starts a write or a flush on the calling thread's engine.
+#[inline]
+pub fn start_shared(disk: SharedDisk, engine: &Engine, request: Request) -> Started {
+    start(disk, engine, None, request)
+}
+
+#[inline]
+fn start(
+    SharedDisk { file, properties, .. }: SharedDisk,
+    engine: &Engine,
+    registered: Option<Rc<RegisteredFile>>,
+    request: Request,
+) -> Started {
+    let Some((work, kind)) = request.into_work(&file.cache, &properties) else { return Started::Done };
+    Started::Issued(Issued { reply: engine.begin(file, registered, work), properties, kind })
+}
+
 /// A block device or file, open and locked.
 pub(super) struct OpenDisk {
     engine: Engine,
@@ -237,7 +256,7 @@ pub(super) struct OpenDisk {
 
 impl OpenDisk {
     pub(super) fn new(engine: &Engine, file: OpenFile, properties: DiskProperties) -> Self {
-        let disk = SharedDisk { file: Arc::new(file), properties: Arc::new(properties) };
+        let disk = SharedDisk { file: Arc::new(file), properties: Arc::new(properties), dispatch: None };
         let registered =
             if let Engine::Uring(ring) = engine { Some(ring.register(&disk.file)) } else { None };
         Self { engine: engine.clone(), registered, disk }
@@ -250,11 +269,15 @@ impl OpenDisk {
     ) -> impl Future<Output = Result<AlignedBuf, DiskError>> + use<> {
         let length = buffer.len() as u64;
         assert_transfer(&self.disk.properties, offset, length);
-        let finished = self.start(Operation::Read, offset, length, Work::read(offset, buffer));
+        let finished = self.issue(Operation::Read, offset, length, Work::read(offset, buffer));
         finished.map(|finished| Ok(finished?.buffer.expect("a completed read returns its buffer")))
     }
 
-    fn start(
+    fn start(&self, request: Request) -> DiskFuture<()> {
+        Box::pin(start(self.disk.clone(), &self.engine, self.registered.clone(), request))
+    }
+
+    fn issue(
         &self,
         operation: Operation,
         offset: u64,
@@ -305,22 +328,11 @@ impl Disk for OpenDisk {
     }
 
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {
-        assert!(data.iter().all(|piece| is_block_aligned(piece)), "pieces must be whole, aligned blocks");
-        let length = data.iter().map(|piece| piece.len() as u64).sum();
-        assert_transfer(&self.disk.properties, offset, length);
-        let finished = self.start(Operation::Write, offset, length, Work::write(offset, data));
-        let cache = self.disk.file.cache.clone();
-        Box::pin(finished.map(move |finished| finished.map(|_| cache.note_write(length))))
+        self.start(Request::Write { offset, pieces: data.into(), is_linked: false })
     }
 
     fn flush(&self) -> DiskFuture<()> {
-        // A future without state takes no allocation.
-        let Some(writes) = self.disk.file.cache.unflushed() else {
-            return Box::pin(std::future::poll_fn(|_| Poll::Ready(Ok(()))));
-        };
-        let cache = self.disk.file.cache.clone();
-        let finished = self.start(Operation::Flush, 0, 0, Work::Flush);
-        Box::pin(async move { finished.await.map(|_| cache.note_flush(writes)) })
+        self.start(Request::Flush)
     }
 
     fn grown(&self) -> Option<Rc<dyn Disk>> {
@@ -330,7 +342,7 @@ impl Disk for OpenDisk {
         // The new part of a file may be unwritten, so that only the file's own flush covers it.
         let flush_group = known.flush_group.filter(|_| !is_file);
         let properties = Arc::new(DiskProperties { size_bytes, flush_group, ..known.clone() });
-        let disk = SharedDisk { file: self.disk.file.clone(), properties };
+        let disk = SharedDisk { properties, ..self.disk.clone() };
         (size_bytes > known.size_bytes).then(|| {
             Rc::new(Self { engine: self.engine.clone(), registered: self.registered.clone(), disk }) as _
         })
@@ -346,7 +358,7 @@ impl Disk for OpenDisk {
             return Box::pin(std::future::ready(Ok(())));
         }
         let work = Work::Discard { offset, length };
-        let finished = self.start(Operation::Discard, offset, length, work);
+        let finished = self.issue(Operation::Discard, offset, length, work);
         Box::pin(async move { finished.await.map(drop) })
     }
 }

@@ -16,6 +16,7 @@ pub mod open;
 mod reply;
 mod request;
 pub mod signature;
+pub mod started;
 pub mod threads;
 pub mod uring;
 mod write_cache;

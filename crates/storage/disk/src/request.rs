@@ -7,7 +7,7 @@
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use super::started::Pieces;
 
 use super::DiskErrorKind;
 use super::write_cache::WriteCache;
@@ -17,8 +17,8 @@ use gemel_base::buffer::AlignedBuf;
 pub(super) enum Work {
     /// Fill `buffer` from `offset` on.
     Read { offset: u64, buffer: AlignedBuf, done: usize, stalls: u32 },
-    /// Write `pieces` from `offset` on.
-    Write { offset: u64, pieces: Vec<Bytes>, length: u64, done: u64, stalls: u32 },
+    /// Write `pieces` from `offset` on, with these `RWF_*` flags.
+    Write { offset: u64, pieces: Pieces, flags: i32, length: u64, done: u64, stalls: u32 },
     /// Make completed writes durable.
     Flush,
     /// Discard a range.
@@ -30,9 +30,9 @@ impl Work {
         Self::Read { offset, buffer, done: 0, stalls: 0 }
     }
 
-    pub(super) fn write(offset: u64, pieces: Vec<Bytes>) -> Self {
-        let length = pieces.iter().map(|piece| piece.len() as u64).sum();
-        Self::Write { offset, pieces, length, done: 0, stalls: 0 }
+    pub(super) fn write(offset: u64, pieces: Pieces, is_durable: bool) -> Self {
+        let (length, flags) = (pieces.bytes() as u64, if is_durable { libc::RWF_DSYNC } else { 0 });
+        Self::Write { offset, pieces, flags, length, done: 0, stalls: 0 }
     }
 
     /// The offset at which a transfer resumes.
@@ -169,11 +169,6 @@ impl OpenFile {
         Self { needs_workers: super::file::may_block_submission(&file), file, discard, cache }
     }
 
-    /// The `RWF_*` flags for a write of `length` bytes.
-    pub(super) fn write_flags(&self, length: u64) -> i32 {
-        if self.cache.is_bypassed(length) { libc::RWF_DSYNC } else { 0 }
-    }
-
     pub(super) fn descriptor(&self) -> RawFd {
         std::os::fd::AsRawFd::as_raw_fd(&self.file)
     }
@@ -237,7 +232,7 @@ mod tests {
         let memory = AlignedBuf::zeroed(8 * 4096).freeze();
         let other = AlignedBuf::zeroed(4096).freeze();
         let pieces = vec![memory.slice(..4096), memory.slice(4096..12288), other, memory.slice(12288..)];
-        let mut work = Work::write(1 << 20, pieces);
+        let mut work = Work::write(1 << 20, pieces.into(), false);
         assert_eq!(lengths(&mut work), [12288, 4096, 20480]);
         assert_eq!(work.advance(Ok(13000)), Progress::Again);
         assert_eq!(work.position(), (1 << 20) + 12800);
@@ -249,7 +244,7 @@ mod tests {
     fn no_call_takes_more_segments_than_the_kernel() {
         let memory = AlignedBuf::zeroed(2 * 4096).freeze();
         // Every second page, so that no two are adjacent.
-        let mut work = Work::write(0, vec![memory.slice(..4096); 1500]);
+        let mut work = Work::write(0, vec![memory.slice(..4096); 1500].into(), false);
         assert_eq!(lengths(&mut work).len(), 1024);
         assert_eq!(work.advance(Ok(1024 * 4096)), Progress::Again);
         assert_eq!(lengths(&mut work).len(), 1500 - 1024);
@@ -273,7 +268,7 @@ mod tests {
             Work::Flush.advance(Err(libc::EAGAIN)),
             Progress::Done(Err(DiskErrorKind::Io(libc::EAGAIN)))
         );
-        let mut full = Work::write(0, vec![]);
+        let mut full = Work::write(0, vec![].into(), false);
         assert_eq!(full.advance(Err(libc::ENOSPC)), Progress::Done(Err(DiskErrorKind::NoSpace)));
         let mut discard = Work::Discard { offset: 0, length: 4096 };
         assert_eq!(discard.advance(Err(libc::EOPNOTSUPP)), Progress::Done(Ok(())));

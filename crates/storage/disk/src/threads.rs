@@ -216,8 +216,8 @@ fn execute(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKind>
         let position = work.position();
         let result = match work {
             Work::Read { buffer, done, .. } => file.file.read_at(&mut buffer[*done..], position),
-            Work::Write { length, .. } => {
-                let flags = file.write_flags(*length);
+            Work::Write { flags, .. } => {
+                let flags = *flags;
                 work.segments(&mut segments);
                 write_vectored(file, &segments, position, flags)
             }

@@ -254,15 +254,15 @@ impl Slot {
             (Work::Read { .. }, [one, ..]) => {
                 opcode::Read::new(descriptor, one.iov_base.cast(), length_of(one)).offset(position).build()
             }
-            (Work::Write { length, .. }, [one]) => {
+            (Work::Write { flags, .. }, [one]) => {
                 opcode::Write::new(descriptor, one.iov_base.cast(), length_of(one))
                     .offset(position)
-                    .rw_flags(file.write_flags(*length))
+                    .rw_flags(*flags)
                     .build()
             }
-            (Work::Write { length, .. }, many) => opcode::Writev::new(descriptor, many.as_ptr(), count)
+            (Work::Write { flags, .. }, many) => opcode::Writev::new(descriptor, many.as_ptr(), count)
                 .offset(position)
-                .rw_flags(file.write_flags(*length))
+                .rw_flags(*flags)
                 .build(),
             (Work::Discard { length, .. }, _) => {
                 let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;

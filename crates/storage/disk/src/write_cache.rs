@@ -34,21 +34,19 @@ impl WriteCache {
         Self { mode, cached_writes: AtomicU64::new(1), flushed_writes: AtomicU64::new(0) }
     }
 
-    /// Whether a write of `length` bytes must be issued with `RWF_DSYNC`.
-    pub(super) fn is_bypassed(&self, length: u64) -> bool {
+    /// Whether a write of `length` bytes must be issued with `RWF_DSYNC`. With `is_linked`, no other write would share its flush.
+    pub(super) fn is_bypassed(&self, length: u64, is_linked: bool) -> bool {
         match self.mode {
             CacheMode::WriteBack => false,
-            CacheMode::OwnWriteBack => length <= MAX_LONE_BYTES,
+            CacheMode::OwnWriteBack => is_linked || length <= MAX_LONE_BYTES,
             CacheMode::ForcedUnitAccess => length <= MAX_FUA_BYTES,
             CacheMode::WriteThrough => true,
         }
     }
 
-    /// Records a completed write, before its caller learns of it.
-    pub(super) fn note_write(&self, length: u64) {
-        if !self.is_bypassed(length) {
-            self.cached_writes.fetch_add(1, Ordering::SeqCst);
-        }
+    /// Records a completed write that has not bypassed it, before its caller learns of it.
+    pub(super) fn note_write(&self) {
+        self.cached_writes.fetch_add(1, Ordering::SeqCst);
     }
 
     /// The writes that a flush issued now covers; `None` if no flush is needed.
@@ -84,11 +82,11 @@ mod tests {
     fn a_flush_is_skipped_only_after_writes_that_bypassed_the_cache() {
         let needs_flush = |mode, length| {
             let cache = flushed(mode);
-            cache.note_write(length);
-            assert_eq!(cache.unflushed().is_none(), cache.is_bypassed(length));
+            (!cache.is_bypassed(length, false)).then(|| cache.note_write());
             cache.unflushed().is_some()
         };
         assert!(needs_flush(CacheMode::WriteBack, 4096));
+        assert!(flushed(CacheMode::OwnWriteBack).is_bypassed(1 << 20, true));
         assert!(
             !needs_flush(CacheMode::OwnWriteBack, 4096) && needs_flush(CacheMode::OwnWriteBack, 16 << 10)
         );
@@ -100,10 +98,10 @@ mod tests {
     #[test]
     fn a_flush_in_progress_covers_nothing_yet_and_no_later_write() {
         let cache = flushed(CacheMode::ForcedUnitAccess);
-        cache.note_write(1 << 20);
+        cache.note_write();
         let first = cache.unflushed().unwrap();
         assert!(cache.unflushed().is_some());
-        cache.note_write(1 << 20);
+        cache.note_write();
         cache.note_flush(first);
         assert!(cache.unflushed().is_some());
     }

@@ -6,12 +6,14 @@
 pub mod backlog;
 pub mod batch;
 pub mod block;
+mod crc;
 pub mod frame;
 pub mod frames;
 pub mod headers;
 pub mod mac;
 pub mod mutant;
 pub mod narrow;
+pub mod new_stripe;
 pub mod pack;
 pub mod pages;
 pub mod repair;

@@ -16,24 +16,24 @@ use std::sync::{LazyLock, OnceLock};
 use aes::Aes256;
 use aes::cipher::{BlockCipherEncrypt, KeyInit};
 use bytes::Bytes;
-use polyval::Polyval;
-use polyval::universal_hash::UniversalHash;
-
 use gemel_array::Array;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::LogKey;
-use gemel_base::block_key::{BlockKey, BlockSecret, Nh};
+use gemel_base::block_key::{BlockKey, BlockSecret};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{Reader, Writer};
+use gemel_base::nh::Nh;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_map::KeyedSince;
+use polyval::Polyval;
+use polyval::universal_hash::UniversalHash;
 
 use super::batch::{
     BatchHeader, BatchKind, COUNTER_END, Content, ENTRY_BYTES, Entry, FIXED_BYTES, MAX_ENTRIES, SegmentUse,
     add_tags, used_bytes,
 };
-
+use super::crc;
 use super::root::{HeadPosition, LogPosition, PackedRow, Root, put_position, read_position};
 
 /// The entries that the MACs take in each header.
@@ -54,6 +54,33 @@ pub struct Authenticator {
     nh: OnceLock<Nh>,
     /// The key of the blocks' checksums, if the pool has one.
     keyed: Option<(KeyRecord, BlockKey)>,
+}
+
+/// The hashes of each block of a new payload.
+#[derive(Default)]
+pub(crate) struct PayloadHashes {
+    for_mac: Vec<[u8; 8]>,
+    /// A moved block keeps the tag that it has.
+    for_tags: Vec<Option<u64>>,
+    /// Once the header is signed: the tags of its [`Content::Data`] entries.
+    pub(crate) tags: Vec<u32>,
+}
+
+impl PayloadHashes {
+    pub(crate) fn clear(&mut self) {
+        self.for_mac.clear();
+        self.for_tags.clear();
+        self.tags.clear();
+    }
+
+    /// Makes room for the next blocks.
+    #[inline]
+    pub(crate) fn expect(&mut self, blocks: usize, are_moved: bool) {
+        for _ in 0..blocks {
+            self.for_mac.push([0; 8]);
+            self.for_tags.push((!are_moved).then_some(0));
+        }
+    }
 }
 
 /// The key of the blocks' checksums, as the root stores it.
@@ -157,21 +184,46 @@ impl Authenticator {
         is_older || mutant::is(Mutant::MacOptional)
     }
 
+    /// Hashes block `index` of a payload. Padding is ignored.
+    #[inline]
+    pub(crate) fn hash(&self, index: usize, block: &[u8], hashes: &mut PayloadHashes) {
+        let Some(for_tag) = hashes.for_tags.get_mut(index) else { return };
+        let for_mac;
+        match (for_tag, self.keyed.as_ref().and_then(|(_, key)| key.hash())) {
+            (Some(for_tag), Some(key)) => [for_mac, *for_tag] = self.nh().of_both(key, block),
+            _ => for_mac = self.nh().of(block),
+        }
+        hashes.for_mac[index] = for_mac.to_le_bytes();
+    }
+
+    /// [`Self::sign`] for a payload without moves.
+    #[cfg(test)]
+    pub(crate) fn authenticate(&self, header: &mut [u8], payload: &[Bytes]) {
+        let mut hashes = PayloadHashes::default();
+        hashes.expect(blocks_of(payload).count(), false);
+        blocks_of(payload).enumerate().for_each(|(index, block)| self.hash(index, block, &mut hashes));
+        self.sign(header, &mut hashes);
+    }
+
     /// Stores the MACs in an encoded header that begins with [`blank_entry`], and makes the checksums of its new blocks keyed.
-    /// Returns the tags that it has added to those of [`Content::Data`].
-    pub(crate) fn authenticate(&self, header: &mut [u8], payload: &[Bytes]) -> Vec<u32> {
+    pub(crate) fn sign(
+        &self,
+        header: &mut [u8],
+        PayloadHashes { for_mac, for_tags, tags }: &mut PayloadHashes,
+    ) {
         let changed = FIXED_BYTES..used_bytes(header);
-        let (before, nh) = (Crc32::of(&header[changed.clone()]), self.nh());
-        let mut hashes = Vec::with_capacity(8 * changed.len() / ENTRY_BYTES);
-        // Each block is hashed twice while it is in the processor's cache.
-        let blocks = blocks_of(payload).inspect(|block| hashes.put_u64(nh.of(block)));
-        let tags = add_tags(header, blocks, self.keyed.as_ref().map(|(_, key)| key));
-        header[PAYLOAD_MAC].copy_from_slice(&self.mac([PAYLOAD_LABEL, &hashes])[..PAYLOAD_MAC.len()]);
+        let (before, for_tags) = (Crc32::of(&header[changed.clone()]), for_tags.iter().flatten().copied());
+        match &self.keyed {
+            Some((_, key)) => key.tags_of_hashes(for_tags, tags),
+            None => tags.extend(for_tags.map(|_| 0)),
+        }
+        add_tags(header, tags);
+        header[PAYLOAD_MAC]
+            .copy_from_slice(&self.mac([PAYLOAD_LABEL, for_mac.as_flattened()])[..PAYLOAD_MAC.len()]);
         let mac = self.header_mac(header);
         header[HEADER_MAC].copy_from_slice(&mac[..HEADER_MAC.len()]);
         let difference = before.0 ^ Crc32::of(&header[changed.clone()]).0;
         header[FILLER].copy_from_slice(&filler(difference, changed.len() / ENTRY_BYTES).to_le_bytes());
-        tags
     }
 
     /// Whether this pool wrote the header. Its checksum must have been verified.
@@ -226,19 +278,16 @@ fn blocks_of(payload: &[Bytes]) -> impl Iterator<Item = &[u8]> {
 
 /// The value of [`FILLER`] that changes the CRC of a header's `entries` entries by `difference`.
 ///
-/// A CRC is a polynomial, in which the highest bit is 1 and the next is x. Each bit from the filler on multiplies it by x.
+/// Each bit from the filler on multiplies the CRC by x.
 fn filler(difference: u32, entries: usize) -> u32 {
-    const POLYNOMIAL: u32 = 0xedb8_8320;
     static INVERSES: LazyLock<Vec<u32>> = LazyLock::new(|| {
-        let by_x = |value: u32, _| if value >> 31 == 1 { (value ^ POLYNOMIAL) << 1 | 1 } else { value << 1 };
-        let first = (0..8 * (MAC_ENTRY.end - FILLER.start)).fold(1 << 31, by_x);
+        let by_x = |value, _| crc::divided_by_x(value);
+        let first = (0..8 * (MAC_ENTRY.end - FILLER.start)).fold(crc::ONE, by_x);
         std::iter::successors(Some(first), |last| Some((0..8 * ENTRY_BYTES).fold(*last, by_x)))
             .take(MAX_ENTRIES)
             .collect()
     });
-    let inverse = INVERSES[entries - 1];
-    let times_x = |value: u32| (value >> 1) ^ ((value & 1) * POLYNOMIAL);
-    (0..32).fold(0, |product, bit| times_x(product) ^ ((difference >> bit & 1) * inverse))
+    crc::product(difference, INVERSES[entries - 1])
 }
 
 fn aes_with(first: [u8; 16], second: [u8; 16]) -> Aes256 {

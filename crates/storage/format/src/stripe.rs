@@ -1,9 +1,7 @@
-//! A batch as a stripe: laid out for writing, and verified against its header after reading.
+//! A batch as a stripe: verified against its header after reading.
 //!
 //! The header and the padding are known, and are compared byte by byte. Checksums choose between a payload block as read
 //! and as reconstructed, and the payload's MAC has the last word.
-
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -14,60 +12,15 @@ use gemel_array::{Location, MemberSet, Slot};
 use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
-use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::BLOCK_SIZE;
 
 use super::batch::{BatchHeader, Entry};
 use super::mac::Authenticator;
 
+pub use gemel_array::parity::zero_block;
+
 /// The block that a disk has in a row of one segment, or `None` if it cannot be read.
 pub type Blocks<'a> = &'a dyn Fn(Slot, u32) -> Option<Bytes>;
-
-/// A batch whose header has no MACs yet.
-pub struct NewStripe {
-    authenticator: Arc<Authenticator>,
-    header: Vec<u8>,
-    payload: Vec<Bytes>,
-    columns: usize,
-    height: usize,
-}
-
-impl NewStripe {
-    /// Also returns the header's checksum, which the next header refers to.
-    pub fn new(
-        authenticator: Arc<Authenticator>,
-        header: &BatchHeader,
-        payload: Vec<Bytes>,
-    ) -> (Self, Crc32) {
-        let (encoded, checksum) = header.encode();
-        (Self::encoded(authenticator, header, encoded, payload), checksum)
-    }
-
-    /// The same for a header that is encoded already. A piece of the payload may have several blocks.
-    pub fn encoded(
-        authenticator: Arc<Authenticator>,
-        header: &BatchHeader,
-        encoded: Vec<u8>,
-        payload: Vec<Bytes>,
-    ) -> Self {
-        let (columns, height) = (header.layout().data_columns(), header.height as usize);
-        Self { authenticator, header: encoded, payload, columns, height }
-    }
-
-    /// Computes the MACs. Returns the data columns, and the tags that were added to the checksums of the data entries.
-    pub async fn into_columns(mut self, runtime: &dyn Runtime) -> (Vec<Vec<Bytes>>, Vec<u32>) {
-        let blocks = self.payload.iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE;
-        let finish = move || {
-            let tags = self.authenticator.authenticate(&mut self.header, &self.payload);
-            (lay_out(&self.header, self.payload, self.columns, self.height), tags)
-        };
-        if blocks < MIN_OFFLOAD_BLOCKS {
-            finish()
-        } else {
-            compute(runtime, blocks * BLOCK_SIZE, finish).await
-        }
-    }
-}
 
 /// A batch as the disks have it.
 pub struct StoredStripe<'a> {
@@ -212,15 +165,3 @@ pub fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height: usize
     };
     (0..columns).map(column).collect()
 }
-
-/// A block of zeros, shared.
-pub fn zero_block() -> Bytes {
-    static ZEROS: ZeroBlock = ZeroBlock([0; BLOCK_SIZE]);
-    Bytes::from_static(&ZEROS.0)
-}
-
-#[repr(align(4096))]
-struct ZeroBlock([u8; BLOCK_SIZE]);
-
-/// Hashing fewer blocks takes a few microseconds, which is less than a hand-over to an I/O thread adds to a write.
-const MIN_OFFLOAD_BLOCKS: usize = 32;

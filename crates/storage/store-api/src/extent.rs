@@ -109,6 +109,13 @@ impl FromIterator<Crc32> for Checksums {
     }
 }
 
+impl std::ops::DerefMut for Checksums {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut [Crc32] {
+        &mut self.all[..usize::from(self.count)]
+    }
+}
+
 impl Deref for Checksums {
     type Target = [Crc32];
 

@@ -12,13 +12,17 @@ use super::range_lock::LockMode;
 use super::statistics::OperationKind;
 use gemel_store_api::{BlockStore, StoreError};
 
+/// A lone write takes no allocation.
+type PerWrite<T> = smallvec::SmallVec<[T; 1]>;
+
 impl<S: BlockStore + 'static> Volume<S> {
     /// Implements [`BlockDevice::write_together`](super::device::BlockDevice::write_together).
     pub(super) async fn put_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
         let (shared, services) = (&self.shared, &self.shared.services);
         let (_operation, started) = (shared.gate.enter()?, services.runtime.now());
         let ranges = self.disjoint_ranges(writes)?;
-        let (mut guards, mut builder) = (Vec::with_capacity(ranges.len()), AppendBuilder::new(ranges.len()));
+        let (mut guards, mut builder) =
+            (PerWrite::with_capacity(ranges.len()), AppendBuilder::new(ranges.len()));
         for (range, data) in &ranges {
             let (blocks, mut source) = (range.blocks(), Source::Data(Cursor::new(data)));
             builder.push_blocks(blocks.start, blocks.end - blocks.start, &mut source, &services.pool);
@@ -40,8 +44,11 @@ impl<S: BlockStore + 'static> Volume<S> {
     }
 
     /// The writes in address order, if they cover whole blocks and do not overlap.
-    fn disjoint_ranges<'a>(&self, writes: &[(u64, &'a [Bytes])]) -> Option<Vec<(ByteRange, &'a [Bytes])>> {
-        let mut ranges = Vec::with_capacity(writes.len());
+    fn disjoint_ranges<'a>(
+        &self,
+        writes: &[(u64, &'a [Bytes])],
+    ) -> Option<PerWrite<(ByteRange, &'a [Bytes])>> {
+        let mut ranges = PerWrite::with_capacity(writes.len());
         for (address, data) in writes {
             let count = self.whole_logical_blocks(data.iter().map(|piece| piece.len() as u64).sum());
             ranges.push((self.range(*address, count).ok()?.filter(|range| range.is_whole())?, *data));

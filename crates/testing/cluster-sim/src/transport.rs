@@ -91,8 +91,8 @@ async fn write_in_batch(
 
 async fn write_batch(batch: Batch, node: &Incarnation) {
     match node.cluster.oracle.execute(batch.operations, batch.writes.execute()).await {
-        Written::Together(all) => {
-            all.into_iter().for_each(|(response, sender)| drop(sender.send(Ok(response))))
+        Written::Together(all, result) => {
+            all.into_iter().for_each(|(write, sender)| drop(sender.send(Ok(write.respond(&result)))))
         }
         Written::Apart(all) => all.into_iter().for_each(|(write, sender)| drop(sender.send(Err(write)))),
     }

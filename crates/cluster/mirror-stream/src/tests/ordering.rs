@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 
-use futures::FutureExt;
-
 use super::*;
 use crate::dispatch::{Dispatcher, LaneKind};
 use crate::frame::{Outbox, Outgoing};
@@ -43,7 +41,7 @@ impl Session {
     /// Carries one message over a connection, and delivers what is due. Returns whether there was one.
     fn carry(&mut self, index: usize) -> bool {
         let (outbox, inbox) = &self.connections[index];
-        let sent = outbox.take(1).now_or_never().unwrap_or_default();
+        let sent = outbox.take_now(1);
         for outgoing in &sent {
             let Outgoing::Mirror(item) = outgoing else { unreachable!() };
             inbox.push((item.message.clone(), item.positions.clone()), item.message.size_bytes() as usize);
@@ -52,7 +50,7 @@ impl Session {
             let Some(ToReplica::Write { volume, previous, .. }) = message else { unreachable!() };
             self.delivered.push((volume.0, previous.sequence));
         }
-        for outgoing in self.receipts.take(usize::MAX).now_or_never().unwrap_or_default() {
+        for outgoing in self.receipts.take_now(usize::MAX) {
             let Outgoing::Receipt(receipt) = outgoing else { unreachable!() };
             self.dispatcher.handle_receipt(receipt);
         }
@@ -127,7 +125,7 @@ fn every_message_is_delivered_once_and_in_order_whichever_lanes_are_lost() {
                 Some(Some(lane)) => {
                     // What was sent on it is lost.
                     let (outbox, inbox) = &session.connections[lane];
-                    outbox.take(usize::MAX).now_or_never();
+                    outbox.take_now(usize::MAX);
                     inbox.close();
                     session.dispatcher.handle_lane_closed(lane as u64);
                 }

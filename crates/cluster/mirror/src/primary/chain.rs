@@ -43,7 +43,7 @@ struct Entry {
     version: Version,
     writes: Vec<BlockWrite>,
     since: Instant,
-    wakers: Vec<Waker>,
+    wakers: smallvec::SmallVec<[Waker; 1]>,
 }
 
 /// An entry of the chain, ready to be sent.
@@ -77,7 +77,7 @@ impl Chain {
         let previous = std::mem::replace(&mut self.last, version);
         let grows = previous.epoch <= version.epoch && previous.sequence < version.sequence;
         assert!(grows, "version {version:?} after {previous:?}");
-        self.entries.push_back(Entry { version, writes, since, wakers: Vec::new() });
+        self.entries.push_back(Entry { version, writes, since, wakers: Default::default() });
     }
 
     pub(super) fn record_local_durable(&mut self, version: Version) {
@@ -165,10 +165,9 @@ impl Chain {
         self.retired
     }
 
-    /// Retires settled appends and returns their waiters. While there is a stream, an append that does not need the
+    /// Retires settled appends and wakes their waiters. While there is a stream, an append that does not need the
     /// replica's acknowledgement must still have been sent, so a slow stream throttles hosts instead of filling memory.
-    pub(super) fn settle(&mut self, requirement: Requirement) -> Vec<Waker> {
-        let mut woken = Vec::new();
+    pub(super) fn settle(&mut self, requirement: Requirement) {
         while let Some(entry) = self.entries.front() {
             let here = entry.version <= self.local || mutant::is(Mutant::LocalNotAwaited);
             let there = self.is_whole && entry.version <= self.confirmed;
@@ -177,14 +176,14 @@ impl Chain {
                 break;
             }
             self.retired = entry.version;
-            woken.extend(self.entries.pop_front().into_iter().flat_map(|entry| entry.wakers));
+            entry.wakers.iter().for_each(Waker::wake_by_ref);
+            self.entries.pop_front();
         }
-        woken
     }
 
-    /// Takes all waiters.
-    pub(super) fn all_wakers(&mut self) -> Vec<Waker> {
-        self.entries.iter_mut().flat_map(|entry| std::mem::take(&mut entry.wakers)).collect()
+    /// Wakes all waiters.
+    pub(super) fn wake_all(&mut self) {
+        self.entries.iter_mut().flat_map(|entry| entry.wakers.drain(..)).for_each(Waker::wake);
     }
 
     /// Whether nothing up to `version` is in flight. Otherwise registers `waker` to be woken when that may have

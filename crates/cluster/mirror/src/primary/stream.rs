@@ -4,7 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use super::chain::{Chain, Requirement};
 use super::requests::{Healing, ResyncRequests};
@@ -150,11 +150,10 @@ impl<S> PrimaryVolume<S> {
 
     /// Wakes the waiters of appends that are durable on all required nodes.
     pub(super) fn settle(&self) {
-        let mut woken = self.chain.borrow_mut().settle(self.requirement.get());
+        self.chain.borrow_mut().settle(self.requirement.get());
         if self.is_closed.get() {
-            woken.extend(self.chain.borrow_mut().all_wakers());
+            self.chain.borrow_mut().wake_all();
         }
-        woken.into_iter().for_each(Waker::wake);
     }
 
     pub(super) fn check_open(&self) -> Result<(), StoreError> {

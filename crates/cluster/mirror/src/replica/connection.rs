@@ -4,38 +4,32 @@ use std::any::Any;
 use std::cell::Cell;
 use std::rc::Rc;
 
+use gemel_base::buffer::AlignedBuf;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::{BlockWrite, Extent, LocalStore, Prepared, StoreError};
+
+use super::in_flight::{InFlight, Reply, Write};
 use super::volumes::{Answer, Chain, PreResyncSnapshots, ReplicaVolumes};
 use crate::coverage::Coverage;
 use crate::hashes::LocalCopy;
 use crate::message::{FromReplica, HashRequest, ReplicaFailure, StreamId, ToReplica, size_of_writes};
 use crate::mutant::{self, Mutant};
 use crate::views::block_at;
-use gemel_base::buffer::AlignedBuf;
-use gemel_base::signal::Signal;
-use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{BlockWrite, Extent, LocalStore, Prepared, StoreError};
 
 /// A connection from a primary.
 pub struct ReplicaStream<S> {
     shared: Rc<ReplicaVolumes<S>>,
     answer: Answer,
-    /// Bytes that were accepted and are not durable yet.
-    in_flight: Rc<InFlight>,
+    in_flight: InFlight,
     track: Option<LoadTracker>,
 }
 
 /// Counts work on a number of bytes as in flight, until the result is dropped.
 type LoadTracker = Box<dyn Fn(usize) -> Box<dyn Any>>;
 
-#[derive(Default)]
-struct InFlight {
-    bytes: Cell<u64>,
-    less: Signal,
-}
-
 impl<S: LocalStore + 'static> ReplicaStream<S> {
     pub(super) fn new(shared: Rc<ReplicaVolumes<S>>, answer: Answer) -> Self {
-        Self { shared, answer, in_flight: Rc::default(), track: None }
+        Self { in_flight: InFlight::start(&*shared.runtime), shared, answer, track: None }
     }
 
     /// Calls `track` with the size of each write, and drops the result when the write is durable or has failed.
@@ -154,8 +148,7 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
             return chain.fail(ReplicaFailure::Gap { expected: previous, found: last });
         }
         let writes = self.shared.preserve_pre_resync_snapshot(chain, writes);
-        let on_durable = move |chain: &Chain| chain.answer_durable(version);
-        self.append(chain, version, writes, on_durable);
+        self.append(chain, version, writes, Reply::Durable(version));
     }
 
     /// A copy carries the version of the latest write, which the store has already accepted.
@@ -163,7 +156,7 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         if version != chain.last.get() || version.epoch != chain.stream.epoch || writes.is_empty() {
             return chain.fail(ReplicaFailure::Protocol);
         }
-        self.append(chain, version, writes, move |chain: &Chain| chain.answer_copied(number));
+        self.append(chain, version, writes, Reply::Copied(number));
     }
 
     /// Applies a copy of a snapshot's blocks.
@@ -171,7 +164,7 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         let bytes = size_of_writes(&writes);
         match self.shared.start_history(chain, version, writes).await {
             Ok(durable) => {
-                self.answer_when_durable(chain, bytes, durable, move |chain| chain.answer_copied(number));
+                self.answer_when_durable(chain, bytes, durable, Reply::Copied(number));
             }
             Err(reason) => self.shared.fail(chain, reason),
         }
@@ -221,7 +214,7 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         }
         let bytes = size_of_writes(&writes);
         match self.shared.store.start_append(chain.volume, version, writes) {
-            Ok(durable) => self.answer_when_durable(chain, bytes, durable, |_| {}),
+            Ok(durable) => self.answer_when_durable(chain, bytes, durable, Reply::None),
             // This is only a repair, and it will be requested again.
             Err(StoreError::OutOfSpace) => {}
             Err(error) => self.shared.fail(chain, error.into()),
@@ -241,7 +234,7 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
             }
             Ok(())
         };
-        self.answer_when_durable(chain, bytes, restored, |_| {});
+        self.answer_when_durable(chain, bytes, restored, Reply::None);
     }
 
     fn answer_hashes(&self, chain: Rc<Chain>, HashRequest { volume, stream, number, query }: HashRequest) {
@@ -257,13 +250,7 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         }));
     }
 
-    fn append(
-        &self,
-        chain: &Rc<Chain>,
-        version: Version,
-        writes: Vec<BlockWrite>,
-        on_durable: impl Fn(&Chain) + 'static,
-    ) {
+    fn append(&self, chain: &Rc<Chain>, version: Version, writes: Vec<BlockWrite>, reply: Reply) {
         let shared = &self.shared;
         let note_taken = || {
             chain.last.set(version);
@@ -280,9 +267,9 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         // Only after admission: a write that the store rejects must never be reported as present.
         note_taken();
         if mutant::is(Mutant::AnswerBeforeDurable) {
-            on_durable(chain);
+            reply.send(chain);
         }
-        self.answer_when_durable(chain, bytes, durable, on_durable);
+        self.answer_when_durable(chain, bytes, durable, reply);
     }
 
     fn answer_when_durable(
@@ -290,25 +277,15 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         chain: &Rc<Chain>,
         bytes: u64,
         durable: impl Future<Output = Result<(), StoreError>> + 'static,
-        on_durable: impl Fn(&Chain) + 'static,
+        reply: Reply,
     ) {
-        let (chain, in_flight) = (chain.clone(), self.in_flight.clone());
-        in_flight.bytes.set(in_flight.bytes.get() + bytes);
-        let load = self.track.as_ref().map(|track| track(bytes as usize));
-        self.shared.runtime.spawn(Box::pin(async move {
-            match durable.await {
-                Ok(()) => on_durable(&chain),
-                Err(error) => chain.fail(error.into()),
-            }
-            drop(load);
-            in_flight.bytes.set(in_flight.bytes.get() - bytes);
-            in_flight.less.notify();
-        }));
+        let _load = self.track.as_ref().map(|track| track(bytes as usize));
+        self.in_flight.push(Write { chain: chain.clone(), bytes, reply, _load }, durable);
     }
 
     /// Waits until the memory used by this connection's writes is within its limit, regardless of the sender's window.
     async fn wait_for_capacity(&self) {
-        self.in_flight.less.until(|| self.in_flight.bytes.get() <= MAX_IN_FLIGHT_BYTES).await;
+        self.in_flight.until_within(MAX_IN_FLIGHT_BYTES).await;
     }
 }
 

@@ -17,6 +17,7 @@
 
 mod aside;
 pub(super) mod connection;
+mod in_flight;
 mod reconcile;
 pub(super) mod volumes;
 

@@ -53,6 +53,16 @@ impl ToReplica {
     /// Encodes the message in pieces: the header, then the data of its blocks.
     #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
+        let mut header = Vec::with_capacity(TYPICAL_HEADER_BYTES);
+        let data = self.encode_header(&mut header);
+        std::iter::once(header.into()).chain(data.cloned()).collect()
+    }
+
+    /// Replaces `header` with that of the message, and returns the data that follows it.
+    pub fn encode_header<'a>(
+        &'a self,
+        header: &mut Vec<u8>,
+    ) -> impl Iterator<Item = &'a Bytes> + Clone + use<'a> {
         let (volume, stream) = self.belongs_to();
         let kind = match self {
             Self::Begin { .. } => 1,
@@ -71,50 +81,46 @@ impl ToReplica {
             Self::RepairAt { .. } => 14,
             Self::Hash(_) => 32,
         };
-        let mut header = begin(kind, volume, stream);
+        begin(header, kind, volume, stream);
         let mut changes = &[][..];
         match self {
             Self::Begin { .. } | Self::Join { .. } | Self::Finish { .. } => {}
             Self::Write { version, previous, writes, .. } => {
-                put_version(&mut header, *version);
-                put_version(&mut header, *previous);
+                put_version(header, *version);
+                put_version(header, *previous);
                 changes = writes;
             }
             Self::Copy { number, version, writes, .. } | Self::History { number, version, writes, .. } => {
                 header.put_u64(*number);
-                put_version(&mut header, *version);
+                put_version(header, *version);
                 changes = writes;
             }
-            Self::Snapshots { after, through, list, .. } => {
-                put_snapshots(&mut header, *after, *through, list)
-            }
-            Self::Hash(request) => hashes::put_request(&mut header, *request),
+            Self::Snapshots { after, through, list, .. } => put_snapshots(header, *after, *through, list),
+            Self::Hash(request) => hashes::put_request(header, *request),
             Self::Report { since, at, from, .. } => {
-                put_version(&mut header, *since);
-                put_optional_version(&mut header, *at);
+                put_version(header, *since);
+                put_optional_version(header, *at);
                 header.put_u64(from.0);
             }
             Self::Passed { cursor, .. } => header.put_u64(cursor.0),
-            Self::Settled { version, .. } => put_version(&mut header, *version),
+            Self::Settled { version, .. } => put_version(header, *version),
             Self::Fetch { number, address, .. } => {
                 header.put_u64(*number);
                 header.put_u64(address.0);
             }
             Self::FetchAt { number, at, address, .. } => {
                 header.put_u64(*number);
-                put_version(&mut header, *at);
+                put_version(header, *at);
                 header.put_u64(address.0);
             }
             Self::Repair { version, writes, .. } | Self::RepairAt { at: version, writes, .. } => {
-                put_version(&mut header, *version);
+                put_version(header, *version);
                 changes = writes;
             }
         }
-        put_writes(&mut header, changes);
-        let mut pieces = Vec::with_capacity(1 + changes.len());
-        pieces.push(finish(header));
-        pieces.extend(changes.iter().filter_map(|write| Some(write.extent()?.data().clone())));
-        pieces
+        put_writes(header, changes);
+        finish(header);
+        changes.iter().filter_map(|write| Some(write.extent()?.data()))
     }
 
     /// Decodes a message.
@@ -122,35 +128,37 @@ impl ToReplica {
     /// # Errors
     /// If the bytes are not a valid message.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
-        Self::decode_opened(open(bytes)?)
+        let opened = open(bytes)?;
+        let data = bytes.slice_ref(opened.data);
+        Self::decode_opened(opened, data)
     }
 
     /// Decodes a message whose header and data are in separate buffers. Its blocks are slices of `data`.
     ///
     /// # Errors
     /// If the bytes are not a valid message, or are not split at the end of the header.
-    pub fn decode_split(header: &Bytes, data: Bytes) -> Result<Self, WireError> {
+    pub fn decode_split(header: &[u8], data: Bytes) -> Result<Self, WireError> {
         let opened = open(header)?;
         if !opened.data.is_empty() {
             return Err(WireError::Malformed);
         }
-        Self::decode_opened(Opened { data, ..opened })
+        Self::decode_opened(opened, data)
     }
 
-    fn decode_opened(opened: Opened<'_>) -> Result<Self, WireError> {
-        let Opened { kind, volume, stream, mut fields, data } = opened;
+    fn decode_opened(opened: Opened<'_>, data: Bytes) -> Result<Self, WireError> {
+        let (Opened { kind, volume, stream, mut fields, .. }, is_bare) = (opened, data.is_empty());
         let fields = &mut fields;
         let message = match kind {
             1 => Self::Begin { volume, stream },
             2 => Self::Join { volume, stream },
             3 => {
                 let (version, previous) = (read_version(fields)?, read_version(fields)?);
-                let writes = read_writes(fields, data.clone())?;
+                let writes = read_writes(fields, data)?;
                 Self::Write { volume, stream, version, previous, writes }
             }
             4 => {
                 let (number, version) = (fields.u64()?, read_version(fields)?);
-                let writes = read_writes(fields, data.clone())?;
+                let writes = read_writes(fields, data)?;
                 Self::Copy { volume, stream, number, version, writes }
             }
             5 => {
@@ -166,12 +174,12 @@ impl ToReplica {
             }
             10 => {
                 let (number, version) = (fields.u64()?, read_version(fields)?);
-                Self::History { volume, stream, number, version, writes: read_writes(fields, data.clone())? }
+                Self::History { volume, stream, number, version, writes: read_writes(fields, data)? }
             }
             11 => Self::Fetch { volume, stream, number: fields.u64()?, address: BlockAddress(fields.u64()?) },
             12 => {
                 let version = read_version(fields)?;
-                let writes = read_writes(fields, data.clone())?;
+                let writes = read_writes(fields, data)?;
                 Self::Repair { volume, stream, version, writes }
             }
             13 => {
@@ -180,7 +188,7 @@ impl ToReplica {
             }
             14 => {
                 let at = read_version(fields)?;
-                Self::RepairAt { volume, stream, at, writes: read_writes(fields, data.clone())? }
+                Self::RepairAt { volume, stream, at, writes: read_writes(fields, data)? }
             }
             32 => Self::Hash(HashRequest {
                 volume,
@@ -191,7 +199,7 @@ impl ToReplica {
             _ => return Err(WireError::Malformed),
         };
         let has_data = matches!(kind, 3 | 4 | 10 | 12 | 14);
-        close(fields, has_data || data.is_empty(), message)
+        close(fields, has_data || is_bare, message)
     }
 }
 
@@ -199,6 +207,12 @@ impl FromReplica {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        let mut header = Vec::with_capacity(TYPICAL_HEADER_BYTES);
+        self.encode_into(&mut header);
+        header.into()
+    }
+
+    fn encode_into(&self, header: &mut Vec<u8>) {
         let (volume, stream) = self.belongs_to();
         let kind = match self {
             Self::Ready { .. } => 1,
@@ -213,22 +227,22 @@ impl FromReplica {
             Self::Damaged { .. } => 10,
             Self::DamagedAt { .. } => 11,
         };
-        let mut header = begin(kind, volume, stream);
+        begin(header, kind, volume, stream);
         match self {
             Self::Ready { durable, coverage, .. } => {
-                put_version(&mut header, *durable);
-                put_coverage(&mut header, coverage);
+                put_version(header, *durable);
+                put_coverage(header, coverage);
             }
-            Self::Durable { version, .. } => put_version(&mut header, *version),
+            Self::Durable { version, .. } => put_version(header, *version),
             Self::Copied { number, .. } => header.put_u64(*number),
             Self::Reported { from, changes, .. } => {
                 header.put_u64(from.0);
-                put_changes(&mut header, changes);
+                put_changes(header, changes);
             }
-            Self::Reconciled { coverage, .. } => put_coverage(&mut header, coverage),
+            Self::Reconciled { coverage, .. } => put_coverage(header, coverage),
             Self::Whole { .. } => {}
             Self::Fenced { promised, .. } => header.put_u32(*promised),
-            Self::Failed { reason, .. } => put_failure(&mut header, reason),
+            Self::Failed { reason, .. } => put_failure(header, reason),
             Self::Fetched { number, block, .. } => {
                 header.put_u64(*number);
                 if let Some(block) = block {
@@ -238,11 +252,11 @@ impl FromReplica {
             }
             Self::Damaged { address, .. } => header.put_u64(address.0),
             Self::DamagedAt { at, address, .. } => {
-                put_version(&mut header, *at);
+                put_version(header, *at);
                 header.put_u64(address.0);
             }
         }
-        finish(header)
+        finish(header);
     }
 
     /// Decodes a message.
@@ -250,6 +264,10 @@ impl FromReplica {
     /// # Errors
     /// If the bytes are not a valid message.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
+        Self::decode_slice(bytes)
+    }
+
+    fn decode_slice(bytes: &[u8]) -> Result<Self, WireError> {
         let Opened { kind, volume, stream, mut fields, data } = open(bytes)?;
         let fields = &mut fields;
         let message = match kind {
@@ -279,32 +297,40 @@ impl FromReplica {
     }
 }
 
+/// [`FromReplica::encode`] into a buffer, whose contents it replaces.
+pub fn encode_answer(answer: &FromReplica, bytes: &mut Vec<u8>) {
+    answer.encode_into(bytes);
+}
+
+/// [`FromReplica::decode`] of borrowed bytes.
+pub fn decode_answer(bytes: &[u8]) -> Result<FromReplica, WireError> {
+    FromReplica::decode_slice(bytes)
+}
+
 /// A message whose common header fields have been read.
 struct Opened<'a> {
     kind: u8,
     volume: VolumeId,
     stream: StreamId,
     fields: Reader<'a>,
-    data: Bytes,
+    data: &'a [u8],
 }
 
-fn begin(kind: u8, volume: VolumeId, stream: StreamId) -> Vec<u8> {
-    let mut header = Vec::with_capacity(TYPICAL_HEADER_BYTES);
+fn begin(header: &mut Vec<u8>, kind: u8, volume: VolumeId, stream: StreamId) {
+    header.clear();
     header.put(&[FORMAT, kind]);
     header.put_u32(0); // the length, once it is known
     header.put_u32(volume.0);
     header.put_u32(stream.epoch);
     header.put_u64(stream.number);
-    header
 }
 
-fn finish(mut header: Vec<u8>) -> Bytes {
+fn finish(header: &mut [u8]) {
     let length = header.len() as u32;
     header[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_le_bytes());
-    header.into()
 }
 
-fn open(bytes: &Bytes) -> Result<Opened<'_>, WireError> {
+fn open(bytes: &[u8]) -> Result<Opened<'_>, WireError> {
     let mut start = Reader::new(bytes);
     let (format, kind) = (start.u8()?, start.u8()?);
     if format != FORMAT {
@@ -315,7 +341,7 @@ fn open(bytes: &Bytes) -> Result<Opened<'_>, WireError> {
     let mut fields = Reader::new(start.bytes(fields_length)?);
     let volume = VolumeId(fields.u32()?);
     let stream = StreamId { epoch: fields.u32()?, number: fields.u64()? };
-    Ok(Opened { kind, volume, stream, fields, data: bytes.slice(length..) })
+    Ok(Opened { kind, volume, stream, fields, data: &bytes[length..] })
 }
 
 /// Returns the message if no bytes are left over.

@@ -13,7 +13,8 @@ use super::blocking::ClosedElsewhere;
 use super::driver::{self, Kick};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::read_plan::PortableRead;
-use gemel_disk::engine::{is_flushed, read_shared};
+use gemel_disk::engine::{is_flushed, read_shared, start_shared};
+use gemel_disk::started::{Request, Started, dispatched};
 use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine, EnginePreference, Inspect, Prepare, SharedDisk};
 use gemel_threads::IoThreads;
 
@@ -28,6 +29,8 @@ pub(super) fn start_engine(preference: EnginePreference) -> std::io::Result<()> 
 pub struct DrivenDisk {
     disk: Rc<dyn Disk>,
     kick: Kick,
+    /// Whether `kick` drives the engine of the thread.
+    is_on_own_engine: bool,
     threads: IoThreads,
     /// Each operation on an I/O thread holds a reference.
     shared: Option<Arc<SharedDisk>>,
@@ -40,7 +43,8 @@ impl DrivenDisk {
     #[must_use]
     pub fn new(disk: Rc<dyn Disk>, kick: Kick) -> Self {
         let (shared, file) = (disk.shared().map(Arc::new), ClosedElsewhere(disk.shared()));
-        Self { disk, kick, threads: IoThreads::current(), shared, _file: file }
+        let (is_on_own_engine, threads) = (driver::drives_own_engine(&kick), IoThreads::current());
+        Self { disk, kick, is_on_own_engine, threads, shared, _file: file }
     }
 
     /// The disk for one operation on another thread, unless it has too many.
@@ -123,6 +127,11 @@ impl Disk for DrivenDisk {
         self.issue(0, |disk| disk.flush())
     }
 
+    fn shared(&self) -> Option<SharedDisk> {
+        let shared = self.shared.as_deref().filter(|_| self.is_on_own_engine)?;
+        Some(dispatched(shared.clone(), dispatch))
+    }
+
     fn grown(&self) -> Option<Rc<dyn Disk>> {
         Some(Rc::new(Self::new(self.disk.grown()?, self.kick.clone())))
     }
@@ -130,6 +139,24 @@ impl Disk for DrivenDisk {
     fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
         self.kick.kick();
         self.disk.discard(offset, length)
+    }
+}
+
+/// Starts a write of a stripe or a flush. The batches in flight limit their number.
+fn dispatch(disk: SharedDisk, request: Request) -> Started {
+    let bytes = match &request {
+        Request::Write { pieces, .. } => pieces.bytes(),
+        Request::Flush if is_flushed(&disk) => return Started::Done,
+        Request::Flush => 0,
+    };
+    let start = move || {
+        driver::on_own_engine(|engine| start_shared(disk, engine, request)).expect("the thread has an engine")
+    };
+    let threads = IoThreads::current();
+    if threads.offloads(bytes) {
+        Started::Boxed(Box::pin(threads.pick(bytes).call(bytes, start)))
+    } else {
+        start()
     }
 }
 

@@ -78,6 +78,11 @@ pub(super) fn on_own_engine<T>(start: impl FnOnce(&Engine) -> T) -> Option<T> {
     })
 }
 
+/// Whether `kick` is that of the calling thread's engine.
+pub(super) fn drives_own_engine(kick: &Kick) -> bool {
+    ENGINE.with(|own| own.get().is_some_and(|(_, known)| Rc::ptr_eq(&known.shared, &kick.shared)))
+}
+
 /// A completion interrupts the wait for sockets. Finding the ring readable would take a second wait.
 fn check_completions() {
     ENGINE.with(|own| {

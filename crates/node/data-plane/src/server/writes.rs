@@ -1,29 +1,37 @@
 //! A connection's plain writes, on the ordering thread: those that arrive in one turn are executed as batches.
 
-use std::task::{Context, Poll};
+use std::task::Context;
 
-use futures::future::LocalBoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
+use gemel_base::slots::Calls;
+use gemel_scsi::command::Response;
+use gemel_scsi::plain_write::{PlainWrite, WriteBatch, Written};
+use gemel_volume::device::BlockDevice;
 
 use super::placement::Placement;
 use super::ticket::{Arrived, Responder, Ticket};
-use gemel_scsi::plain_write::{PlainWrite, WriteBatch, Written};
-use gemel_volume::device::BlockDevice;
+
+type Batch<D, R> = WriteBatch<D, Ticket<R>>;
 
 /// The plain writes that have not ended.
 pub struct Writes<D, R> {
     /// The writes that have arrived since the last poll. A session with many LUNs has a batch for each.
-    arrived: Vec<WriteBatch<D, Ticket<R>>>,
-    executing: FuturesUnordered<LocalBoxFuture<'static, Written<D, Ticket<R>>>>,
+    arrived: Vec<Batch<D, R>>,
+    together: Calls<(), Batch<D, R>, Written<D, Ticket<R>>>,
+    /// The writes of batches that would have had to wait.
+    apart: Calls<Ticket<R>, PlainWrite<D>, Option<Response>>,
 }
 
 impl<D: BlockDevice + 'static, R: Responder> Writes<D, R> {
     pub fn new() -> Self {
-        Self { arrived: Vec::new(), executing: FuturesUnordered::new() }
+        Self {
+            arrived: Vec::new(),
+            together: Calls::new(WriteBatch::execute),
+            apart: Calls::new(PlainWrite::execute),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.arrived.is_empty() && self.executing.is_empty()
+        self.arrived.is_empty() && self.together.is_empty() && self.apart.is_empty()
     }
 
     /// Takes a command if it is a plain write, which begins at the next [`Self::poll`]. Returns any other.
@@ -46,26 +54,29 @@ impl<D: BlockDevice + 'static, R: Responder> Writes<D, R> {
 
     /// Begins the writes that have arrived, and responds to those that have ended. Returns whether there were any.
     pub fn poll(&mut self, context: &mut Context<'_>, transport: &mut Placement<R::Machine>) -> bool {
-        self.arrived.drain(..).for_each(|batch| self.executing.push(Box::pin(batch.execute())));
-        let mut any = false;
-        while !self.executing.is_empty()
-            && let Poll::Ready(Some(written)) = self.executing.poll_next_unpin(context)
-        {
+        if self.is_empty() {
+            return false;
+        }
+        let (mut any, mut arrived) = (false, self.arrived.drain(..));
+        let mut respond = |(ticket, response): (Ticket<R>, _)| {
             any = true;
+            transport.apply(ticket.end(response));
+        };
+        while let Some(((), written)) =
+            arrived.find_map(|batch| self.together.start((), batch)).or_else(|| self.together.poll(context))
+        {
             match written {
-                Written::Together(responses) => {
-                    for (response, ticket) in responses {
-                        transport.apply(ticket.end(response));
-                    }
-                }
-                Written::Apart(writes) => {
-                    for (write, ticket) in writes {
-                        let alone = async move { Written::Together(vec![(write.execute().await, ticket)]) };
-                        self.executing.push(Box::pin(alone));
-                    }
-                }
+                Written::Together(writes, result) => writes
+                    .into_iter()
+                    .map(|(write, ticket)| (ticket, write.respond(&result)))
+                    .for_each(&mut respond),
+                Written::Apart(writes) => writes
+                    .into_iter()
+                    .filter_map(|(write, ticket)| self.apart.start(ticket, write))
+                    .for_each(&mut respond),
             }
         }
+        std::iter::from_fn(|| self.apart.poll(context)).for_each(respond);
         any
     }
 }

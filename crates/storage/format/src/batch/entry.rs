@@ -1,7 +1,6 @@
 //! The entries of a batch header: one log record each, in 64 bytes.
 
 use gemel_array::superblock::{MIN_FORMAT, SHARING_FORMAT};
-use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
@@ -177,25 +176,26 @@ pub fn put_data_entries(bytes: &mut Vec<u8>, first: &Entry, checksums: &[Crc32])
     }
 }
 
-/// Makes the checksums in an encoded header keyed, given its payload. A move keeps the one that it has. Returns the tags of the
-/// data entries.
-pub fn add_tags<'a>(
-    header: &mut [u8],
-    payload: impl Iterator<Item = &'a [u8]>,
-    key: Option<&BlockKey>,
-) -> Vec<u32> {
+/// Makes the checksums in an encoded header keyed, given the tags of its payload without the moves. Leaves those of the data entries.
+pub fn add_tags(header: &mut [u8], tags: &mut Vec<u32>) {
     let used = used_bytes(header);
-    let entries = header[FIXED_BYTES..used].as_chunks_mut::<ENTRY_BYTES>().0;
-    let mut tags = Vec::with_capacity(entries.len());
-    let is_bare = |kind| {
-        matches!(kind, TAG_HOLE | TAG_LOST | TAG_UNREADABLE | TAG_VOLUME_DROPPED | TAG_SNAPSHOT_DROPPED)
+    let has_none = |kind| {
+        matches!(
+            kind,
+            TAG_MOVED | TAG_HOLE | TAG_LOST | TAG_UNREADABLE | TAG_VOLUME_DROPPED | TAG_SNAPSHOT_DROPPED
+        )
     };
-    for (block, entry) in payload.zip(entries.iter_mut().filter(|entry| !is_bare(entry[0]))) {
-        let tag = key.filter(|_| entry[0] != TAG_MOVED).map_or(0, |key| key.tag(block));
-        entry[4..8].iter_mut().zip(tag.to_le_bytes()).for_each(|(byte, tag)| *byte ^= tag);
-        tags.extend((entry[0] == TAG_DATA).then_some(tag));
-    }
-    tags
+    let mut entries = header[FIXED_BYTES..used]
+        .as_chunks_mut::<ENTRY_BYTES>()
+        .0
+        .iter_mut()
+        .filter(|entry| !has_none(entry[0]));
+    tags.retain(|tag| {
+        entries.next().is_some_and(|entry| {
+            entry[4..8].iter_mut().zip(tag.to_le_bytes()).for_each(|(byte, tag)| *byte ^= tag);
+            entry[0] == TAG_DATA
+        })
+    });
 }
 
 /// Appends an entry to an encoded header.

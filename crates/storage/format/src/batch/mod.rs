@@ -128,9 +128,12 @@ impl BatchHeader {
     /// Encodes the header as whole blocks. Also returns its checksum, which the next header refers to.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Crc32) {
-        encode_with(self, self.entries.len(), |bytes| {
+        let mut bytes = Vec::with_capacity(self.header_blocks() * BLOCK_SIZE);
+        let checksum = encode_with(self, self.entries.len(), &mut bytes, |bytes| {
             self.entries.iter().for_each(|entry| put_entry(bytes, entry))
-        })
+        });
+        bytes.resize(self.header_blocks() * BLOCK_SIZE, 0);
+        (bytes, checksum)
     }
 
     /// The length in blocks of the header that begins with `first_block`, if it is a header.
@@ -154,16 +157,16 @@ impl BatchHeader {
         if checksum.0.to_le_bytes() != stored {
             return Err(HeaderError::NotAHeader);
         }
-        let header = Self::decode_fields(bytes).map_err(|_| HeaderError::NotAHeader)?;
-        header.map(|header| (header, checksum))
+        let header = Self::decode_fields(bytes, MAX_ENTRIES).map_err(|_| HeaderError::NotAHeader)??;
+        if header.is_consistent() { Ok((header, checksum)) } else { Err(HeaderError::NotAHeader) }
     }
 
-    fn decode_fields(bytes: &[u8]) -> Result<Result<Self, HeaderError>, CutShort> {
+    fn decode_fields(bytes: &[u8], max_entries: usize) -> Result<Result<Self, HeaderError>, CutShort> {
         let mut reader = Reader::new(bytes);
         let magic = reader.array()?;
         let Some(kind) = kind_of(&magic) else { return Ok(Err(HeaderError::NotAHeader)) };
         reader.u32()?;
-        let entry_count = reader.u32()? as usize;
+        let entry_count = max_entries.min(reader.u32()? as usize);
         let pool = Uuid(reader.array()?);
         let (incarnation, number) = (reader.u64()?, reader.u64()?);
         let Some(place) = read_segment_use(&mut reader)? else { return Ok(Err(HeaderError::NotAHeader)) };
@@ -200,7 +203,7 @@ impl BatchHeader {
             heads,
             entries,
         };
-        Ok(if header.is_consistent() { Ok(header) } else { Err(HeaderError::NotAHeader) })
+        Ok(if header.is_possible() { Ok(header) } else { Err(HeaderError::NotAHeader) })
     }
 
     /// The stripe's layout.
@@ -245,48 +248,56 @@ impl BatchHeader {
 
     fn is_consistent(&self) -> bool {
         let payload = self.entries.iter().filter(|entry| entry.has_payload()).count();
+        self.height as usize == height(self.entries.len(), payload, self.layout().data_columns())
+    }
+
+    fn is_possible(&self) -> bool {
         let min_width = if Shape::of(self).is_double { 3 } else { 1 };
         self.members.width() >= min_width
             && self.members.width() <= gemel_array::geometry::MAX_DISKS
-            && self.height as usize == height(self.entries.len(), payload, self.layout().data_columns())
             && self.first_row.checked_add(self.height).is_some_and(|end| end < MAX_ROWS)
     }
 }
 
-/// Encodes a header with the `count` entries that `put_entries` appends, instead of its own.
+/// Encodes a header with the `count` entries that `put_entries` appends, instead of its own. It replaces `bytes`, and
+/// has no padding.
 pub fn encode_with(
     header: &BatchHeader,
     count: usize,
+    bytes: &mut Vec<u8>,
     put_entries: impl FnOnce(&mut Vec<u8>),
-) -> (Vec<u8>, Crc32) {
+) -> Crc32 {
     assert!(count <= MAX_ENTRIES);
-    let mut bytes = Vec::with_capacity(header_blocks(count) * BLOCK_SIZE);
+    bytes.clear();
     bytes.put(match header.kind {
         BatchKind::Log => LOG_MAGIC,
         BatchKind::Checkpoint => CHECKPOINT_MAGIC,
     });
-    bytes.put_u32(0); // checksum: `sign`
+    bytes.put_u32(0); // the checksum, once it is known
     bytes.put_u32(count as u32);
     bytes.put(&header.pool.0);
     bytes.put_u64(header.incarnation);
     bytes.put_u64(header.number);
-    put_segment_use(&mut bytes, Some(header.place));
+    put_segment_use(bytes, Some(header.place));
     bytes.put_u32(header.first_row);
     bytes.put_u32(header.height);
     bytes.put_u32(header.members.0);
     bytes.put_u32(header.previous.0);
     bytes.put_u64(header.acknowledged_through);
     for head in &header.heads {
-        put_segment_use(&mut bytes, head.current);
-        put_segment_use(&mut bytes, head.next);
+        put_segment_use(bytes, head.current);
+        put_segment_use(bytes, head.next);
     }
     bytes.put(&header.key.0);
     bytes.resize(FIXED_BYTES, 0);
-    put_entries(&mut bytes);
+    put_entries(bytes);
     assert_eq!(bytes.len(), FIXED_BYTES + count * ENTRY_BYTES);
-    bytes.resize(header_blocks(count) * BLOCK_SIZE, 0);
-    let checksum = sign(&mut bytes);
-    (bytes, checksum)
+    sign(bytes)
+}
+
+/// What a block claims about the place of its batch: a header with only its first entry. Nothing is verified.
+pub fn peek(first_block: &[u8]) -> Option<BatchHeader> {
+    BatchHeader::decode_fields(first_block, 1).ok()?.ok()
 }
 
 /// The number that rotates a batch's parity column.
@@ -310,7 +321,7 @@ pub fn block_place(
 /// Computes and stores the checksum of the header blocks.
 pub fn sign(bytes: &mut [u8]) -> Crc32 {
     bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].fill(0);
-    let checksum = Crc32::of(bytes);
+    let checksum = crate::crc::of_padded(bytes);
     bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum.0.to_le_bytes());
     checksum
 }

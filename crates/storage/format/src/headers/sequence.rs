@@ -21,26 +21,39 @@ impl HeaderSearch {
         first_in: impl Fn(u32, Accept<'_>) -> Option<BatchHeader>,
         accept: Accept<'_>,
     ) -> Vec<BatchHeader> {
-        let (mut batches, mut row, mut incarnation) = (Vec::<BatchHeader>::new(), 0, 0);
+        let mut batches = Vec::new();
+        while self.add_batches(&mut batches, blocks, &first_in, accept) {}
+        batches
+    }
+
+    /// One step of [`Self::batches`]: adds those that begin in the next row. Returns false at the end.
+    pub fn add_batches(
+        &self,
+        batches: &mut Vec<BatchHeader>,
+        blocks: Blocks<'_>,
+        first_in: impl Fn(u32, Accept<'_>) -> Option<BatchHeader>,
+        accept: Accept<'_>,
+    ) -> bool {
+        let (row, incarnation) = batches
+            .iter()
+            .rfind(|header| !Shape::of(header).is_beside)
+            .map_or((0, 0), |last| (last.first_row + last.height, last.incarnation));
         // Beside a narrow stripe there may be a header that an earlier recovery discarded.
         let is_current = |header: &BatchHeader, incarnation| {
             header.incarnation >= incarnation || mutant::is(Mutant::NarrowStripeOverOldHeader)
         };
-        while let Some(first) = first_in(row, &|header| is_current(header, incarnation) && accept(header)) {
-            if !end_row(&mut batches, Shape::of(&first).taken) {
-                break;
-            }
-            (row, incarnation) = (row + first.height, first.incarnation);
-            let members = batches.first().unwrap_or(&first).members;
-            let beside = |last: &BatchHeader| {
-                let is_next = |header: &BatchHeader| header.incarnation == last.incarnation && accept(header);
-                let found =
-                    self.header_beside(blocks, (last.first_row, taken_after(last)), members, &is_next);
-                found.map(|found| found.header)
-            };
-            batches.extend(std::iter::successors(Some(first), beside));
-        }
-        batches
+        let first = first_in(row, &|header| is_current(header, incarnation) && accept(header));
+        let is_next =
+            |first: &BatchHeader| !Shape::of(first).is_beside && end_row(batches, Shape::of(first).taken);
+        let Some(first) = first.filter(is_next) else { return false };
+        let members = batches.first().unwrap_or(&first).members;
+        let beside = |last: &BatchHeader| {
+            let is_next = |header: &BatchHeader| header.incarnation == last.incarnation && accept(header);
+            let found = self.header_beside(blocks, (last.first_row, taken_after(last)), members, &is_next);
+            found.map(|found| found.header)
+        };
+        batches.extend(std::iter::successors(Some(first), beside));
+        true
     }
 }
 

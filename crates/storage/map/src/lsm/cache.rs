@@ -6,15 +6,15 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_store_api::StoreError;
 
+use super::block::Rows;
 use super::block::{self, Head};
 use super::index::Index;
-use super::record::Row;
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Blocks, Missing};
 use super::table::{self, Table};
-use gemel_base::units::BLOCK_SIZE;
-use gemel_store_api::StoreError;
 
 pub(super) type BlockKey = (TableId, u32);
 
@@ -154,7 +154,7 @@ impl Cache {
 /// The blocks and indexes that one lookup or merge has read.
 pub(super) struct Pins {
     cache: Rc<RefCell<Cache>>,
-    rows: RefCell<HashMap<BlockKey, Arc<Vec<Row>>>>,
+    rows: RefCell<HashMap<BlockKey, Arc<Rows>>>,
     /// Blocks in packed form, because not all their rows may be needed.
     blocks: RefCell<HashMap<BlockKey, Bytes>>,
     indexes: RefCell<HashMap<TableId, Arc<Index>>>,
@@ -313,7 +313,7 @@ pub(super) struct Unreadable {
 impl Blocks<Rc<Table>> for Pins {
     const READ_AHEAD: u32 = 8;
 
-    fn rows(&self, table: &Rc<Table>, number: u32) -> Option<Arc<Vec<Row>>> {
+    fn rows(&self, table: &Rc<Table>, number: u32) -> Option<Arc<Rows>> {
         let key = (table.meta.id, number);
         if let Some(rows) = self.rows.borrow().get(&key) {
             return Some(rows.clone());

@@ -1,4 +1,4 @@
-//! The extents of copies in a memtable: four bytes per block, whereas a row takes a hundred.
+//! The extents of writes, moves and copies in a memtable: four bytes per block, whereas a row takes a hundred.
 //!
 //! A copy of ten gigabytes therefore fits in one memtable, and is acknowledged before any of it is flushed. Lookups
 //! still see one row per block. Invariant: no two extents overlap.
@@ -24,6 +24,7 @@ struct StoredExtent {
     /// As in [`Row`], and in [`LogRecord`].
     order: u32,
     counts: bool,
+    is_move: bool,
 }
 
 impl Extents {
@@ -45,9 +46,16 @@ impl Extents {
     }
 
     /// Inserts an extent that starts at this key. It must not overlap another.
-    pub(super) fn insert(&mut self, (volume, first): Key, extent: MapExtent, order: u32, counts: bool) {
+    pub(super) fn insert(
+        &mut self,
+        (volume, first): Key,
+        extent: MapExtent,
+        order: u32,
+        (counts, is_move): (bool, bool),
+    ) {
         self.blocks += extent.checksums.len();
-        self.all.insert((volume, first + extent.blocks() - 1), StoredExtent { extent, order, counts });
+        self.all
+            .insert((volume, first + extent.blocks() - 1), StoredExtent { extent, order, counts, is_move });
     }
 
     /// The location and block count of each extent.
@@ -57,13 +65,19 @@ impl Extents {
 
     /// One row per block, starting at a key.
     pub(super) fn from(&self, from: Key) -> impl Iterator<Item = Row> {
-        self.all.range(from..).flat_map(move |(&(volume, last), StoredExtent { extent, order, counts })| {
-            let first = last + 1 - extent.blocks();
-            ((volume, first).max(from).1..last + 1).map(move |start| {
-                let record = LogRecord { counts: *counts, ..LogRecord::of(extent.entry(start - first)) };
-                Row { volume, start, end: start + 1, order: *order, record }
-            })
-        })
+        self.all.range(from..).flat_map(
+            move |(&(volume, last), StoredExtent { extent, order, counts, is_move })| {
+                let first = last + 1 - extent.blocks();
+                ((volume, first).max(from).1..last + 1).map(move |start| {
+                    let record = LogRecord {
+                        counts: *counts,
+                        is_move: *is_move,
+                        ..LogRecord::of(extent.entry(start - first))
+                    };
+                    Row { volume, start, end: start + 1, order: *order, record }
+                })
+            },
+        )
     }
 }
 

@@ -11,7 +11,14 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 
 use super::super::bits::{self, BitWriter};
 use super::block::MAX_ROWS;
-use super::record::Row;
+use super::block::Stored;
+
+/// The parts of the first blocks in their stored form, and the offset of each.
+#[derive(Default)]
+pub(super) struct EncodedFilter {
+    parts: Vec<u8>,
+    offsets: Vec<u32>,
+}
 
 /// The filters of a table's blocks. It is empty in the bottom level.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -35,10 +42,15 @@ struct Code {
 
 impl Filter {
     /// Adds the next block. One with range rows may hold any address.
-    pub(super) fn push(&mut self, rows: &[Row]) {
-        let are_single = rows.iter().all(|row| row.end == row.start + 1);
-        let rows = if are_single { rows } else { &[] };
-        let mut distances = Vec::from_iter(rows.iter().map(|row| row.start - rows[0].start));
+    pub(super) fn push(&mut self, rows: &[Stored]) {
+        let mut distances = Vec::with_capacity(2 * rows.len());
+        for row in rows {
+            let (start, first) = (row.key().1, rows[0].key().1);
+            if row.end() > start + row.entries() {
+                return self.push_distances(&[]);
+            }
+            (start..row.end()).for_each(|address| distances.push(address - first));
+        }
         distances.dedup();
         self.push_distances(&distances);
     }
@@ -106,9 +118,18 @@ impl Filter {
 
     /// Encodes the offset of each block's part and the end, and then the parts. Each has the Rice parameter, the number of
     /// addresses and the gaps between them.
-    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
-        let (mut parts, mut offsets) = (Vec::with_capacity(self.bits.len()), Vec::new());
-        for code in &self.blocks {
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>, mut begun: EncodedFilter) {
+        self.encode_more(&mut begun);
+        let EncodedFilter { parts, mut offsets } = begun;
+        offsets.extend((!self.blocks.is_empty()).then_some(parts.len() as u32));
+        bytes.put_u32(offsets.len() as u32);
+        offsets.into_iter().for_each(|offset| bytes.put_u32(offset));
+        bytes.put(&parts);
+    }
+
+    /// Encodes the parts that are missing.
+    pub(super) fn encode_more(&self, EncodedFilter { parts, offsets }: &mut EncodedFilter) {
+        for code in &self.blocks[offsets.len()..] {
             offsets.push(parts.len() as u32);
             if code.count == 0 {
                 parts.put_u8(MAYBE);
@@ -124,10 +145,6 @@ impl Filter {
             }
             parts.extend(writer.finish());
         }
-        offsets.extend((!self.blocks.is_empty()).then_some(parts.len() as u32));
-        bytes.put_u32(offsets.len() as u32);
-        offsets.into_iter().for_each(|offset| bytes.put_u32(offset));
-        bytes.put(&parts);
     }
 
     /// Decodes the filter of a table with this many data blocks; `None` if it is invalid.
@@ -185,7 +202,7 @@ mod tests {
         let mut filter = Filter::default();
         [&[0, 3, 4, 17][..], &[], &[0]].into_iter().for_each(|distances| filter.push_distances(distances));
         let mut bytes = Vec::new();
-        filter.encode(&mut bytes);
+        filter.encode(&mut bytes, EncodedFilter::default());
         // The gaps 2, 0 and 12 with two low bits, in the order of the stream: 0 01, 0 00, 1110 00.
         let parts = [2, 4, 0, 0b1100_0100, 0b0001, MAYBE, 0, 1, 0];
         assert_eq!(bytes, [&[4, 0, 5, 6, 9].map(u32::to_le_bytes).concat()[..], &parts].concat());

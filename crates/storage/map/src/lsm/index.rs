@@ -10,8 +10,9 @@ use std::ops::Range;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::VolumeId;
 
-use super::filter::Filter;
-use super::record::{Key, Row, after, ordinal};
+use super::block::Stored;
+use super::filter::{EncodedFilter, Filter};
+use super::record::{Key, after, ordinal};
 
 /// Finds the data blocks of a table that have rows for a volume's block.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub(super) struct Index {
     /// For each block: its distance from its group's key, and its reach in the low two bits.
     fences: Vec<u32>,
     groups: Vec<Group>,
-    filter: Filter,
+    pub(super) filter: Filter,
 }
 
 /// Consecutive blocks of one volume whose distances fit in 30 bits.
@@ -38,9 +39,8 @@ struct Fence {
 
 impl Index {
     /// Adds the next block. `end` is the key after all rows of earlier blocks.
-    pub(super) fn push(&mut self, rows: &[Row], end: Key, has_presence: bool) {
-        let Some(first) = rows.first() else { return };
-        let key = (first.volume, first.start);
+    pub(super) fn push(&mut self, rows: &[Stored], end: Key, has_presence: bool) {
+        let Some(key) = rows.first().map(Stored::key) else { return };
         let reach = match end {
             end if end > (key.0, key.1 + 1) => 2,
             end => u8::from(end > key),
@@ -152,7 +152,8 @@ impl Index {
             + self.filter.memory()
     }
 
-    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+    /// `filter` is as much of its filter as is encoded already.
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>, filter: EncodedFilter) {
         let (mut fences, mut before) = (Vec::new(), NO_KEY);
         for (block, fence) in (0..).zip(&self.fences) {
             let ((volume, address), reach) = (self.fence(block), u128::from(fence & 3) << 1);
@@ -167,7 +168,7 @@ impl Index {
         bytes.put_u32(self.block_count());
         bytes.put_u32(fences.len() as u32);
         bytes.put(&fences);
-        self.filter.encode(bytes);
+        self.filter.encode(bytes, filter);
     }
 
     /// Decodes what [`Self::encode`] wrote; `None` if it is invalid.
@@ -224,7 +225,7 @@ const NO_KEY: Key = (VolumeId(0), 0);
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::LogRecord;
+    use super::super::record::{LogRecord, Row};
     use super::*;
     use crate::MapValue;
     use gemel_base::units::Version;
@@ -240,9 +241,9 @@ mod tests {
     fn fences_are_stored_as_differences_with_flags() {
         let (mut index, mut bytes) = (Index::default(), Vec::new());
         for (volume, address, end) in [(1, 5, 0), (1, 305, 306), (2, 0, 0)] {
-            index.push(&[row(volume, address)], (VolumeId(1), end), false);
+            index.push(&[Stored::of(&row(volume, address), false)], (VolumeId(1), end), false);
         }
-        index.encode(&mut bytes);
+        index.encode(&mut bytes, EncodedFilter::default());
         assert_eq!(bytes, [3, 0, 0, 0, 12, 0, 0, 0, 41, 1, 0, 0, 0, 0xe2, 0x12, 1, 2, 0, 0, 0, 0, 0, 0, 0]);
     }
 
@@ -260,7 +261,8 @@ mod tests {
                     rows.push(row(volume, address));
                 }
                 let last = blocks.last().and_then(|rows| rows.last()).copied();
-                index.push(&rows, last.map_or(NO_KEY, |last| (last.volume, last.end)), true);
+                let stored = Vec::from_iter(rows.iter().map(|row| Stored::of(row, false)));
+                index.push(&stored, last.map_or(NO_KEY, |last| (last.volume, last.end)), true);
                 blocks.push(rows);
                 match random.below(10) {
                     0 => (volume, address) = (volume + 1, random.below(1 << 40)),
@@ -269,7 +271,7 @@ mod tests {
                 }
             }
             let mut bytes = Vec::new();
-            index.encode(&mut bytes);
+            index.encode(&mut bytes, EncodedFilter::default());
             let decoded = Index::decode(&mut Reader::new(&bytes)).unwrap().unwrap();
             assert_eq!(decoded, index, "seed {seed}");
             for (volume, address) in blocks.iter().flatten().flat_map(|row| {

@@ -60,10 +60,10 @@ impl Memtable {
         (is_first || mutant::is(Mutant::ExtentBetweenRows)) && self.extents.can_insert(volume, blocks)
     }
 
-    /// Inserts such an extent. `counts` applies to each of its records.
-    pub(super) fn insert_extent(&mut self, first: Key, extent: MapExtent, counts: bool) {
+    /// Inserts such an extent. `counts` and `is_move` apply to each of its records.
+    pub(super) fn insert_extent(&mut self, first: Key, extent: MapExtent, counts: bool, is_move: bool) {
         let order = self.note(first.0, extent.version);
-        self.extents.insert(first, extent, order, counts);
+        self.extents.insert(first, extent, order, (counts, is_move));
     }
 
     /// Inserts a multi-block hole. It replaces the last hole over the same blocks if no snapshot shows that one.

@@ -391,12 +391,11 @@ pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
     let mut merger = Box::new(Merger::new(sources, builder, limits));
     let mut made = MergeOutput::default();
     let until = loop {
-        // A flush is not urgent while the memtables have space left.
-        let is_leisurely = rules.kind == Kind::Flush
-            && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
-        let bytes = if is_leisurely { BACKGROUND_APPEND_BYTES } else { APPEND_BYTES };
+        let blocks = if storage.offloads(JOB_BLOCKS as usize * BLOCK_COST_BYTES) { JOB_BLOCKS } else { 1 };
         let need;
-        (need, merger) = storage.compute(bytes * MERGING_COST, move || (merger.advance(bytes), merger)).await;
+        (need, merger) = storage
+            .compute(blocks as usize * BLOCK_COST_BYTES, move || (merger.advance(blocks), merger))
+            .await;
         match need {
             Need::Read(missing) => {
                 let (Missing::Index(meta) | Missing::Blocks(meta, _)) = missing.clone();
@@ -405,7 +404,12 @@ pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
             }
             Need::History(volume) => _ = merger.histories.insert(volume, rules.history(volume)),
             Need::Hole(volume, hole) => merger.answer_hole(volume, hole, rules.may_forget(volume, hole)),
-            Need::Append => append(storage, &mut merger.builder, &mut made).await?,
+            Need::Pause => {
+                storage.next_slice().await;
+                if merger.builder.ready.len() >= APPEND_BYTES {
+                    append(storage, &mut merger.builder, &mut made).await?;
+                }
+            }
             Need::NextTable => {
                 complete(&mut unfinished, &mut merger.builder, &mut made, rules.state).await?;
                 (merger.builder, unfinished) = begin();
@@ -499,12 +503,14 @@ fn unreadable(unreadable: Unreadable) -> StoreError {
 
 /// A table whose index has not been counted yet.
 const NEW: u64 = u64::MAX;
-/// Bytes appended at a time. The storage may yield to other tasks after each append.
-const APPEND_BYTES: usize = 16 * BLOCK_SIZE;
-/// Bytes appended at a time when host I/O has priority. A block holds about a thousand rows of a copy.
-const BACKGROUND_APPEND_BYTES: usize = 2 * BLOCK_SIZE;
-/// Merging takes this many times as long as copying its output.
-const MERGING_COST: usize = 32;
+/// The least that is appended at a time. The storage collects it into stripes.
+const APPEND_BYTES: usize = 2 * BLOCK_SIZE;
+
+/// The blocks that another thread makes at a time.
+const JOB_BLOCKS: u32 = 16;
+
+/// Making a block takes as long as copying this many bytes.
+const BLOCK_COST_BYTES: usize = 32 * BLOCK_SIZE;
 
 #[cfg(test)]
 mod tests {

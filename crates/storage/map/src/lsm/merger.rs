@@ -9,19 +9,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use gemel_array::Location;
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::units::{Version, VolumeId};
 
 use super::block;
+use super::block::{BlockBuilder, Rows, Stored};
 use super::cache::BlockKey;
 use super::index::Index;
 use super::reclaimable::Hints;
 use super::record::{END_OF_KEYS, History, Key, LogRecord, Resolved, Row, resolve, resolve_chain};
 use super::storage::TableId;
+use super::sweep::PlainSink;
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::{TableBuilder, TableMeta};
 use crate::MapValue;
-use gemel_array::Location;
-use gemel_array::mutant::{self, Mutant};
-use gemel_base::units::{Version, VolumeId};
 
 /// A flush or merge step in progress.
 pub(super) struct Merger {
@@ -81,8 +83,8 @@ pub(super) enum Need {
     History(VolumeId),
     /// Call [`Merger::answer_hole`].
     Hole(VolumeId, Version),
-    /// Take the builder's complete blocks.
-    Append,
+    /// Let other work run, and take the builder's complete blocks if there are enough.
+    Pause,
     /// Finish the table, and replace the builder.
     NextTable,
     /// Finish the table. The step has covered the keys before this one.
@@ -121,16 +123,20 @@ impl Merger {
         }
     }
 
-    /// Works until it needs something, or the builder has `append_bytes` of complete blocks.
-    pub(super) fn advance(&mut self, append_bytes: usize) -> Need {
-        while self.builder.ready.len() < append_bytes {
+    /// Works until it needs something, or has done as much as `blocks` blocks take.
+    pub(super) fn advance(&mut self, blocks: u32) -> Need {
+        let end = self.builder.blocks() + blocks;
+        for _ in 0..blocks * GROUPS_PER_BLOCK {
             if let Err(need) = self.next_group().and_then(|()| self.take_group()) {
                 return need;
             }
             self.has_group = false;
             self.keys += 1 + self.take_plain();
+            if self.builder.blocks() >= end {
+                break;
+            }
         }
-        Need::Append
+        Need::Pause
     }
 
     /// Continues after [`Need::End`] with sources of higher keys.
@@ -246,42 +252,14 @@ impl Merger {
         Ok(count)
     }
 
-    /// Takes the next blocks of the group's volume that are simple to resolve, until the table is full. Returns their number.
-    #[inline(never)]
+    /// Takes the next blocks of the group's volume that are simple to resolve, until the table's block is full. Returns their number.
     fn take_plain(&mut self) -> u64 {
-        let (volume, builder, limits, lost) =
-            (self.group.volume, &mut self.builder, self.limits, &mut self.found.lost);
-        let Some(Some(history)) = self.histories.get(&volume) else { return 0 };
-        let (mut taken, mut counted, mut savings) = (0, 0, 0);
-        self.sweep.take_plain(
-            &mut self.group.records,
-            #[inline(always)]
-            |(own, start), records| {
-                let record = match records {
-                    _ if own != volume || builder.blocks() >= limits.table_blocks => return false,
-                    [only] if !only.is_move => {
-                        let record = only.alone(limits.is_all);
-                        counted += i64::from(record.counts) - i64::from(only.counts);
-                        if record.place().is_some_and(Location::is_packed) {
-                            savings += record.savings()
-                                - if limits.kind == Kind::Flush { 0 } else { only.savings() };
-                        }
-                        record
-                    }
-                    _ => {
-                        let Some((record, change)) = resolve_chain(records, history, limits.is_all) else {
-                            return false;
-                        };
-                        lost.extend(records[..records.len() - 1].iter().filter_map(LogRecord::place));
-                        counted += change;
-                        record
-                    }
-                };
-                builder.push(Row { volume, start, end: start + 1, order: 0, record }, false);
-                taken += 1;
-                true
-            },
-        );
+        let (volume, limits) = (self.group.volume, self.limits);
+        let history = self.histories.get(&volume).filter(|_| self.builder.blocks() < limits.table_blocks);
+        let Some(Some(history)) = history else { return 0 };
+        let (block, lost) = (&mut self.builder.block, &mut self.found.lost);
+        let plain = Plain { block, limits, history, lost, taken: 0, counted: 0, savings: 0 };
+        let Plain { taken, counted, savings, .. } = sweep_plain(&mut self.sweep, &mut self.group, plain);
         self.release();
         if counted != 0 {
             *self.counted.entry(volume).or_default() += counted;
@@ -290,6 +268,60 @@ impl Merger {
             *self.savings.entry(volume).or_default() += savings;
         }
         taken
+    }
+}
+
+/// Resolves the blocks of the sweep's fast path.
+struct Plain<'a> {
+    block: &'a mut BlockBuilder,
+    limits: Limits,
+    history: &'a History,
+    lost: &'a mut Vec<Location>,
+    taken: u64,
+    counted: i64,
+    savings: i64,
+}
+
+#[multiversion::multiversion(targets("x86_64+avx2+bmi2+lzcnt"))]
+fn sweep_plain<'a>(sweep: &mut Sweep<Arc<TableMeta>>, group: &mut Group, mut plain: Plain<'a>) -> Plain<'a> {
+    sweep.take_plain(group.volume, &mut group.records, &mut plain);
+    plain
+}
+
+impl PlainSink for Plain<'_> {
+    #[inline(always)]
+    fn take_alone(&mut self, row: &Stored, checksums: &[u32]) -> bool {
+        let is_taken = (row.counts() || !self.limits.is_all) && self.block.push(row, checksums);
+        self.taken += if is_taken { row.entries() } else { 0 };
+        is_taken
+    }
+
+    #[inline(always)]
+    fn take_together(&mut self, records: &[LogRecord], last: &Stored, checksums: &[u32]) -> bool {
+        let (mut savings, entries) = (0, last.entries());
+        let resolved = match records {
+            [only] if !only.is_move => {
+                let record = only.alone(self.limits.is_all);
+                if record.place().is_some_and(Location::is_packed) {
+                    savings =
+                        record.savings() - if self.limits.kind == Kind::Flush { 0 } else { only.savings() };
+                }
+                Some((record, i64::from(record.counts) - i64::from(only.counts)))
+            }
+            _ => resolve_chain(records, self.history, self.limits.is_all),
+        };
+        let Some((kept, counted)) = resolved else { return false };
+        if !self.block.push(&last.with_flags(kept.is_move, kept.counts), checksums) {
+            return false;
+        }
+        for place in records[..records.len() - 1].iter().filter_map(LogRecord::place) {
+            self.lost.push(place);
+            (1..entries as u32).for_each(|row| self.lost.push(place.down(row)));
+        }
+        self.taken += entries;
+        self.counted += counted * entries as i64;
+        self.savings += savings;
+        true
     }
 }
 
@@ -306,7 +338,7 @@ pub(super) struct Loaded {
 impl Blocks<Arc<TableMeta>> for Loaded {
     const READ_AHEAD: u32 = 32;
 
-    fn rows(&self, table: &Arc<TableMeta>, number: u32) -> Option<Arc<Vec<Row>>> {
+    fn rows(&self, table: &Arc<TableMeta>, number: u32) -> Option<Arc<Rows>> {
         let rows = block::decode(&self.blocks.borrow_mut().remove(&(table.id, number))?);
         self.is_invalid.set(self.is_invalid.get() || rows.is_none());
         rows.map(Arc::new)
@@ -316,6 +348,9 @@ impl Blocks<Arc<TableMeta>> for Loaded {
         self.indexes.get(&table.id).cloned()
     }
 }
+
+/// The groups that take as long to resolve one by one as a block on the fast path.
+const GROUPS_PER_BLOCK: u32 = 96;
 
 /// Maximum keys that a step scans per block of its table. This ends a step that drops most of its input.
 const KEYS_PER_BLOCK: u64 = 4096;

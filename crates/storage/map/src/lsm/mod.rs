@@ -530,6 +530,17 @@ impl<S: TableStorage> LsmMap<S> {
         );
     }
 
+    /// [`Self::apply_move`] for each block of an extent that starts at `address`.
+    pub fn move_extent(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        extent: MapExtent,
+        references: &mut impl References,
+    ) {
+        self.tree.state.borrow_mut().move_extent((volume, address.0), extent, references);
+    }
+
     /// Turns blocks into holes of `version`, with one record for any number of them.
     pub fn apply_hole(
         &self,

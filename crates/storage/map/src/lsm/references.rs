@@ -66,12 +66,12 @@ fn decode(table: TableId, first: u32, blocks: &[u8], parts: &[Range<Key>]) -> Op
     let mut found = Found::default();
     for (number, bytes) in (first..).zip(blocks.chunks(BLOCK_SIZE)) {
         let rows = block::is_intact(table, number, bytes).then(|| block::decode(bytes))??;
-        let is_in_force = |row: &&Row| {
+        let is_in_force = |row: &Row| {
             parts
                 .get(parts.partition_point(|part| part.end <= row.key()))
                 .is_some_and(|part| part.start <= row.key())
         };
-        for row in rows.iter().filter(is_in_force) {
+        for row in rows.each().filter(is_in_force) {
             found.places.extend(row.record.place());
             if row.record.value == MapValue::Lost {
                 found.with_lost_blocks.insert(row.volume);

@@ -40,6 +40,16 @@ pub trait TableStorage: 'static {
         ready(work())
     }
 
+    /// Whether [`Self::compute`] would use another thread now.
+    fn offloads(&self, _bytes: usize) -> bool {
+        false
+    }
+
+    /// Ends a slice of work, and completes when the next one may begin.
+    fn next_slice(&self) -> impl Future<Output = ()> {
+        ready(())
+    }
+
     /// Whether new tables may store runs of blocks as one row, which earlier releases cannot read.
     fn allows_runs(&self) -> bool {
         false

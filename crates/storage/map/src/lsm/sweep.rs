@@ -4,16 +4,22 @@
 //! continues when it is called again with the missing data. Merges and range lookups therefore share this code. A
 //! lookup restarts with the data that it has read until one pass succeeds, so its result is valid at that instant.
 
+mod plain;
+
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use gemel_base::units::VolumeId;
+
+use super::block::Rows;
 use super::index::Index;
 use super::memtable::Memtable;
 use super::record::{END_OF_KEYS, Key, LogRecord, Row, ordinal};
 use super::table::{Table, TableMeta};
 use crate::mutant::{self, Mutant};
-use gemel_base::units::VolumeId;
+
+pub(super) use plain::PlainSink;
 
 /// A reference to a table. A merge uses only the metadata, so that it can run on another thread.
 pub(super) trait TableHandle: Clone {
@@ -45,7 +51,7 @@ pub(super) trait Blocks<T> {
     const READ_AHEAD: u32;
 
     /// The rows of a data block.
-    fn rows(&self, table: &T, number: u32) -> Option<Arc<Vec<Row>>>;
+    fn rows(&self, table: &T, number: u32) -> Option<Arc<Rows>>;
 
     /// The index of a table.
     fn index(&self, table: &T) -> Option<Arc<Index>>;
@@ -56,9 +62,10 @@ pub(super) struct Source<T> {
     /// The current range, and the later ones in reverse order.
     keys: Range<Key>,
     later: Vec<Range<Key>>,
-    /// The buffered rows, and the index of the next one.
-    rows: Arc<Vec<Row>>,
+    /// The buffered rows, the index of the next one, and its next entry.
+    rows: Arc<Rows>,
     position: usize,
+    offset: u64,
     rest: Rest<T>,
 }
 
@@ -78,7 +85,14 @@ enum Rest<T> {
 impl<T: TableHandle> Source<T> {
     pub(super) fn of_rows(rows: Vec<Row>) -> Self {
         let keys = (VolumeId(0), 0)..END_OF_KEYS;
-        Self { keys, later: Vec::new(), rows: Arc::new(rows), position: 0, rest: Rest::Nothing }
+        Self {
+            keys,
+            later: Vec::new(),
+            rows: Arc::new(rows.into()),
+            position: 0,
+            offset: 0,
+            rest: Rest::Nothing,
+        }
     }
 
     /// All rows of a frozen memtable.
@@ -98,7 +112,7 @@ impl<T: TableHandle> Source<T> {
 
     /// Goes to the next range. Returns whether there is one.
     fn seek(&mut self) -> bool {
-        (self.rows, self.position) = (Arc::default(), 0);
+        (self.rows, self.position, self.offset) = (Arc::default(), 0, 0);
         let (Some(keys), Rest::Run { tables, table, block }) = (self.later.pop(), &mut self.rest) else {
             self.rest = Rest::Nothing;
             return false;
@@ -114,13 +128,22 @@ impl<T: TableHandle> Source<T> {
         loop {
             // Skip rows that end before the range.
             let (start, end) = (ordinal(self.keys.start), ordinal(self.keys.end));
-            while let Some(row) = self.rows.get(self.position).filter(|row| ordinal(row.key()) < end) {
-                if ordinal((row.volume, row.end)) > start {
-                    return Ok(if ordinal(row.key()) > start { row.key() } else { self.keys.start });
+            while let Some(row) = self.rows.stored.get(self.position) {
+                let (volume, first) = row.key();
+                let key = (volume, first + self.offset);
+                if ordinal(key) >= end {
+                    break;
                 }
-                self.position += 1;
+                if ordinal(key) >= start {
+                    return Ok(key);
+                }
+                if ordinal((volume, row.end())) > start {
+                    self.offset = (self.keys.start.1 - first).min(row.entries() - 1);
+                    return Ok(self.keys.start);
+                }
+                (self.position, self.offset) = (self.position + 1, 0);
             }
-            let is_past = self.position < self.rows.len();
+            let is_past = self.position < self.rows.stored.len();
             match if is_past { None } else { self.rest.next(&self.keys, blocks)? } {
                 Some(rows) => (self.rows, self.position) = (rows, 0),
                 None if self.seek() => {}
@@ -129,10 +152,20 @@ impl<T: TableHandle> Source<T> {
         }
     }
 
-    /// The current row, for its blocks in the range from `start` on.
+    /// Passes entries of the current row.
+    #[inline(always)]
+    fn advance(&mut self, entries: u64) {
+        self.offset += entries;
+        if self.offset == self.rows.stored[self.position].entries() {
+            (self.position, self.offset) = (self.position + 1, 0);
+        }
+    }
+
+    /// The current entry, for its blocks in the range from `start` on.
     #[inline]
     fn row_from(&self, start: u64) -> Row {
-        let (row, (volume, end)) = (self.rows[self.position], self.keys.end);
+        let (row, (volume, end)) =
+            (self.rows.stored[self.position].row(self.offset, &self.rows.checksums), self.keys.end);
         let is_cut = volume == row.volume && !mutant::is(Mutant::HoleReachesIntoGap);
         Row { start, end: if is_cut { row.end.min(end) } else { row.end }, ..row }
     }
@@ -140,17 +173,13 @@ impl<T: TableHandle> Source<T> {
 
 impl<T: TableHandle> Rest<T> {
     /// The next rows. It asks for no block that begins after `keys`, because one in a gap may be unreadable.
-    fn next<B: Blocks<T>>(
-        &mut self,
-        keys: &Range<Key>,
-        blocks: &B,
-    ) -> Result<Option<Arc<Vec<Row>>>, Missing<T>> {
+    fn next<B: Blocks<T>>(&mut self, keys: &Range<Key>, blocks: &B) -> Result<Option<Arc<Rows>>, Missing<T>> {
         match self {
             Self::Nothing | Self::Memtable(_, END_OF_KEYS) => Ok(None),
             Self::Memtable(memtable, next) => {
                 let rows;
                 (rows, *next) = memtable.rows_beginning(*next, MEMTABLE_ROWS);
-                Ok(Some(Arc::new(rows)))
+                Ok(Some(Arc::new(rows.into())))
             }
             Self::Run { tables, table: number, block: next } => loop {
                 let Some(table) = tables.get(*number).filter(|table| table.meta().first < keys.end) else {
@@ -261,64 +290,6 @@ impl<T: TableHandle> Sweep<T> {
         self.active.retain(|(rank, _)| *rank == 0);
     }
 
-    /// The fast path: takes blocks for as long as no source has a hole or a second row for them, which holds for the majority.
-    /// `each` gets a block's records in log order, and returns whether it has accepted them.
-    #[inline(always)]
-    pub(super) fn take_plain(
-        &mut self,
-        records: &mut Vec<LogRecord>,
-        mut each: impl FnMut(Key, &[LogRecord]) -> bool,
-    ) {
-        if self.taking || !self.active.is_empty() || !self.unsettled.is_empty() {
-            return;
-        }
-        while !self.heads.is_empty() {
-            // The source with the smallest key, and the smallest key of the others.
-            let (mut rank, mut smallest, mut others) = (0, u128::MAX, u128::MAX);
-            for (index, head) in self.heads.iter().map(|head| ordinal(*head)).enumerate() {
-                if head < smallest {
-                    (rank, smallest, others) = (index, head, smallest);
-                } else {
-                    others = others.min(head);
-                }
-            }
-            if smallest < others {
-                let source = &mut self.sources[rank];
-                let (mut rows, end) = (&source.rows[source.position..], ordinal(source.keys.end));
-                while let Some((row, next)) = plain_row(rows, end).filter(|_| smallest < others)
-                    && each(row.key(), std::slice::from_ref(&row.record))
-                {
-                    (rows, smallest, self.heads[rank]) = (&rows[1..], ordinal(next), next);
-                }
-                source.position = source.rows.len() - rows.len();
-                if smallest < others {
-                    return;
-                }
-            }
-            // Usually the others' block is also in the source that has just been passed.
-            let key = (VolumeId((others >> 64) as u32), others as u64);
-            records.clear();
-            for (source, _) in
-                self.sources.iter().zip(&self.heads).filter(|(_, head)| ordinal(**head) == others)
-            {
-                let Some((row, _)) = plain_row(&source.rows[source.position..], ordinal(source.keys.end))
-                else {
-                    return;
-                };
-                records.push(row.record);
-            }
-            if !each(key, records) {
-                return;
-            }
-            for (source, head) in
-                self.sources.iter_mut().zip(&mut self.heads).filter(|(_, head)| ordinal(**head) == others)
-            {
-                source.position += 1;
-                *head = source.rows[source.position].key();
-            }
-        }
-    }
-
     /// Fills `group` with the records of the next blocks. Returns false at the end.
     pub(super) fn step(&mut self, blocks: &impl Blocks<T>, group: &mut Group) -> Result<bool, Missing<T>> {
         if !self.taking {
@@ -344,7 +315,7 @@ impl<T: TableHandle> Sweep<T> {
         for (rank, source) in self.sources.iter_mut().enumerate() {
             while self.heads[rank] == here {
                 self.points.push((rank, source.row_from(self.at)));
-                source.position += 1;
+                source.advance(1);
                 self.heads[rank] = source.settle(blocks).inspect_err(|_| self.unsettled.push(rank))?;
             }
         }
@@ -377,14 +348,6 @@ impl<T: TableHandle> Sweep<T> {
         group.records.clear();
         group.records.extend(self.points.iter().map(|(_, row)| row.record));
     }
-}
-
-/// The first row and the key of the second, if the first has data, and the second is for a later block before `end`.
-#[inline(always)]
-fn plain_row(rows: &[Row], end: u128) -> Option<(&Row, Key)> {
-    let [row, next, ..] = rows else { return None };
-    let is_later = ordinal(row.key()) < ordinal(next.key()) && ordinal(next.key()) < end;
-    (is_later && row.record.place().is_some()).then_some((row, next.key()))
 }
 
 /// Rows taken from a memtable at a time.

@@ -14,9 +14,10 @@ use futures::lock::Mutex;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
-use super::block::{self, BlockBuilder};
+use super::block::{self, BlockBuilder, Stored};
+use super::filter::EncodedFilter;
 use super::index::Index;
-use super::record::{Key, Row, after, keys_of, ordinal};
+use super::record::{Key, Row, after, keys_of};
 use super::storage::TableId;
 
 /// A summary of a table's rows for one volume.
@@ -170,14 +171,16 @@ pub(super) fn read_index(meta: &TableMeta, blocks: &[u8]) -> Option<Index> {
 pub(super) struct TableBuilder {
     id: TableId,
     has_presence: bool,
-    block: BlockBuilder,
+    /// The current block. Rows with data may be added to it directly.
+    pub(super) block: BlockBuilder,
     /// Holes in the current block that may still be extended.
     open: Vec<usize>,
-    /// The end key of the previous block.
-    end_before: Key,
+    /// The end key of the complete blocks.
     end: Key,
     blocks: u32,
     index: Index,
+    /// Encoding all of it at the end would take milliseconds.
+    filter: EncodedFilter,
     /// Blocks that are complete.
     pub(super) ready: Vec<u8>,
     rows: u64,
@@ -187,14 +190,13 @@ pub(super) struct TableBuilder {
 
 impl TableBuilder {
     pub(super) fn new(id: TableId, has_presence: bool, block: BlockBuilder) -> Self {
-        let none = (VolumeId(0), 0);
         Self {
             id,
             has_presence,
             block,
             open: Vec::new(),
-            end_before: none,
-            end: none,
+            filter: EncodedFilter::default(),
+            end: (VolumeId(0), 0),
             blocks: 0,
             index: Index::default(),
             ready: Vec::new(),
@@ -213,26 +215,17 @@ impl TableBuilder {
     }
 
     /// Appends a row. Its key must not be less than earlier keys, and no earlier row may reach beyond its first block.
-    #[inline(always)]
     pub(super) fn push(&mut self, row: Row, is_older: bool) {
-        self.sum_up(&row, is_older);
         if !row.record.is_mapped() && self.extend(row) {
-            return self.reach(&row);
+            return;
         }
-        self.rows += 1;
-        if !self.block.push(row) {
-            self.begin_block(row);
+        let stored = Stored::of(&row, is_older);
+        while !self.block.push(&stored, &[]) {
+            assert!(!self.block.rows().stored.is_empty(), "a row fits a blank block");
+            self.cut();
         }
         if !row.record.is_mapped() {
-            self.open.push(self.block.rows().len() - 1);
-        }
-        self.reach(&row);
-    }
-
-    #[inline(always)]
-    fn reach(&mut self, row: &Row) {
-        if ordinal((row.volume, row.end)) > ordinal(self.end) {
-            self.end = (row.volume, row.end);
+            self.open.push(self.block.rows().stored.len() - 1);
         }
     }
 
@@ -243,63 +236,62 @@ impl TableBuilder {
 
     /// Extends an identical hole that ends where this one begins.
     fn extend(&mut self, row: Row) -> bool {
-        let (rows, volume) = (self.block.rows(), row.volume);
-        self.open.retain(|index| rows[*index].volume == volume && rows[*index].end >= row.start);
-        let same = |index: &&usize| rows[**index].end == row.start && rows[**index].record == row.record;
+        let rows = &self.block.rows().stored;
+        self.open.retain(|index| rows[*index].key().0 == row.volume && rows[*index].end() >= row.start);
+        let same =
+            |index: &&usize| rows[**index].end() == row.start && rows[**index].record(0, &[]) == row.record;
         let Some(index) = self.open.iter().find(same).copied() else { return false };
         self.block.extend(index, row.end)
     }
 
-    #[inline(always)]
-    fn sum_up(&mut self, row: &Row, is_older: bool) {
-        let version = row.record.version;
-        if self.volumes.last().is_none_or(|last| last.volume != row.volume) {
-            self.first.get_or_insert(row.key());
-            self.volumes.push(Summary {
-                volume: row.volume,
-                smallest: version,
-                greatest: version,
-                greatest_sequence: 0,
-                counted: 0,
-                older: 0,
-            });
-        }
-        if let Some(summary) = self.volumes.last_mut() {
-            let rank = |version: Version| u128::from(version.epoch) << 64 | u128::from(version.sequence);
-            if rank(version) < rank(summary.smallest) {
-                summary.smallest = version;
-            } else if rank(version) > rank(summary.greatest) {
-                summary.greatest = version;
+    /// Adds the current block to the summaries, and to the table's keys.
+    fn sum_up(&mut self) {
+        let rows = &self.block.rows().stored;
+        let ((volume, mut end), version) = (rows[0].key(), rows[0].version());
+        self.first.get_or_insert(rows[0].key());
+        let blank = Summary {
+            volume,
+            smallest: version,
+            greatest: version,
+            greatest_sequence: 0,
+            counted: 0,
+            older: 0,
+        };
+        let mut summary = self.volumes.pop_if(|last| last.volume == volume).unwrap_or(blank);
+        for of_epoch in rows.chunk_by(|one, next| one.version().epoch == next.version().epoch) {
+            let (epoch, mut smallest, mut greatest) = (of_epoch[0].version().epoch, u64::MAX, 0);
+            for row in of_epoch {
+                let sequence = row.version().sequence;
+                (smallest, greatest, end) =
+                    (smallest.min(sequence), greatest.max(sequence), end.max(row.end()));
+                summary.counted += if row.counts() { row.entries() } else { 0 };
+                summary.older += if row.is_older() { row.entries() } else { 0 };
             }
-            summary.greatest_sequence = summary.greatest_sequence.max(version.sequence);
-            summary.counted += u64::from(row.record.counts);
-            summary.older += u64::from(is_older);
+            summary.smallest = summary.smallest.min(Version { epoch, sequence: smallest });
+            summary.greatest = summary.greatest.max(Version { epoch, sequence: greatest });
+            summary.greatest_sequence = summary.greatest_sequence.max(greatest);
         }
-    }
-
-    #[cold]
-    fn begin_block(&mut self, row: Row) {
-        self.cut();
-        let fits = self.block.push(row);
-        assert!(fits, "a row fits a blank block");
+        self.volumes.push(summary);
+        (self.end, self.rows) = (self.end.max((volume, end)), self.rows + self.block.entries());
     }
 
     /// Finishes the current block.
     fn cut(&mut self) {
-        let (bytes, rows) = self.block.finish(self.id, self.blocks);
-        self.index.push(&rows, self.end_before, self.has_presence);
-        self.ready.extend(bytes);
+        let rows = &self.block.rows().stored;
+        self.index.push(rows, self.end, self.has_presence);
+        self.index.filter.encode_more(&mut self.filter);
+        self.sum_up();
+        self.block.finish((self.id, self.blocks), &mut self.ready);
         self.blocks += 1;
-        self.end_before = self.end;
         self.open.clear();
     }
 
     /// Finishes the table, and leaves its last blocks in `ready`. `None` if no row was appended.
     pub(super) fn finish(&mut self) -> Option<(TableMeta, Index)> {
-        let first = self.first?;
-        if !self.block.rows().is_empty() {
+        if self.block.entries() > 0 {
             self.cut();
         }
+        let first = self.first?;
         let mut meta = TableMeta {
             id: self.id,
             data_blocks: self.blocks,
@@ -311,7 +303,7 @@ impl TableBuilder {
         };
         let index = std::mem::take(&mut self.index);
         let mut encoded_index = Vec::new();
-        index.encode(&mut encoded_index);
+        index.encode(&mut encoded_index, std::mem::take(&mut self.filter));
         let encode = |meta: &TableMeta| {
             let mut footer = Vec::new();
             meta.encode(&mut footer);

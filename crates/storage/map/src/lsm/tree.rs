@@ -1,8 +1,10 @@
 //! The state of the LSM tree (memtables, runs and volumes), and how log records change it.
 
 use std::collections::{BTreeSet, VecDeque};
-
 use std::sync::Arc;
+
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::units::{Version, VolumeId};
 
 use super::super::{MapExtent, MapValue, References};
 use super::damage::Damage;
@@ -15,8 +17,6 @@ use super::storage::TableId;
 use super::table::{Retired, Table};
 use crate::KeyedSince;
 use crate::volume_map::{Summed, VolumeMap};
-use gemel_array::mutant::{self, Mutant};
-use gemel_base::units::{Version, VolumeId};
 
 /// The tunable settings of a tree.
 #[derive(Clone, Debug)]
@@ -391,8 +391,28 @@ impl State {
         state.in_memory += extent.blocks() - with_space;
         self.inexact_changes += u64::from(with_space == 0 && state.space.is_partial);
         references.gained_rows(extent.place, extent.blocks() as u32);
-        self.active.insert_extent((volume, first), extent, with_space == 0);
+        self.active.insert_extent((volume, first), extent, with_space == 0, false);
         self.bound_space();
+    }
+
+    /// Applies the moves of an extent: as a whole if the memtable has nothing else for its blocks.
+    pub(super) fn move_extent(
+        &mut self,
+        (volume, first): Key,
+        extent: MapExtent,
+        references: &mut impl References,
+    ) {
+        if self.dropped.contains(&volume)
+            || !self.active.takes_extent(volume, &(first..first + extent.blocks()))
+        {
+            let moves = extent.entries().map(|entry| LogRecord { is_move: true, ..LogRecord::of(entry) });
+            return self.apply((volume, first), moves, None, references);
+        }
+        let state = self.volumes.get_or_default(volume);
+        state.history.keyed_since = self.keyed_since;
+        state.observe(extent.version, None);
+        references.gained_rows(extent.place, extent.blocks() as u32);
+        self.active.insert_extent((volume, first), extent, false, true);
     }
 
     pub(super) fn apply_hole(

@@ -23,6 +23,7 @@ pub(crate) struct Env {
     pub(crate) options: StoreOptions,
     pub(crate) statistics: Statistics,
     pub(crate) budget: Rc<Budget>,
+    pub(crate) slices: gemel_budget::slices::Slices,
     /// Notified when batches settle, segments are freed, or the store stops. Small host writes may delay it until the next seal.
     pub(crate) progress: Signal,
     /// Wakes the log's writer. Notify it when what kept a batch from starting has changed.
@@ -41,13 +42,14 @@ impl Env {
     ) -> Rc<Self> {
         let progress = Signal::default();
         let budget = Budget::new(runtime.clone(), progress.clone());
-        let (statistics, work, is_stopped, on_stop) = Default::default();
+        let (statistics, slices, work, is_stopped, on_stop) = Default::default();
         Rc::new(Self {
             array,
             runtime,
             options,
             statistics,
             budget,
+            slices,
             progress,
             work,
             events,
@@ -84,6 +86,18 @@ impl Env {
     pub(crate) fn abort(&self) {
         self.is_stopped.set(true);
         self.array.changed().notify();
+    }
+
+    /// Ends a slice of background work, and waits until the next one may begin.
+    pub(crate) async fn next_slice(&self) {
+        self.slices.next(&*self.runtime).await;
+    }
+
+    /// The data that background work verifies in one step: a job for an I/O thread, or else a slice.
+    pub(crate) fn step_bytes(&self) -> usize {
+        const JOB_BYTES: usize = 1 << 20;
+        const SLICE_BYTES: usize = 64 << 10;
+        if self.runtime.offloads(JOB_BYTES) { JOB_BYTES } else { SLICE_BYTES }
     }
 
     /// Emits an event.

@@ -68,6 +68,7 @@ impl Bitmaps {
     async fn scan(&self) -> bool {
         let mut tables = {
             let (contents, mut segments) = (self.contents.borrow(), self.segments.references());
+            contents.map.release(usize::MAX, &mut segments);
             for index in (0..segments.count() as u32).map(SegmentIndex) {
                 if matches!(segments.get(index).state, SegmentState::Open | SegmentState::Sealed) {
                     segments.liveness.track(index, false);

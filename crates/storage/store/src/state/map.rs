@@ -4,6 +4,9 @@
 //! release a location long after its segment was emptied and reused. That release then refers to a past generation and
 //! is ignored. This module translates locations in both directions.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use gemel_array::mutant::{Mutant, is as is_mutant};
 use gemel_array::{Array, Location, SegmentIndex};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
@@ -12,13 +15,13 @@ use gemel_format::block::Block;
 use gemel_format::runs::Runs;
 use gemel_map::lsm::{self, Key, LsmMap, MergeStep, TreeOptions, VisibleBlock};
 use gemel_map::{Lineage, MapEntry, MapExtent, MapValue, References};
+use gemel_segments::{SegmentGenerations, SegmentState, SegmentTable};
 use gemel_space::PoolShape;
 use gemel_store_api::StoreError;
 use gemel_store_api::source::SourceLink;
 
 use crate::base::options::StoreOptions;
 use crate::state::tables::PoolTables;
-use gemel_segments::{SegmentGenerations, SegmentState, SegmentTable};
 
 /// The map, with physical locations. Methods without a description are those of [`LsmMap`]. All clones refer to the same map.
 #[derive(Clone)]
@@ -26,11 +29,13 @@ pub(crate) struct StoreMap {
     /// For everything that involves no location.
     pub(crate) tree: LsmMap<PoolTables>,
     uses: SegmentGenerations,
+    /// Locations that no table references, and that segments still count as live.
+    unreleased: Rc<RefCell<Vec<Location>>>,
 }
 
 impl StoreMap {
     pub(crate) fn new(tables: PoolTables, options: TreeOptions, segments: &SegmentTable) -> Self {
-        Self { tree: LsmMap::new(tables, options), uses: segments.uses() }
+        Self { tree: LsmMap::new(tables, options), uses: segments.uses(), unreleased: Rc::default() }
     }
 
     pub(crate) fn tables(&self) -> &PoolTables {
@@ -49,11 +54,37 @@ impl StoreMap {
 
     /// Updates the live counts for the locations that a flush or merge released.
     pub(crate) fn apply_merge_step(&self, step: &MergeStep, segments: &mut SegmentTable) {
-        let mut named = self.counting(segments);
-        if is_mutant(Mutant::LostPlacesNotTold) {
-            return;
+        self.defer_release(step);
+        self.release(usize::MAX, segments);
+    }
+
+    /// Leaves that to [`Self::release`]. Whatever relates the live counts to the tables must first release all.
+    pub(crate) fn defer_release(&self, step: &MergeStep) {
+        if !is_mutant(Mutant::LostPlacesNotTold) {
+            self.unreleased.borrow_mut().extend(&step.lost);
         }
-        step.lost.iter().for_each(|place| named.lost(*place));
+    }
+
+    /// Releases up to `count` deferred locations. Returns whether any are left.
+    pub(crate) fn release(&self, count: usize, segments: &mut SegmentTable) -> bool {
+        let (mut named, mut places) = (self.counting(segments), self.unreleased.take());
+        places.drain(places.len().saturating_sub(count)..).for_each(|place| named.lost(place));
+        let has_more = !places.is_empty();
+        if has_more {
+            self.unreleased.replace(places);
+        }
+        has_more
+    }
+
+    pub(crate) fn move_extent(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        extent: MapExtent,
+        segments: &mut SegmentTable,
+    ) {
+        let extent = MapExtent { place: self.uses.named(extent.place), ..extent };
+        self.tree.move_extent(volume, address, extent, &mut self.counting(segments));
     }
 
     /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use futures::future::{Either, OptionFuture};
+use futures::future::Either;
 
 use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
@@ -473,9 +473,6 @@ impl TableStorage for PoolTables {
             }
             let pieces = blocks.chunks(BLOCK_SIZE).map(|block| blocks.slice_ref(block));
             this.0.begun.borrow_mut().entry(table).or_default().pending.extend(pieces);
-            // Yield, because building one stripe of a table takes milliseconds.
-            let turn = this.owner().map(|owner| owner.env().runtime.give_way());
-            OptionFuture::from(turn).await;
             this.write(table, false).await
         }
     }
@@ -488,6 +485,16 @@ impl TableStorage for PoolTables {
         match self.owner() {
             Some(owner) => Either::Left(compute(&*owner.env().runtime, bytes, work)),
             None => Either::Right(std::future::ready(work())),
+        }
+    }
+
+    fn offloads(&self, bytes: usize) -> bool {
+        self.owner().is_some_and(|owner| owner.env().runtime.offloads(bytes))
+    }
+
+    async fn next_slice(&self) {
+        if let Some(owner) = self.owner() {
+            owner.env().next_slice().await;
         }
     }
 

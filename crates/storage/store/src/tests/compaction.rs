@@ -94,7 +94,7 @@ fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Parts>)) ->
     pool.media.iter().for_each(|medium| medium.inject(unreadable.clone()));
     for item in items {
         let moved = parts.log.append_moves(CLEANING, vec![item]);
-        assert_eq!(pool.within(Duration::from_secs(1), moved), Some(Ok(Ok(()))));
+        assert_eq!(pool.within(Duration::from_secs(1), moved), Some(Ok(())));
         pool.block_on(checkpoint(parts));
     }
     assert!(parts.contents.borrow().is_map_behind());

@@ -24,6 +24,7 @@ mod released;
 #[path = "../../../../testing/store-sim/src/removal.rs"]
 mod removal;
 mod restore;
+mod scattered;
 mod scrub;
 pub(crate) mod small_pool;
 mod space;

@@ -208,6 +208,8 @@ fn a_pool_in_which_moves_lack_room_too_says_that_it_is_stuck() {
     // Half of each segment is live, with blocks from all over the volume. None is empty until all moves are done.
     pool.write(VOLUME, (0..4096).map(|n| n * 43 % 4096)).unwrap();
     pool.write(VOLUME, (0..4096).step_by(2)).unwrap();
+    // The checkpoints that these writes cause must not free segments later.
+    pool.wait(Duration::from_secs(1));
     let parts = pool.store.parts();
     let take = || parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     let taken: Vec<_> = std::iter::from_fn(take).collect();

@@ -8,7 +8,11 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::Reader;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
-use super::{CHECKSUM_BYTES, COLUMNS, FORMAT, Fields, LENGTH, MAX_ROWS, RUNS_FORMAT, SECTORS, START};
+use super::rows::{FIELDS, MORE, Rows, Stored, VOLUME};
+use super::{
+    CHECKSUM, CHECKSUM_BYTES, COLUMNS, FORMAT, KIND, LENGTH, MAX_ROWS, MAX_RUN_BLOCKS, RUNS_FORMAT, SECTORS,
+    START,
+};
 use crate::MapValue;
 use crate::bits::{self, Column, WORD_BITS};
 use crate::lsm::record::{LogRecord, Row};
@@ -31,21 +35,35 @@ pub(in crate::lsm) struct Head {
 }
 
 type Block = [u8; BLOCK_SIZE];
+type Fields = [u64; COLUMNS];
 
 /// Decodes a block whose checksum has been verified; `None` if it is invalid.
-pub(in crate::lsm) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
-    let (head, block) = (Head::of(bytes)?, bytes.try_into().ok()?);
-    let mut rows = Vec::with_capacity(head.count.into());
-    head.unpack(
-        block,
-        0..head.count.into(),
-        #[inline(always)]
-        |row| {
-            head.entries(block, row, &(0..u64::MAX), &mut |row| rows.push(row))?;
-            (rows.len() <= MAX_ROWS).then_some(())
-        },
-    )?;
-    Some(rows)
+#[multiversion::multiversion(targets("x86_64+avx2+bmi2+lzcnt"))]
+pub(in crate::lsm) fn decode(bytes: &[u8]) -> Option<Rows> {
+    let (head, block): (_, &Block) = (Head::of(bytes)?, bytes.try_into().ok()?);
+    let count = Some(usize::from(head.count)).filter(|count| *count <= MAX_ROWS)?;
+    let mut stored = vec![head.constants(); count.next_multiple_of(MAX_LOADED)];
+    head.unpack_into(block, 0..count, &mut stored)?;
+    stored.truncate(count);
+    let following = block[head.checksums_at.map_or(BLOCK_SIZE, usize::from)..].as_chunks().0;
+    let (checksums, mut entries) =
+        (Vec::from_iter(following.iter().map(|bytes| u32::from_le_bytes(*bytes))), count);
+    for row in &mut stored {
+        let (has_data, fields) = (row.has_data(), &mut row.0);
+        fields[START].checked_add(fields[LENGTH])?.checked_add(1)?;
+        if !has_data {
+            (fields[KIND] & 3 != 0).then_some(())?;
+        } else if head.checksums_at.is_none() {
+            (fields[LENGTH] | fields[CHECKSUM] >> 32 == 0).then_some(())?;
+        } else if fields[LENGTH] == 0 {
+            fields[CHECKSUM] = (*checksums.get(fields[CHECKSUM] as usize)?).into();
+        } else {
+            let more = Some(std::mem::take(&mut fields[LENGTH])).filter(|more| *more < MAX_RUN_BLOCKS)?;
+            checksums.get(fields[CHECKSUM].saturating_add(more) as usize)?;
+            (fields[MORE], entries) = (more, entries + more as usize);
+        }
+    }
+    (entries <= MAX_ROWS).then_some(Rows { stored, checksums })
 }
 
 impl Head {
@@ -209,49 +227,69 @@ impl Head {
         Some(())
     }
 
-    /// Unpacks stored rows in groups, column by column. Constant columns are set only once.
+    /// Passes on stored rows, which it unpacks in groups.
     #[inline(never)]
     fn unpack(
         &self,
         block: &Block,
-        mut rows: Range<usize>,
+        rows: Range<usize>,
         mut found: impl FnMut(Row) -> Option<()>,
     ) -> Option<()> {
-        if self.is_wide {
-            return rows.try_for_each(|index| found(self.row(block, index)?));
-        }
-        let mut group = [self.bases; GROUP_ROWS];
+        let mut group = [self.constants(); GROUP_ROWS];
         for first in rows.clone().step_by(GROUP_ROWS) {
-            for (column, width) in self.widths.into_iter().enumerate() {
-                match width {
-                    0 => {}
-                    1..=7 => self.unpack_column::<8>(block, (column, first), &mut group),
-                    8..=14 => self.unpack_column::<4>(block, (column, first), &mut group),
-                    15..=28 => self.unpack_column::<2>(block, (column, first), &mut group),
-                    _ => self.unpack_column::<1>(block, (column, first), &mut group),
+            let count = GROUP_ROWS.min(rows.end - first);
+            self.unpack_into(block, first..first + count, &mut group)?;
+            group[..count].iter().try_for_each(|row| found(row_of(self.volume, row.0.first_chunk()?)?))?;
+        }
+        Some(())
+    }
+
+    /// A row with the values of the columns that take no space.
+    #[inline(always)]
+    fn constants(&self) -> Stored {
+        let mut fields = [0; FIELDS];
+        fields[..COLUMNS].copy_from_slice(&self.bases);
+        fields[VOLUME] = self.volume.0.into();
+        Stored(fields)
+    }
+
+    /// Unpacks the other columns of `rows`. The length of `into` is a multiple of [`MAX_LOADED`], and its further rows mean nothing.
+    #[inline(always)]
+    fn unpack_into(&self, block: &Block, rows: Range<usize>, into: &mut [Stored]) -> Option<()> {
+        for column in (0..COLUMNS).filter(|column| *column != VOLUME) {
+            match self.widths[column] {
+                0 => {}
+                _ if self.is_wide => {
+                    for (row, index) in into.iter_mut().zip(rows.clone()) {
+                        row.0[column] = self.field(block, column, index)?;
+                    }
                 }
-            }
-            for fields in &group[..GROUP_ROWS.min(rows.end - first)] {
-                found(row_of(self.volume, fields)?)?;
+                1..=7 => self.unpack_column::<MAX_LOADED>(block, (column, rows.start), into),
+                8..=14 => self.unpack_column::<4>(block, (column, rows.start), into),
+                15..=28 => self.unpack_column::<2>(block, (column, rows.start), into),
+                _ => self.unpack_column::<1>(block, (column, rows.start), into),
             }
         }
         Some(())
     }
 
-    /// Unpacks a column of which one load gives `LOADED` values. Those beyond the last row mean nothing.
-    #[inline(never)]
+    /// Unpacks a column of which one load gives `LOADED` values.
+    #[inline(always)]
     fn unpack_column<const LOADED: usize>(
         &self,
         block: &Block,
         (column, first): (usize, usize),
-        group: &mut [Fields; GROUP_ROWS],
+        into: &mut [Stored],
     ) {
         let (base, width) = (self.bases[column], usize::from(self.widths[column]));
         let (mut at, mask) = (usize::from(self.begins[column]) + first * width, (1 << width) - 1);
-        for some in group.as_chunks_mut::<LOADED>().0 {
-            let mut word = bits::get(block, at, WORD_BITS);
-            for fields in some {
-                (fields[column], word) = (base + (word & mask), word >> width);
+        for some in into.as_chunks_mut::<LOADED>().0 {
+            // The last values are in the last word of the block.
+            let byte = (at / 8).min(BLOCK_SIZE - 8);
+            let mut word = u64::from_le_bytes(block[byte..byte + 8].as_chunks().0[0])
+                .wrapping_shr((at - 8 * byte) as u32);
+            for row in some {
+                (row.0[column], word) = (base + (word & mask), word >> width);
             }
             at += LOADED * width;
         }
@@ -274,5 +312,6 @@ fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
 }
 
 const GROUP_ROWS: usize = 32;
+const MAX_LOADED: usize = 8;
 /// Fewer rows are unpacked faster one by one.
 const MIN_GROUP_ROWS: u64 = 12;

@@ -1,8 +1,8 @@
 //! Encoding and decoding of data blocks.
 
 use super::*;
-use crate::MapEntry;
-use crate::lsm::record::LogRecord;
+use crate::lsm::record::{LogRecord, Row};
+use crate::{MapEntry, MapValue};
 use gemel_array::Location;
 use gemel_array::{SegmentIndex, Slot};
 use gemel_base::units::{Version, VolumeId};
@@ -22,6 +22,16 @@ fn random_row(random: &Random, start: u64) -> Row {
     let (is_move, counts) = (random.coin(), random.coin());
     let record = LogRecord { version, value, is_move, counts };
     Row { volume: VolumeId(7), start, end, order: 0, record }
+}
+
+fn finish(builder: &mut BlockBuilder) -> (Vec<u8>, Vec<Row>) {
+    let (mut bytes, rows) = (Vec::new(), builder.rows().each().collect());
+    builder.finish((TableId(9), 3), &mut bytes);
+    (bytes, rows)
+}
+
+fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
+    super::decode(bytes).map(|rows| rows.each().collect())
 }
 
 /// A row that continues a run.
@@ -44,8 +54,8 @@ fn data_written_in_sequence_takes_little_more_than_its_checksums() {
             let record = LogRecord::of(MapEntry { version: Version { epoch: 1, sequence: write }, value });
             Row { volume: VolumeId(7), start: address, end: address + 1, order: 0, record }
         };
-        let count = (0..).take_while(|address| builder.push(row(*address))).count();
-        let (bytes, rows) = builder.finish(TableId(1), 0);
+        let count = (0..).take_while(|address| builder.push(&Stored::of(&row(*address), false), &[])).count();
+        let (bytes, rows) = finish(&mut builder);
         assert_eq!((bytes[4] == RUNS_FORMAT, decode(&bytes)), (may_have_runs, Some(rows)));
         count
     };
@@ -64,13 +74,13 @@ fn rows_come_back_and_blocks_are_full() {
             let row = next
                 .and_then(|last| successor(last, &random))
                 .unwrap_or_else(|| random_row(&random, address));
-            if !builder.push(row) {
+            if !builder.push(&Stored::of(&row, false), &[]) {
                 break;
             }
             expected.push(row);
             address = row.start + random.below(1 << random.below(30));
         }
-        let (bytes, rows) = builder.finish(TableId(9), 3);
+        let (bytes, rows) = finish(&mut builder);
         assert_eq!(rows, expected);
         // After many runs, one unlike row may widen the columns by more than a quarter of the block.
         assert!(seed % 2 == 0 || bytes[BLOCK_SIZE * 3 / 4..].iter().any(|byte| *byte != 0), "seed {seed}");
@@ -85,6 +95,11 @@ fn rows_come_back_and_blocks_are_full() {
             head.rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
             assert_eq!(found, about, "seed {seed}, {addresses:?}");
         }
+        // A merge passes runs on whole, also to a block that may have none.
+        let (runs, mut copy) = (super::decode(&bytes).unwrap(), BlockBuilder::new(MAX_ROWS, seed % 5 > 0));
+        let taken = runs.stored.iter().take_while(|run| copy.push(run, &runs.checksums));
+        let entries = taken.map(Stored::entries).sum::<u64>() as usize;
+        assert_eq!(decode(&finish(&mut copy).0).unwrap(), expected[..entries], "seed {seed}");
         assert_eq!(decode(&bytes), Some(expected), "seed {seed}");
     }
 }

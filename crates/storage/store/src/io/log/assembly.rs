@@ -1,4 +1,4 @@
-//! Turns the contents of a batch into its encoded header, its payload, and the records that settle with it.
+//! Turns the contents of a batch into its encoded header, and the records that settle with it.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ pub(super) struct Settling {
     /// The payload of a metadata record. Data payloads are no longer needed.
     pub(super) payload: Option<Bytes>,
     pub(super) new_blocks: u32,
-    /// If it stands for the data records of an extent from `entry` on: their checksums.
+    /// If it stands for the data records or plain moves of an extent from `entry` on: their checksums.
     pub(super) checksums: Checksums,
 }
 
@@ -30,8 +30,7 @@ impl Settling {
     /// Adds the next of `tags` to the checksum of each data record that it stands for.
     pub(super) fn add_tags(&mut self, tags: &mut impl Iterator<Item = u32>) {
         let Content::Data { checksum } = &mut self.entry.content else { return };
-        let tagged = |own: &Crc32| Crc32(own.0 ^ tags.next().expect("each data record has a tag"));
-        self.checksums = self.checksums.iter().map(tagged).collect();
+        self.checksums.iter_mut().for_each(|own| own.0 ^= tags.next().expect("each data record has a tag"));
         *checksum = self.checksums[0];
     }
 }
@@ -44,30 +43,29 @@ pub(super) struct Assembly<'a> {
     position: usize,
     /// Its location, and the rows from there to the end of its column, unless it begins a column.
     next: Option<(Location, u32)>,
-    pub(super) payload: Vec<Bytes>,
     pub(super) settling: Vec<Settling>,
     /// The format version that its records need.
     pub(super) format: u32,
 }
 
 impl<'a> Assembly<'a> {
-    /// Also returns `header`, encoded with `entries` entries (its own first one and `records`), and its checksum.
+    /// Encodes `header` with `entries` entries (its own first one and `records`) into `bytes`, and also returns its checksum.
+    /// `settling` is an empty list.
     pub(super) fn of(
         header: &'a BatchHeader,
-        entries: usize,
-        records: Vec<Record>,
-    ) -> (Self, (Vec<u8>, Crc32)) {
-        let (payload, settling) = (Vec::with_capacity(records.len()), Vec::with_capacity(entries));
+        (entries, records): (usize, impl Iterator<Item = Record>),
+        settling: Vec<Settling>,
+        bytes: &mut Vec<u8>,
+    ) -> (Self, Crc32) {
         let mut assembly = Self {
             header,
             layout: header.layout(),
             position: header_blocks(entries),
             next: None,
-            payload,
             settling,
             format: MIN_FORMAT,
         };
-        let encoded = gemel_format::batch::encode_with(header, entries, |bytes| {
+        let checksum = gemel_format::batch::encode_with(header, entries, bytes, |bytes| {
             put_entry(bytes, &header.entries[0]);
             for record in records {
                 match record.checksums.is_empty() {
@@ -76,23 +74,19 @@ impl<'a> Assembly<'a> {
                 }
             }
         });
-        (assembly, encoded)
+        (assembly, checksum)
     }
 
-    fn add_item(&mut self, Item { entry, payload, new_blocks }: Item, bytes: &mut Vec<u8>) {
+    fn add_item(&mut self, Item { entry, payload: record, new_blocks }: Item, bytes: &mut Vec<u8>) {
         put_entry(bytes, &entry);
         self.format = self.format.max(entry.content.format());
         let place = entry.has_payload().then(|| self.place(1));
-        let record = payload.as_ref().filter(|_| entry.has_record()).cloned();
-        self.payload.extend(payload);
         let Some(directory) = record.as_ref().filter(|_| is_directory(&entry)) else {
-            return self.settling.push(Settling {
-                entry,
-                place,
-                payload: record,
-                new_blocks,
-                checksums: Checksums::NONE,
-            });
+            let checksums = match entry.content {
+                Content::Moved { checksum } => Checksums::from_iter([checksum]),
+                _ => Checksums::NONE,
+            };
+            return self.settling.push(Settling { entry, place, payload: record, new_blocks, checksums });
         };
         self.format = LARGE_FORMAT;
         let settling = |block: Block| Settling {
@@ -112,9 +106,8 @@ impl<'a> Assembly<'a> {
 
     /// Adds an extent, which settles as one part in each column that it reaches.
     fn add_extent(&mut self, Record { item, checksums }: Record, bytes: &mut Vec<u8>) {
-        let Item { mut entry, payload, new_blocks: mut reserved } = item;
+        let Item { mut entry, new_blocks: mut reserved, .. } = item;
         put_data_entries(bytes, &entry, &checksums);
-        self.payload.extend(payload);
         let (height, mut rest) = (self.header.height as usize, &checksums[..]);
         while !rest.is_empty() {
             let fitting = rest.len().min(height - self.position % height);

@@ -5,30 +5,33 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
-use gemel_array::geometry::{MAX_SLOTS, StripeLayout};
+use gemel_array::geometry::MAX_SLOTS;
 use gemel_array::mutant::{self, Mutant};
+use gemel_array::stripe::Part;
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{MemberSet, Parity, SegmentIndex, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
-use gemel_format::batch::{BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, header_blocks, height};
+use gemel_format::batch::Entry;
+use gemel_format::batch::{BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, height};
 use gemel_format::mac::{Authenticator, KeyRecord, MAC_ENTRIES};
+use gemel_format::new_stripe::NewStripe;
 use gemel_format::root::LogPosition;
-use gemel_format::stripe::NewStripe;
+use gemel_segments::{SegmentTable, Segments};
 use gemel_space::{CLEANING, FOREGROUND};
 use gemel_store_api::StoreError;
 
 use super::assembly::{Assembly, Settling};
 use super::filling::BatchContents;
 use super::heads::{Heads, OpenSegment};
+use super::pending::Record;
 use super::pending::{Pending, Tracker};
 use super::placement::Placement;
 use super::queue::{AppendQueue, SMALL_BLOCKS};
-use super::staging::{Staged, StagedPayload};
 use super::{MAX_BATCH_BLOCKS, PROMOTION};
-use gemel_segments::{SegmentTable, Segments};
 
 /// The sequence of batches, and what waits to join it.
 pub(crate) struct Chain {
@@ -51,8 +54,36 @@ pub(crate) struct Chain {
     moves: VecDeque<Pending>,
     promotions: VecDeque<Pending>,
     in_flight: VecDeque<InFlight>,
-    /// The cleaner's head takes nothing else while there is one.
-    staged: Option<Staged>,
+    /// A batch of moves that has a place, but no number yet. The cleaner's head takes nothing else while there is one.
+    staged: Option<(Placement, BatchContents)>,
+    /// The foreground batches in a row that had at most [`LONE_BLOCKS`].
+    lone_batches: u32,
+    /// When the last foreground batch began.
+    foreground_at: Instant,
+    spares: Spares,
+}
+
+/// The emptied lists of earlier batches.
+#[derive(Default)]
+struct Spares {
+    entries: Vec<Entry>,
+    records: Vec<Vec<Record>>,
+    settling: Vec<Vec<Settling>>,
+    trackers: Vec<Vec<Rc<Tracker>>>,
+}
+
+impl Spares {
+    fn equip(&mut self, mut contents: BatchContents) -> BatchContents {
+        contents.items = self.records.pop().unwrap_or_default();
+        contents.trackers = self.trackers.pop().unwrap_or_default();
+        contents
+    }
+}
+
+impl Drop for Chain {
+    fn drop(&mut self) {
+        self.fail_everything(&StoreError::Offline);
+    }
 }
 
 /// A batch that has been built but has not settled.
@@ -70,16 +101,17 @@ struct InFlight {
 }
 
 /// A batch to be written.
-pub(super) struct Batch {
+#[derive(Clone, Copy)]
+pub(super) struct Built {
     /// The format version that a release must support to read it.
     pub(super) format: u32,
     pub(super) number: u64,
-    pub(super) segment: SegmentIndex,
-    pub(super) first_row: u32,
-    pub(super) layout: StripeLayout,
-    pub(super) stripe: NewStripe,
-    /// If it was staged: the blocks of its header. All others are written already.
-    pub(super) staged_header_blocks: Option<u32>,
+    /// Its segment and its first row.
+    pub(super) place: (SegmentIndex, u32),
+    /// What is to be written now. With its body, a staged batch has no number or space yet.
+    pub(super) part: Part,
+    /// No other batch of its queue could share its flush.
+    pub(super) is_linked: bool,
     /// The space that it takes: the rows that it begins, times the segment's data columns.
     pub(super) blocks: u64,
 }
@@ -135,6 +167,9 @@ impl Chain {
             promotions: VecDeque::new(),
             in_flight: VecDeque::new(),
             staged: None,
+            lone_batches: 0,
+            foreground_at: Instant::default(),
+            spares: Spares::default(),
         }
     }
 
@@ -153,8 +188,19 @@ impl Chain {
         self.durable
     }
 
-    pub(super) fn authenticator(&self) -> Arc<Authenticator> {
-        self.authenticator.clone()
+    pub(super) fn authenticator(&self) -> &Arc<Authenticator> {
+        &self.authenticator
+    }
+
+    /// Whether hosts write a few blocks at a time, and so wait for each batch.
+    pub(super) fn has_lone_writes(&self) -> bool {
+        self.lone_batches >= RECENT_BATCHES as u32
+    }
+
+    /// Whether any records are in no batch yet.
+    #[inline]
+    pub(super) fn has_queued(&self) -> bool {
+        !(self.appends.is_empty() && self.moves.is_empty() && self.promotions.is_empty())
     }
 
     /// Whether any batch has been staged or built, but has not settled.
@@ -169,10 +215,10 @@ impl Chain {
 
     /// Records that a batch has been written, unless all appends have failed in the meantime.
     /// `tags` were added to the checksums of its data records.
-    pub(super) fn mark_written(&mut self, number: u64, tags: Vec<u32>) {
+    pub(super) fn mark_written(&mut self, number: u64, tags: &[u32]) {
         if let Some(batch) = self.in_flight.iter_mut().find(|batch| batch.number == number) {
             batch.written = true;
-            let mut tags = tags.into_iter();
+            let mut tags = tags.iter().copied();
             batch.items.iter_mut().for_each(|item| item.add_tags(&mut tags));
         }
     }
@@ -215,10 +261,7 @@ impl Chain {
 
     /// Whether nothing is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
-        !self.has_batches_in_flight()
-            && self.appends.is_empty()
-            && self.moves.is_empty()
-            && self.promotions.is_empty()
+        !self.has_batches_in_flight() && !self.has_queued()
     }
 
     /// Whether a seal is needed: a batch that proves that the last one was acknowledged. Any batch in flight does that.
@@ -250,7 +293,7 @@ impl Chain {
         let moves = self.moves.drain(..).chain(self.promotions.drain(..));
         let waiting = self.appends.drain().into_iter().chain(moves).map(|pending| pending.tracker);
         let flying = self.in_flight.drain(..).flat_map(|batch| batch.trackers);
-        let staged = self.staged.take().into_iter().flat_map(|staged| staged.contents.trackers);
+        let staged = self.staged.take().into_iter().flat_map(|(_, contents)| contents.trackers);
         waiting.chain(flying).chain(staged).for_each(|tracker| tracker.complete(Err(error.clone())));
     }
 
@@ -261,10 +304,9 @@ impl Chain {
         Some(std::mem::take(&mut oldest.items))
     }
 
-    /// Marks the oldest batch as durable, and returns the trackers to notify. There are none if all appends have failed
-    /// in the meantime.
-    pub(super) fn finish_settling(&mut self, now: Instant) -> Vec<Rc<Tracker>> {
-        let Some(batch) = self.in_flight.pop_front() else { return Vec::new() };
+    /// Marks the oldest batch as durable, and acknowledges its appends, unless all have failed in the meantime.
+    pub(super) fn finish_settling(&mut self, mut applied: Vec<Settling>, now: Instant) {
+        let Some(mut batch) = self.in_flight.pop_front() else { return };
         assert_eq!(batch.number, self.durable + 1, "batches settle in order");
         self.durable = batch.number;
         if batch.bulk_blocks > 0 {
@@ -275,7 +317,10 @@ impl Chain {
         if !batch.trackers.is_empty() {
             self.acknowledged = batch.number;
         }
-        batch.trackers
+        batch.trackers.drain(..).for_each(|tracker| tracker.part_settled());
+        applied.clear();
+        self.spares.settling.push(applied);
+        self.spares.trackers.push(batch.trackers);
     }
 
     /// The last batch through which all batches have been written.
@@ -290,7 +335,12 @@ impl Chain {
 
     /// Builds the next batch of `queue`. If the queue is empty, builds an empty batch, which only proves that earlier
     /// ones were acknowledged. `None` if no segment is available; promotions then fail.
-    pub(super) fn build(&mut self, queue: usize, resources: &BatchResources<'_>) -> Option<Batch> {
+    pub(super) fn build(
+        &mut self,
+        queue: usize,
+        resources: &BatchResources<'_>,
+        stripe: &mut NewStripe,
+    ) -> Option<Built> {
         let (bulk_in_flight, bypasses) = (self.bulk_in_flight(), resources.bypasses);
         let is_staging = self.is_staging();
         let bypasses = |volume| !is_staging && bypasses(volume);
@@ -308,11 +358,14 @@ impl Chain {
             return None;
         }
         let (open, rows) = writable?;
-        let (mut contents, mut bulk_blocks) = (self.empty_batch(queue, open, rows, resources), 0);
+        let (mut contents, mut bulk_blocks) =
+            (self.spares.equip(self.empty_batch(queue, open, rows, resources)), 0);
         match queue {
             FOREGROUND => {
                 bulk_blocks =
                     self.appends.fill(&mut contents, bulk_in_flight, &|volume| bypasses(volume) == is_bypass);
+                self.lone_batches =
+                    if contents.blocks() <= LONE_BLOCKS { self.lone_batches.saturating_add(1) } else { 0 };
                 if tier == Some(Tier::Capacity) {
                     contents.pad_with(&mut self.moves);
                 }
@@ -321,11 +374,13 @@ impl Chain {
             _ => contents.take_moves(&mut self.promotions, self.identity.1),
         }
         let placement = Placement::of(open, &contents, resources);
+        contents.lay_out(placement.shape.layout(placement.members, self.next_number), stripe);
         Some(self.append(
             (queue, head),
             placement,
             (contents, bulk_blocks),
             (resources.segments, resources.now),
+            stripe,
         ))
     }
 
@@ -335,18 +390,34 @@ impl Chain {
     }
 
     /// Takes the next batch of moves, for its payload to be written before [`Self::join_staged`]. `None` if no segment is
-    /// available.
-    pub(super) fn stage(&mut self, resources: &BatchResources<'_>) -> Option<StagedPayload> {
+    /// available. With `may_slow_down`, it is short if lone writes would wait for its disks.
+    pub(super) fn stage(
+        &mut self,
+        resources: &BatchResources<'_>,
+        may_slow_down: bool,
+        stripe: &mut NewStripe,
+    ) -> Option<Built> {
         let (open, rows) = self.heads.writable_rows(CLEANING, resources)?;
-        let mut contents = BatchContents::new(rows as usize, open.stripe.data_columns());
+        let (columns, placement) = (open.stripe.data_columns(), Placement::staged(open));
+        let is_awaited = self.has_lone_writes() && resources.now.since(self.foreground_at) < HOSTS_PAUSED;
+        let max_rows = if may_slow_down && is_awaited { SHORT_MOVE_BLOCKS / columns } else { usize::MAX };
+        let mut contents = self.spares.equip(BatchContents::new(max_rows.min(rows as usize), columns));
         contents.take_moves(&mut self.moves, self.identity.1);
-        Some(self.staged.insert(Staged { placement: Placement::staged(open), contents }).payload())
+        contents.lay_out(placement.shape.layout(placement.members, 0), stripe);
+        self.staged = Some((placement, contents));
+        let (place, is_linked) = ((open.segment_use.segment, placement.first_row), self.has_lone_writes());
+        Some(Built { format: 0, number: 0, place, part: Part::Body, is_linked, blocks: 0 })
     }
 
     /// Appends the staged batch to the chain, unless all appends have failed in the meantime.
-    pub(super) fn join_staged(&mut self, segments: &Segments, now: Instant) -> Option<Batch> {
-        let Staged { placement, contents } = self.staged.take()?;
-        Some(self.append((CLEANING, CLEANING), placement, (contents, 0), (segments, now)))
+    pub(super) fn join_staged(
+        &mut self,
+        stripe: &mut NewStripe,
+        segments: &Segments,
+        now: Instant,
+    ) -> Option<Built> {
+        let (placement, contents) = self.staged.take()?;
+        Some(self.append((CLEANING, CLEANING), placement, (contents, 0), (segments, now), stripe))
     }
 
     fn is_beside_hosts(&self) -> bool {
@@ -382,14 +453,18 @@ impl Chain {
         placement: Placement,
         (contents, bulk_blocks): (BatchContents, usize),
         (segments, now): (&Segments, Instant),
-    ) -> Batch {
+        stripe: &mut NewStripe,
+    ) -> Built {
         let Placement { open, members, first_row, shape, is_staged } = placement;
         let columns = shape.layout(members, 0).data_columns();
         let is_alone = self.in_flight.is_empty() && contents.blocks() <= SMALL_BLOCKS;
         self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
         let entries = contents.entries();
         let batch_height = height(entries, contents.blocks(), columns) as u32;
-        let BatchContents { items, trackers, .. } = contents;
+        let BatchContents { items: mut records, trackers, .. } = contents;
+        let is_linked = self.appends.is_empty() && self.in_flight.iter().all(|batch| batch.queue != queue);
+        self.spares.entries.clear();
+        self.spares.entries.push(shape.entry());
         let number = self.next_number;
 
         let header = BatchHeader {
@@ -405,12 +480,12 @@ impl Chain {
             previous: self.previous,
             acknowledged_through: self.durable,
             heads: self.heads.records(),
-            entries: vec![shape.entry()],
+            entries: std::mem::take(&mut self.spares.entries),
         };
-        let (assembly, (encoded, checksum)) = Assembly::of(&header, entries, items);
-        let Assembly { payload, settling: items, format, .. } = assembly;
-        let (format, layout) = (format.max(placement.format()), header.layout());
-        let stripe = NewStripe::encoded(self.authenticator.clone(), &header, encoded, payload);
+        let settling = self.spares.settling.pop().unwrap_or_default();
+        let (Assembly { settling: items, format, .. }, checksum) =
+            Assembly::of(&header, (entries, records.drain(..)), settling, &mut stripe.header);
+        self.spares.records.push(records);
         let segment = open.segment_use.segment;
         self.in_flight.push_back(InFlight {
             number,
@@ -423,7 +498,7 @@ impl Chain {
             is_alone,
         });
         if queue == FOREGROUND {
-            self.last_foreground = number;
+            (self.last_foreground, self.foreground_at) = (number, now);
         }
         self.next_number += 1;
         self.previous = checksum;
@@ -431,10 +506,17 @@ impl Chain {
         self.heads.advance(head, open, &header);
         segments.note_batch(segment, number);
         let blocks = u64::from(first_row + batch_height - open.row) * open.stripe.data_columns() as u64;
-        let staged_header_blocks = is_staged.then_some(header_blocks(entries) as u32);
-        Batch { format, number, segment, first_row, layout, stripe, staged_header_blocks, blocks }
+        let (format, part) = (format.max(placement.format()), if is_staged { Part::Head } else { Part::All });
+        self.spares.entries = header.entries;
+        Built { format, number, place: (segment, first_row), part, is_linked, blocks }
     }
 }
+
+/// The largest page of common databases.
+const LONE_BLOCKS: usize = 4;
+
+/// Hosts that have not written for this long wait for nothing.
+const HOSTS_PAUSED: Duration = Duration::from_secs(1);
 
 /// Fewer moves take hardly longer to write than a header alone.
 const MIN_STAGED_BLOCKS: usize = 16;

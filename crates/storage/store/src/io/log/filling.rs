@@ -3,9 +3,11 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::LogKey;
 use gemel_format::batch::{MAX_ENTRIES, header_blocks, height};
 use gemel_format::mac::MAC_ENTRIES;
+use gemel_format::new_stripe::NewStripe;
 use gemel_format::pack::{BatchSize, Packing, SECTORS};
 
 use super::MAX_BATCH_BLOCKS;
@@ -60,6 +62,17 @@ impl BatchContents {
     /// The number of payload blocks.
     pub(crate) fn blocks(&self) -> usize {
         self.payloads
+    }
+
+    /// Moves the payload into `stripe`. Records that settling reads keep theirs.
+    pub(super) fn lay_out(&mut self, layout: StripeLayout, stripe: &mut NewStripe) {
+        let rows =
+            (height(self.entries(), self.payloads, layout.data_columns()), header_blocks(self.entries()));
+        let payload = self.items.iter_mut().filter_map(|Record { item, .. }| {
+            let piece = if item.entry.has_record() { item.payload.clone() } else { item.payload.take() };
+            Some((piece?, &item.entry.content))
+        });
+        stripe.begin(layout, rows, payload);
     }
 
     /// Takes queued records while they fit, and while `may_go` accepts the remaining records of the first append.
@@ -204,12 +217,12 @@ mod tests {
         for (moves, taken) in
             [(&[10, 20, 30, 40, 50][..], 3), (&[10, 20, 21, 40], 1), (&[10, 20], 1), (&[10], 0)]
         {
-            let (mut contents, (mut moves, mut done)) = (BatchContents::new(100, 5), waiting(moves));
+            let (mut contents, (mut moves, done)) = (BatchContents::new(100, 5), waiting(moves));
             contents.take(&mut waiting(&[1]).0, |_| true);
             contents.pad_with(&mut moves);
             assert_eq!(contents.items.len(), 1 + taken);
             contents.trackers.iter().for_each(|tracker| tracker.part_settled());
-            assert_eq!(done.try_recv(), Ok(None), "the others are still to be moved");
+            assert_eq!(futures::FutureExt::now_or_never(done), None, "the others are still to be moved");
         }
     }
 

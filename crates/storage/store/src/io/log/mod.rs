@@ -10,6 +10,7 @@
 //! cleaner's head also takes the writes of volumes that are kept off the fast tier.
 
 mod assembly;
+mod batch;
 mod chain;
 mod filling;
 mod heads;
@@ -17,16 +18,19 @@ mod pacing;
 mod pending;
 mod placement;
 mod queue;
-mod staging;
+mod settling;
+mod starting;
 mod writer;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 
+use futures::FutureExt;
 use gemel_base::histogram::Histogram;
-use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_budget::pacing::Pacing;
 use gemel_budget::stall::{Progress, WriteStall};
@@ -34,8 +38,10 @@ use gemel_format::batch::{Content, Entry, HEADS};
 use gemel_format::block::Item;
 use gemel_format::mac::{Authenticator, KeyRecord};
 use gemel_format::root::LogPosition;
+use gemel_segments::Segments;
 use gemel_space::{CLEANING, FOREGROUND};
 use gemel_store_api::StoreError;
+use pending::{Pending, Tracker};
 
 use crate::base::env::Env;
 use crate::base::part;
@@ -44,8 +50,6 @@ use crate::state::contents::Contents;
 use crate::state::copies::PinnedBlocks;
 use crate::state::space::Space;
 use crate::state::tiers::Tiers;
-use gemel_segments::Segments;
-use pending::{Pending, Tracker};
 
 pub(crate) use chain::Chain;
 pub(crate) use pacing::Meter;
@@ -60,10 +64,8 @@ pub(crate) const PROMOTION: usize = 2;
 pub(crate) const MAX_BATCH_BLOCKS: usize = 256;
 
 part! {
-    /// The owner of the log's state. Only its own tasks (`writer`) build, write and settle batches.
+    /// The owner of the log's state. Only its own task (`writer`) builds, writes and settles batches.
     pub(crate) struct Log {
-        /// Notified when a batch has been written.
-        written: Signal,
         /// Per head: whether the last attempt to build a batch found no space.
         stalled: [Cell<bool>; HEADS],
         /// Whether a stall has been found to be permanent.
@@ -179,7 +181,7 @@ impl Log {
 
     /// The pool's MAC key, which checkpoints use too.
     pub(crate) fn authenticator(&self) -> Arc<Authenticator> {
-        self.chain.borrow().authenticator()
+        self.chain.borrow().authenticator().clone()
     }
 
     /// The duration of each flush so far, in nanoseconds.
@@ -203,13 +205,13 @@ impl Log {
         records: Vec<Record>,
         pins: Vec<Rc<PinnedBlocks>>,
     ) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        let done =
+        let mut done =
             (!self.env.is_offline()).then(|| self.append(self.reorderable_volume(&records), records, pins));
         let command = self.env.budget.host_command();
-        async move {
-            let _command = command;
-            done.ok_or(StoreError::Offline)?.await.unwrap_or(Err(StoreError::Offline))
-        }
+        poll_fn(move |context| {
+            let _timed = &command;
+            done.as_mut().map_or(Poll::Ready(Err(StoreError::Offline)), |done| done.poll_unpin(context))
+        })
     }
 
     /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an

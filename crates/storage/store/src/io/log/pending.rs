@@ -1,12 +1,13 @@
 //! Appends that have not settled: their log records, and the tracker that acknowledges them.
 
+use std::cell::OnceCell;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use futures::channel::oneshot;
-
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{Content, Entry};
 use gemel_format::block::Item;
@@ -70,8 +71,22 @@ impl From<Item> for Record {
     }
 }
 
-/// The result of an append. It is cancelled only if the log is dropped.
-pub(crate) type Completion = oneshot::Receiver<Result<(), StoreError>>;
+/// The result of an append. The append takes effect even if this is dropped.
+pub(crate) struct Completion(Rc<Tracker>);
+
+impl Future for Completion {
+    type Output = Result<(), StoreError>;
+
+    #[inline]
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some(result) = self.0.result.get() {
+            return Poll::Ready(result.clone());
+        }
+        let known = self.0.waker.take().filter(|known| known.will_wake(context.waker()));
+        self.0.waker.set(known.or_else(|| Some(context.waker().clone())));
+        Poll::Pending
+    }
+}
 
 /// Tracks an append until all batches that hold parts of it are durable.
 pub(crate) struct Tracker {
@@ -79,15 +94,16 @@ pub(crate) struct Tracker {
     parts: Cell<usize>,
     /// Pins the locations of shared blocks against reuse until the append has settled.
     pins: RefCell<Vec<Rc<PinnedBlocks>>>,
-    done: RefCell<Option<oneshot::Sender<Result<(), StoreError>>>>,
+    result: OnceCell<Result<(), StoreError>>,
+    waker: Cell<Option<Waker>>,
 }
 
 impl Tracker {
     /// A tracker, and the receiver of the append's result.
     pub(crate) fn new() -> (Rc<Self>, Completion) {
-        let (sender, receiver) = oneshot::channel();
-        let (parts, pins) = (Cell::new(1), RefCell::default());
-        (Rc::new(Self { parts, pins, done: RefCell::new(Some(sender)) }), receiver)
+        let (pins, result, waker) = Default::default();
+        let tracker = Rc::new(Self { parts: Cell::new(1), pins, result, waker });
+        (tracker.clone(), Completion(tracker))
     }
 
     /// Keeps `pins` until the append has settled.
@@ -110,9 +126,8 @@ impl Tracker {
 
     /// Completes the append with `result`, unless it was completed before.
     pub(super) fn complete(&self, result: Result<(), StoreError>) {
-        if let Some(sender) = self.done.borrow_mut().take() {
-            // The caller may have dropped its future. The append takes effect regardless.
-            let _ = sender.send(result);
-        }
+        self.result.get_or_init(|| result);
+        self.pins.take();
+        self.waker.take().into_iter().for_each(Waker::wake);
     }
 }

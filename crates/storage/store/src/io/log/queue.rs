@@ -23,6 +23,8 @@ use super::pending::Pending;
 pub(crate) struct AppendQueue {
     /// The writes before the first barrier. No lane is empty.
     lanes: HashMap<VolumeId, VecDeque<Pending>>,
+    /// The memory of the last lane that became empty.
+    spare: VecDeque<Pending>,
     /// The volumes that have a lane, in the order of their next turns.
     turns: VecDeque<VolumeId>,
     /// The first barrier and everything after it. A barrier has no volume.
@@ -45,7 +47,7 @@ impl AppendQueue {
     }
 
     fn push_to_lane(&mut self, volume: VolumeId, append: Pending) {
-        let lane = self.lanes.entry(volume).or_default();
+        let lane = self.lanes.entry(volume).or_insert_with(|| std::mem::take(&mut self.spare));
         if lane.is_empty() {
             self.turns.push_back(volume);
         }
@@ -141,7 +143,7 @@ impl AppendQueue {
             }
             self.turns.remove(position);
             match lane.is_empty() {
-                true => _ = self.lanes.remove(&volume),
+                true => self.spare = self.lanes.remove(&volume).unwrap_or_default(),
                 false => self.turns.push_back(volume),
             }
         }

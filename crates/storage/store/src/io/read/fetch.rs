@@ -35,6 +35,9 @@ impl BlockReader {
             self.request_scattered(parts.iter().filter(|part| part.is_missing()).map(|part| &part.run));
         }
         let mut missing = parts.iter_mut().filter(|part| part.is_missing());
+        if !self.env.options.has_hard_disks && count >= MIN_SCATTERED_RUNS {
+            return Box::pin(self.fetch_scattered(volume, missing.collect())).await;
+        }
         let mut next = || self.fetch_part(volume, missing.next().expect("they were counted"));
         match count {
             1 => next().await,
@@ -57,7 +60,7 @@ impl BlockReader {
         }
     }
 
-    async fn fetch_part(self: &Rc<Self>, volume: VolumeId, part: &mut Part) {
+    pub(super) async fn fetch_part(self: &Rc<Self>, volume: VolumeId, part: &mut Part) {
         let data = match &part.run.source {
             Source::Rows { place, checksums } => self.read_plain(*place, checksums).await,
             Source::Compressed(frames) => Box::pin(self.read_frames(frames)).await.map(RunData::Buffer),
@@ -109,5 +112,7 @@ impl BlockReader {
     }
 }
 
+/// Fewer runs are rarely close to each other.
+const MIN_SCATTERED_RUNS: usize = 4;
 /// On hard disks, a read with more runs than this goes through the elevator.
 const MAX_UNORDERED_RUNS: usize = 32;

@@ -7,6 +7,7 @@ mod degraded;
 mod elevator;
 mod fetch;
 mod plan;
+mod scattered;
 mod uncopied;
 
 use std::cell::{Cell, RefCell};

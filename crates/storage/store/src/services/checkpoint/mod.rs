@@ -134,6 +134,8 @@ impl Checkpoints {
         if flushes {
             self.flush_map().await?;
         }
+        // The saved live counts must be those of the saved tables.
+        self.release_deferred().await;
         self.add_released(&mut releasable, position.last_number);
         let (map, head) = (self.map(), self.capture(&releasable, early));
         let (mut retired, segments) =

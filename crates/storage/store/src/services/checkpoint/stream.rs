@@ -4,16 +4,19 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use gemel_array::stripe::Part;
 use gemel_array::{Array, MemberSet, Tier};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
+use gemel_base::runtime::compute;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry, HEADS, HeadRecord, SegmentUse, height};
 use gemel_format::headers::memberships;
 use gemel_format::mac::MAC_ENTRIES;
+use gemel_format::new_stripe::NewStripe;
 use gemel_format::root::CheckpointReference;
 use gemel_format::shape::Shape;
-use gemel_format::stripe::{NewStripe, StoredStripe};
+use gemel_format::stripe::StoredStripe;
 use gemel_map::lsm::TreeOptions;
 use gemel_store_api::StoreError;
 
@@ -117,11 +120,16 @@ impl CheckpointWriter {
             entries,
         };
         let authenticator = self.checkpoints.log.authenticator();
-        let (stripe, checksum) = NewStripe::new(authenticator, &header, payloads);
-        let (stripe, _) = stripe.into_columns(&*self.checkpoints.env.runtime).await;
+        let ((mut new, checksum), array) = (NewStripe::of(&header, payloads), &self.checkpoints.env.array);
+        let buffers = array.buffers().clone();
+        let computing = compute(&*self.checkpoints.env.runtime, new.stripe.bytes(), move || {
+            new.compute(Part::All, &authenticator, &buffers);
+            new.stripe
+        });
+        let stripe = computing.await;
 
         add(&self.checkpoints.env.statistics.checkpoint_blocks, u64::from(batch_height) * columns as u64);
-        let written = self.checkpoints.env.array.write_stripe(place.segment, first_row, layout, stripe).await;
+        let written = array.write_computed((place.segment, first_row), &stripe).await;
         written.map_err(|_| StoreError::Offline)?;
         self.number += 1;
         self.previous = checksum;

@@ -32,7 +32,18 @@ impl Checkpoints {
             // `make cost` counts from one of these records to another.
             tracing::debug!(runs = map.tree.run_count(), "merged the map into its oldest run");
         }
-        Ok(step.map(|step| map.apply_merge_step(&step, &mut self.segments.references())).is_some())
+        let Some(step) = step else { return Ok(false) };
+        map.defer_release(&step);
+        self.release_deferred().await;
+        Ok(true)
+    }
+
+    /// Releases the locations that flushes and merges have dropped, in slices. None is left when it returns.
+    pub(super) async fn release_deferred(&self) {
+        let map = self.contents.borrow().map.clone();
+        while map.release(PLACES_PER_SLICE, &mut self.segments.references()) {
+            self.env.next_slice().await;
+        }
     }
 
     /// Merges the first of `keys`, and returns the key that it has reached.
@@ -43,7 +54,8 @@ impl Checkpoints {
             return Err(StoreError::OutOfSpace);
         }
         let (step, reached) = map.tree.merge_range(keys, self.may_forget()).await?;
-        map.apply_merge_step(&step, &mut self.segments.references());
+        map.defer_release(&step);
+        self.release_deferred().await;
         Ok(reached)
     }
 
@@ -67,7 +79,7 @@ impl Checkpoints {
         let mut unflushed_bytes = pool.new_pages_bytes();
         while let Some(step) = map.tree.flush().await? {
             pool.pages_bytes.update(|pages| Some(pages? + std::mem::take(&mut unflushed_bytes)));
-            map.apply_merge_step(&step, &mut self.segments.references());
+            map.defer_release(&step);
             // Writes may have been waiting for the memtable.
             self.env.work.notify();
         }
@@ -93,6 +105,8 @@ impl Checkpoints {
         |volume, hole| self.holes.may_forget(&self.contents.borrow().volumes, volume, hole)
     }
 }
+
+const PLACES_PER_SLICE: usize = 256;
 
 /// Maximum merge steps for which a checkpoint waits.
 const MAX_STEPS: usize = 4;

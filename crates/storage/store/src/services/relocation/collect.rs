@@ -13,7 +13,7 @@ use gemel_array::{Location, MemberSet, SegmentIndex, Slot, Tier};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::compute;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_format::batch::{BatchHeader, Content, is_directory};
+use gemel_format::batch::{BatchHeader, Content};
 use gemel_format::block::{Block, Item};
 use gemel_format::frame::DECOMPRESSION_COST;
 use gemel_map::{MapEntry, MapValue};
@@ -48,7 +48,7 @@ impl Relocator {
     ) -> Result<Collected, StoreError> {
         self.bitmaps.rebuild_for(segment);
         let (array, info) = (&self.env.array, self.segments.get(segment));
-        let victim = Victim { array, segment, info, on_progress };
+        let victim = Victim { env: &self.env, array, segment, info, on_progress };
         let end = End { last_batch: info.last_batch, incarnation: self.log.position().incarnation };
         let read_whole = async || {
             let image = SegmentImage::read_beside_hosts(&self.env, array, segment, on_progress).await;
@@ -62,15 +62,8 @@ impl Relocator {
             && self.segments.table().live_space(segment) == info.live_blocks
             && !self.env.seeks(array.tier_of(segment))
             && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
-        let mut listed = None;
-        if is_sparse {
-            let headers = victim.read_headers().await;
-            let is_plain = |batches: &Vec<BatchHeader>| {
-                batches.iter().all(|header| !header.entries.iter().any(is_directory))
-            };
-            let list = move || Some(blocks_of(&headers.batches(&info, end).filter(is_plain)?, Vec::new()));
-            listed = compute(&*self.env.runtime, header_bytes, list).await;
-        }
+        let listed =
+            if is_sparse { victim.read_headers().await.list(&self.env, info, end).await } else { None };
         let ((listed, has_all_headers), image) = match listed {
             Some(listed) => ((listed, true), None),
             None => {
@@ -83,6 +76,7 @@ impl Relocator {
             }
         };
         let (mut referenced, unknown) = self.drop_dead(segment, listed, has_unkeyed);
+        self.env.next_slice().await;
         // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
         let has_many = referenced.len() as u64 * 3 > array.data_blocks(info.members);
         if has_many && !self.env.options.has_hard_disks {
@@ -176,7 +170,7 @@ impl Relocator {
             let (more, others) = compute(runtime, some.len() * BLOCK_SIZE, search).await;
             likely.extend(more);
             kept.extend(others);
-            self.env.runtime.give_way().await;
+            self.env.next_slice().await;
         }
         // If the map is unreadable there, they can still be moved.
         kept.extend(self.look_up(&likely).await.map_or(likely, |(live, _)| live));
@@ -188,7 +182,7 @@ impl Relocator {
         let (mut live, mut older, mut blocks) = (Vec::new(), Vec::new(), blocks.to_vec());
         // Neighbours share their reads of the map.
         blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
-        for some in blocks.chunks(BLOCKS_PER_SLICE) {
+        for some in blocks.chunks(LOOKUPS_PER_SLICE) {
             let lookups = self
                 .contents
                 .borrow()
@@ -205,7 +199,7 @@ impl Relocator {
                     older.extend(is_older.then_some(*block));
                 }
             }
-            self.env.runtime.give_way().await;
+            self.env.next_slice().await;
         }
         Ok((live, older))
     }
@@ -238,11 +232,7 @@ impl Relocator {
     ) -> (Vec<Item>, Vec<Block>) {
         let (mut moves, mut lost) = (Vec::with_capacity(blocks.len()), Vec::new());
         let cost = if blocks.iter().any(|block| block.place.is_packed()) { DECOMPRESSION_COST } else { 1 };
-        let slice = if cost == 1 && self.env.runtime.offloads(BLOCKS_PER_JOB * BLOCK_SIZE) {
-            BLOCKS_PER_JOB
-        } else {
-            BLOCKS_PER_SLICE
-        };
+        let slice = (self.env.step_bytes() / BLOCK_SIZE).div_ceil(cost);
         for some in blocks.chunks(slice) {
             let (image, buffers, some) = (image.clone(), self.env.array.buffers().clone(), some.to_vec());
             let bytes = some.len() * BLOCK_SIZE * cost;
@@ -250,7 +240,7 @@ impl Relocator {
                 compute(&*self.env.runtime, bytes, move || copy(&image, members, &some, &buffers)).await;
             moves.extend(copied);
             lost.extend(failed);
-            self.env.runtime.give_way().await;
+            self.env.next_slice().await;
         }
         (moves, lost)
     }
@@ -270,7 +260,7 @@ impl Relocator {
                 verdicts
             };
             verdicts = compute(runtime, bytes, check).await;
-            runtime.give_way().await;
+            self.env.next_slice().await;
         }
         let (verdicts, mut moves) = (Arc::new(verdicts), Vec::with_capacity(blocks.len()));
         for some in blocks.chunks(BLOCKS_PER_SLICE).map(<[Block]>::to_vec) {
@@ -286,7 +276,7 @@ impl Relocator {
                 ))
             };
             moves.extend(compute(runtime, bytes, convert).await);
-            runtime.give_way().await;
+            self.env.next_slice().await;
         }
         moves
     }
@@ -345,9 +335,11 @@ fn copy(
     (copied, lost)
 }
 
-/// Blocks looked up or copied before yielding to other tasks.
+const LOOKUPS_PER_SLICE: usize = 32;
+
+/// Blocks that are searched for in filters, or converted, before yielding to other tasks.
 const BLOCKS_PER_SLICE: usize = 64;
-/// Blocks that an I/O thread copies at a time.
+/// Blocks that an I/O thread searches for at a time.
 const BLOCKS_PER_JOB: usize = 256;
 /// Decoding and sorting a header entry takes as long as copying this many bytes.
 const ENTRY_COST_BYTES: usize = 512;

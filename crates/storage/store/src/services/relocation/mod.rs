@@ -278,7 +278,7 @@ impl Relocator {
             return Err(StoreError::Offline);
         }
         add(&self.env.statistics.moved_blocks, items.len() as u64);
-        self.log.append_moves(queue, items).await.unwrap_or(Err(StoreError::Offline))
+        self.log.append_moves(queue, items).await
     }
 
     /// Writes an empty batch to `head`, which makes it leave a segment that it should not stay in.

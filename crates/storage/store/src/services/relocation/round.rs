@@ -166,7 +166,7 @@ impl<'a> Round<'a> {
                 }
             }
             done = match select(done, progress).await {
-                Either::Left((moved, _)) => return matches!(moved, Ok(Ok(()))),
+                Either::Left((moved, _)) => return moved.is_ok(),
                 Either::Right(((), done)) => done,
             };
         }

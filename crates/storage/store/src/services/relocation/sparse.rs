@@ -6,19 +6,22 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::join_all;
-
 use gemel_array::{Array, MemberSet, SegmentIndex, Slot};
+use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{BatchHeader, BatchKind, Content};
+use gemel_format::batch::{is_directory, peek};
 use gemel_format::block::{Block, Item};
 use gemel_format::headers::HeaderSearch;
 use gemel_format::shape::Shape;
-
-use crate::base::mutant::{self, Mutant};
 use gemel_segments::Segment;
+
+use crate::base::env::Env;
+use crate::base::mutant::{self, Mutant};
 
 /// A pinned victim.
 pub(super) struct Victim<'a> {
+    pub(super) env: &'a Env,
     pub(super) array: &'a Array,
     pub(super) segment: SegmentIndex,
     pub(super) info: Segment,
@@ -30,6 +33,8 @@ pub(super) struct Victim<'a> {
 pub(super) struct HeaderBlocks {
     search: HeaderSearch,
     blocks: BTreeMap<(u32, Slot), Bytes>,
+    /// The batches that have been authenticated.
+    batches: Vec<BatchHeader>,
 }
 
 /// The state of a search for consecutive headers.
@@ -43,13 +48,39 @@ struct Walk {
 }
 
 impl HeaderBlocks {
-    /// The segment's batches, if every one has an authentic header on its own disk.
-    pub(super) fn batches(&self, info: &Segment, end: End) -> Option<Vec<BatchHeader>> {
+    /// The segment's blocks, if every batch has an authentic header on its own disk, and none is compressed.
+    pub(super) async fn list(mut self, env: &Env, info: Segment, end: End) -> Option<Vec<Block>> {
+        let (mut is_over, mut blocks, mut listed) = (false, Vec::new(), 0);
+        while !is_over {
+            env.next_slice().await;
+            let bytes = env.step_bytes();
+            (is_over, self) =
+                compute(&*env.runtime, bytes, move || (self.authenticate(&info, bytes), self)).await;
+            // The next row may discard stripes of the last one.
+            let is_final = |header: &&BatchHeader| {
+                is_over || self.batches.last().is_some_and(|last| last.first_row > header.first_row)
+            };
+            for header in self.batches[listed..].iter().take_while(is_final) {
+                (!header.entries.iter().any(is_directory)).then_some(())?;
+                blocks.extend(Block::listed_in(header));
+                listed += 1;
+            }
+        }
+        end.is_reached(&self.batches).then_some(blocks)
+    }
+
+    /// Finds more batches, for as long as verifying `bytes` of data takes. Returns whether no more follow.
+    fn authenticate(&mut self, info: &Segment, mut bytes: usize) -> bool {
         let blocks = |slot, row| self.blocks.get(&(row, slot)).cloned();
         let first_in =
             |row, accept: &dyn Fn(&BatchHeader) -> bool| self.search.authentic_at(&blocks, row, accept);
-        let batches = self.search.batches(&blocks, first_in, &|header| is_of(info, header));
-        end.is_reached(&batches).then_some(batches)
+        while bytes > 0
+            && self.search.add_batches(&mut self.batches, &blocks, first_in, &|header| is_of(info, header))
+        {
+            bytes = bytes
+                .saturating_sub(2 * BLOCK_SIZE * self.batches.last().map_or(1, BatchHeader::header_blocks));
+        }
+        bytes > 0
     }
 }
 
@@ -91,12 +122,15 @@ impl Victim<'_> {
         let mut walks = Vec::from_iter([first].into_iter().chain(later.filter(|_| !is_done)));
         join_all(walks.iter_mut().map(|walk| self.walk(walk, rows.min(walk.row + part), usize::MAX))).await;
         let blocks = walks.into_iter().flat_map(|walk| walk.found).collect();
-        HeaderBlocks { search: HeaderSearch::new(self.array, self.segment), blocks }
+        HeaderBlocks { search: HeaderSearch::new(self.array, self.segment), blocks, batches: Vec::new() }
     }
 
     /// Continues up to row `end`, for at most `steps` stripes.
     async fn walk(&self, walk: &mut Walk, end: u32, steps: usize) {
-        for _ in 0..steps {
+        for step in 0..steps {
+            if step % HEADERS_PER_SLICE == 0 {
+                self.env.slices.ration(&*self.env.runtime).await;
+            }
             if walk.row >= end || walk.number >= self.info.last_batch {
                 return;
             }
@@ -137,11 +171,11 @@ impl Victim<'_> {
     async fn header_on(&self, slot: Slot, row: u32) -> Option<(BatchHeader, Bytes)> {
         let read = async |count| self.array.read_rows(self.segment, slot, row, count).await.ok();
         let (first, geometry) = (read(1).await?, self.array.geometry());
+        let header = peek(&first)?;
         let bytes = match BatchHeader::peek_blocks(&first)? as u32 {
             1 => first,
             count => read(count.min(geometry.rows - row)).await?,
         };
-        let (header, _) = BatchHeader::decode(&bytes).ok()?;
         let is_here =
             header.is_within(&geometry) && (header.first_row, header.layout().data_slot(0)) == (row, slot);
         (is_here && is_of(&self.info, &header)).then(|| (header, bytes.freeze()))
@@ -154,7 +188,8 @@ impl Victim<'_> {
         let share = (all - all / HEADER_PART).div_ceil(blocks.len().max(1));
         let of_disk = async |own: &[Block]| {
             let mut moves = Vec::with_capacity(own.len());
-            for some in own.chunks(BLOCKS_PER_READ) {
+            for some in own.chunks(BLOCKS_PER_READ.min(self.env.step_bytes() / BLOCK_SIZE)) {
+                self.env.slices.ration(&*self.env.runtime).await;
                 self.read_into(some, &mut moves).await?;
                 (self.on_progress)(some.len() * share);
             }
@@ -198,6 +233,7 @@ impl Victim<'_> {
     }
 }
 
+const HEADERS_PER_SLICE: usize = 8;
 const MAX_WALKS: u32 = 8;
 /// A walk that begins within a stripe reads whole rows until it meets a header, so it should find many.
 const HEADERS_PER_WALK: usize = 64;

@@ -218,9 +218,13 @@ impl Contents {
         }
     }
 
-    /// Applies the data records of consecutive blocks at once. `first` is the record of the first block.
+    /// Applies the data records or the moves of consecutive blocks at once. `first` is the record of the first block.
     pub(crate) fn apply_extent(&mut self, first: &Entry, extent: MapExtent, segments: &mut SegmentTable) {
         let Some(state) = self.volumes.get_mut(&first.volume) else { return };
+        if matches!(first.content, Content::Moved { .. }) {
+            state.newest = state.newest.max(first.version);
+            return self.map.move_extent(first.volume, first.address, extent, segments);
+        }
         state.note_write(first.version);
         state.note_data(first, extent.blocks());
         self.map.apply_extent(first.volume, first.address, extent, state.snapshots.versions(), segments);
