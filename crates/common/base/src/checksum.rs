@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use super::units::{BlockAddress, BlockIdentity};
+use super::units::{BLOCK_SIZE, BlockAddress, BlockIdentity};
 
 /// CRC-32 of stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,6 +39,34 @@ impl Crc32 {
         bytes[16..24].copy_from_slice(&identity.version.sequence.to_le_bytes());
         let shares = bytes.iter().zip(&*IDENTITY_TABLES).map(|(byte, shares)| shares[usize::from(*byte)]);
         Self(shares.fold(self.0, |sum, share| sum ^ share))
+    }
+}
+
+/// The checksums of one or two blocks, from the thread that has received them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KnownChecksums {
+    /// Where the data is in memory. It must stay there, unchanged, for as long as these are used.
+    start: usize,
+    count: u8,
+    checksums: [u32; 2],
+}
+
+impl KnownChecksums {
+    /// `None` unless `data` is one or two whole blocks.
+    #[must_use]
+    pub fn of(data: &[u8]) -> Option<Self> {
+        let (blocks @ ([_] | [_, _]), []) = data.as_chunks::<BLOCK_SIZE>() else { return None };
+        let checksums = [0, 1].map(|index| blocks.get(index).map_or(0, |block| Crc32::of(block).0));
+        Some(Self { start: data.as_ptr().addr(), count: blocks.len() as u8, checksums })
+    }
+
+    /// The checksum of a block. It is computed unless the block is a part of that data.
+    #[must_use]
+    #[inline]
+    pub fn get(&self, block: &[u8]) -> Crc32 {
+        let is_at = |index: &usize| block.as_ptr().addr() == self.start + index * BLOCK_SIZE;
+        let known = (0..usize::from(self.count)).find(is_at).filter(|_| block.len() == BLOCK_SIZE);
+        known.map_or_else(|| Crc32::of(block), |index| Crc32(self.checksums[index]))
     }
 }
 
@@ -140,6 +168,21 @@ mod tests {
             };
             let checksum = Crc32::of(&address.to_le_bytes());
             assert_eq!(binder.bind(checksum, &identity), checksum.bind(&identity), "{identity:?}");
+        }
+    }
+
+    #[test]
+    fn known_checksums_apply_only_to_their_own_blocks() {
+        let data = Vec::from_iter((0..4 * BLOCK_SIZE).map(|index| (index / 1000) as u8));
+        for blocks in [1, 2] {
+            let known = KnownChecksums::of(&data[BLOCK_SIZE..][..blocks * BLOCK_SIZE]).unwrap();
+            for start in (0..=3 * BLOCK_SIZE).step_by(512) {
+                let block = &data[start..][..BLOCK_SIZE];
+                assert_eq!(known.get(block), Crc32::of(block), "{blocks} blocks, at {start}");
+            }
+        }
+        for length in [0, 512, BLOCK_SIZE + 512, 3 * BLOCK_SIZE] {
+            assert!(KnownChecksums::of(&data[..length]).is_none(), "{length}");
         }
     }
 

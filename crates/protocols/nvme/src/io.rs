@@ -227,6 +227,14 @@ fn cdb(head: [u8; 2], entry: &Entry) -> [u8; 16] {
     cdb
 }
 
+impl Entry {
+    /// The first logical block and their number, if this is a read on an I/O queue.
+    #[must_use]
+    pub fn read_blocks(&self) -> Option<(u64, u64)> {
+        (self.opcode() == READ).then(|| extent(self)).map(|(address, count)| (address, count.into()))
+    }
+}
+
 fn extent(entry: &Entry) -> (u64, u32) {
     (entry.0.u64_at(40), u32::from(entry.0.u16_at(48)) + 1)
 }

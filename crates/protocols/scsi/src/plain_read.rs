@@ -90,14 +90,19 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
     }
 }
 
+/// The first logical block and their number, if the command could be a plain read.
+#[must_use]
+#[inline]
+pub fn read_blocks(cdb: &Cdb) -> Option<(u64, u64)> {
+    // READ (10), (16) or (12), without RDPROTECT, DPO and FUA.
+    let is_read = matches!(cdb.opcode(), 0x28 | 0x88 | 0xa8) && cdb.byte(1) & 0xf8 == 0;
+    is_read.then(|| addressed(cdb)).map(|extent| (extent.address, extent.count))
+}
+
 /// The length of a plain read. A command that fails a check is left to the ordinary path, which reports why.
 fn plain_bytes<D: BlockDevice + 'static>(admitted: &Admitted<D>, command: &Command) -> Option<usize> {
     let (unit, cdb) = (admitted.unit(), &command.cdb);
-    // READ (10), (16) or (12), without RDPROTECT, DPO and FUA.
-    if !matches!(cdb.opcode(), 0x28 | 0x88 | 0xa8) || cdb.byte(1) & 0xf8 != 0 {
-        return None;
-    }
-    let extent = addressed(cdb);
+    let extent = read_blocks(cdb).map(|(address, count)| Extent { address, count })?;
     unit.check_extent(extent).ok()?;
     let bytes = unit.transfer_bytes(cdb, extent.count).ok()?;
     ((1..=MAX_BYTES.min(command.expected_in)).contains(&bytes) && passes_checks(admitted, cdb))

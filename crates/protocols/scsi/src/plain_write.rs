@@ -5,15 +5,14 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
 use super::command::{Command, Failure, Reply, Response, total_length};
 use super::execution::Context;
 use super::medium::addressed;
 use super::plain_read::passes_checks;
 use super::session::Admitted;
+use gemel_base::checksum::KnownChecksums;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_volume::device::{BlockDevice, DeviceError};
+use gemel_volume::device::{BlockDevice, DeviceError, SmallWrite};
 
 /// A write that has started.
 pub struct PlainWrite<D> {
@@ -22,6 +21,8 @@ pub struct PlainWrite<D> {
     /// Its logical blocks.
     blocks: Range<u64>,
     bytes: usize,
+    /// What the transport has computed of the command's data.
+    pub checksums: KnownChecksums,
 }
 
 /// Plain writes to one logical unit that do not overlap, each with a tag of the caller's.
@@ -48,7 +49,7 @@ impl<D: BlockDevice + 'static> PlainWrite<D> {
             return Err((admitted, command));
         };
         admitted.task.set_executing();
-        Ok(Self { admitted, command, blocks, bytes })
+        Ok(Self { admitted, command, blocks, bytes, checksums: KnownChecksums::default() })
     }
 
     /// Writes in the ordinary way. See [`Admitted::execute`].
@@ -105,8 +106,9 @@ impl<D: BlockDevice + 'static, T> WriteBatch<D, T> {
         let Some(device) = device.filter(|_| !writes().any(|write| write.admitted.task.is_stopped())) else {
             return Written::Apart(self.writes);
         };
-        let data: smallvec::SmallVec<[(u64, &[Bytes]); 1]> =
-            writes().map(|write| (write.blocks.start, &write.command.data_out[..])).collect();
+        let data: smallvec::SmallVec<[SmallWrite<'_>; 1]> = writes()
+            .map(|write| (write.blocks.start, &write.command.data_out[..], &write.checksums))
+            .collect();
         let result = device.write_together(&data).await;
         // A drain must find the device released when the tasks end.
         drop((device, data));

@@ -4,7 +4,7 @@ use std::ops::{Deref, Range};
 
 use bytes::Bytes;
 
-use gemel_base::checksum::Crc32;
+use gemel_base::checksum::{Crc32, KnownChecksums};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 
 /// The data and checksums of consecutive blocks. Making or cloning one allocates nothing, so a single block is as cheap
@@ -33,8 +33,14 @@ impl Extent {
     /// Unless it is from 1 to [`Self::MAX_BLOCKS`] whole blocks.
     #[must_use]
     pub fn new(address: BlockAddress, data: Bytes) -> Self {
+        Self::of_received(address, data, &KnownChecksums::default())
+    }
+
+    /// Like [`Self::new`], and computes only the checksums that are not `known`.
+    #[must_use]
+    pub fn of_received(address: BlockAddress, data: Bytes, known: &KnownChecksums) -> Self {
         assert!(!data.is_empty() && data.len().is_multiple_of(BLOCK_SIZE), "an extent has whole blocks");
-        Self { address, checksums: data.chunks(BLOCK_SIZE).map(Crc32::of).collect(), data }
+        Self { address, checksums: data.chunks(BLOCK_SIZE).map(|block| known.get(block)).collect(), data }
     }
 
     /// Like [`Self::new`], with checksums that are known.

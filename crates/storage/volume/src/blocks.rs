@@ -1,6 +1,6 @@
 //! Converts byte ranges and memory pieces into the extents and holes of an append.
 //!
-//! Guarantees: each block's checksum is computed here, once, over the memory that the store receives. A block of zeros
+//! Guarantees: each block's checksum is computed once, here or by its transport, over the memory that the store receives. A block of zeros
 //! becomes a hole. Block-aligned memory is passed through; all other memory is copied exactly once, into a pooled
 //! buffer.
 
@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use gemel_base::buffer::{BufferPool, is_block_aligned};
-use gemel_base::checksum::Crc32;
+use gemel_base::checksum::{Crc32, KnownChecksums};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 use gemel_store_api::{BlockWrite, Extent};
 
@@ -212,12 +212,14 @@ impl Source<'_> {
 /// Collects the changes of one append, in address order.
 pub(super) struct AppendBuilder {
     writes: Vec<BlockWrite>,
+    /// For the data that is pushed next.
+    pub(super) known: KnownChecksums,
 }
 
 impl AppendBuilder {
     /// An append that touches about `block_count` blocks.
     pub(super) fn new(block_count: usize) -> Self {
-        Self { writes: Vec::with_capacity(block_count) }
+        Self { writes: Vec::with_capacity(block_count), known: KnownChecksums::default() }
     }
 
     /// Sets the whole blocks from `address` on to `data`. Returns the address after them.
@@ -228,7 +230,11 @@ impl AppendBuilder {
             let part = data.split_to(count.max(1) * BLOCK_SIZE);
             match count {
                 0 => self.push_hole(address, 1),
-                _ => self.writes.push(BlockWrite::Data(Extent::new(BlockAddress(address), part))),
+                _ => self.writes.push(BlockWrite::Data(Extent::of_received(
+                    BlockAddress(address),
+                    part,
+                    &self.known,
+                ))),
             }
             address += count.max(1) as u64;
         }

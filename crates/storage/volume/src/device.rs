@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::watch::Watch;
+use gemel_base::checksum::KnownChecksums;
 use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_message::{Message, ToMessage, message};
 
@@ -28,7 +29,7 @@ pub trait BlockDevice {
     /// Several [`BlockDevice::write`]s that succeed or fail together. `None` if nothing was written, and each has to be
     /// done in the ordinary way.
     #[doc(hidden)]
-    async fn write_together(&self, _writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+    async fn write_together(&self, _writes: &[SmallWrite<'_>]) -> Option<Result<(), DeviceError>> {
         None
     }
     /// Writes the logical block `pattern` to `count` blocks starting at `address`. After a failure, a prefix of the
@@ -66,6 +67,9 @@ pub trait BlockDevice {
         limit: usize,
     ) -> Result<Vec<AllocationRun>, DeviceError>;
 }
+
+/// The address and the data of a write, for [`BlockDevice::write_together`].
+pub type SmallWrite<'a> = (u64, &'a [Bytes], &'a KnownChecksums);
 
 /// Size of a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use futures::future::{LocalBoxFuture, try_join};
 
 use super::Volume;
 use super::blocks::{AppendBuilder, BLOCK_BYTES, ByteRange, Cursor, Source, is_zero};
-use super::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
+use super::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry, SmallWrite};
 use super::range_lock::{LockMode, RangeGuard};
 use super::statistics::OperationKind;
 use super::watch::Watch;
@@ -63,7 +63,7 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
         .await
     }
 
-    async fn write_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+    async fn write_together(&self, writes: &[SmallWrite<'_>]) -> Option<Result<(), DeviceError>> {
         self.put_together(writes).await
     }
 

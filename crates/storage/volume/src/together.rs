@@ -2,12 +2,11 @@
 //!
 //! No write waits for another's lock or space. If any would have to wait, nothing is written.
 
-use bytes::Bytes;
 use futures::FutureExt;
 
 use super::Volume;
 use super::blocks::{AppendBuilder, ByteRange, Cursor, Source};
-use super::device::DeviceError;
+use super::device::{DeviceError, SmallWrite};
 use super::range_lock::LockMode;
 use super::statistics::OperationKind;
 use gemel_store_api::{BlockStore, StoreError};
@@ -17,13 +16,14 @@ type PerWrite<T> = smallvec::SmallVec<[T; 1]>;
 
 impl<S: BlockStore + 'static> Volume<S> {
     /// Implements [`BlockDevice::write_together`](super::device::BlockDevice::write_together).
-    pub(super) async fn put_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+    pub(super) async fn put_together(&self, writes: &[SmallWrite<'_>]) -> Option<Result<(), DeviceError>> {
         let (shared, services) = (&self.shared, &self.shared.services);
         let (_operation, started) = (shared.gate.enter()?, services.runtime.now());
         let ranges = self.disjoint_ranges(writes)?;
         let (mut guards, mut builder) =
             (PerWrite::with_capacity(ranges.len()), AppendBuilder::new(ranges.len()));
-        for (range, data) in &ranges {
+        for (range, (_, data, known)) in &ranges {
+            builder.known = **known;
             let (blocks, mut source) = (range.blocks(), Source::Data(Cursor::new(data)));
             builder.push_blocks(blocks.start, blocks.end - blocks.start, &mut source, &services.pool);
             guards.push(shared.locks.acquire(blocks, LockMode::Shared).now_or_never()?);
@@ -46,12 +46,12 @@ impl<S: BlockStore + 'static> Volume<S> {
     /// The writes in address order, if they cover whole blocks and do not overlap.
     fn disjoint_ranges<'a>(
         &self,
-        writes: &[(u64, &'a [Bytes])],
-    ) -> Option<PerWrite<(ByteRange, &'a [Bytes])>> {
+        writes: &'a [SmallWrite<'a>],
+    ) -> Option<PerWrite<(ByteRange, &'a SmallWrite<'a>)>> {
         let mut ranges = PerWrite::with_capacity(writes.len());
-        for (address, data) in writes {
+        for write @ (address, data, _) in writes {
             let count = self.whole_logical_blocks(data.iter().map(|piece| piece.len() as u64).sum());
-            ranges.push((self.range(*address, count).ok()?.filter(|range| range.is_whole())?, *data));
+            ranges.push((self.range(*address, count).ok()?.filter(|range| range.is_whole())?, write));
         }
         ranges.sort_unstable_by_key(|(range, _)| range.start());
         let are_disjoint = ranges.windows(2).all(|pair| pair[0].0.blocks().end <= pair[1].0.blocks().start);

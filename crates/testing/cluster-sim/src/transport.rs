@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use super::oracle::Operation;
 use super::room::Incarnation;
 use super::unit::Device;
+use gemel_base::checksum::KnownChecksums;
 use gemel_base::read_plan::Transferred;
 use gemel_base::runtime::Runtime;
 use gemel_scsi::command::{Command, Response, Status};
@@ -34,8 +35,12 @@ pub(super) async fn execute(
     command: Command,
     (node, collecting): (&Incarnation, &Collecting),
 ) -> Option<Response> {
+    let known = command.data_out.first().and_then(|data| KnownChecksums::of(data));
     let (admitted, command) = match PlainWrite::start(admitted, command) {
-        Ok(write) => return write_in_batch(write, node, collecting).await,
+        Ok(mut write) => {
+            write.checksums = known.unwrap_or_default();
+            return write_in_batch(write, node, collecting).await;
+        }
         Err(other) => other,
     };
     let mut read = match PlainRead::start(admitted, &command) {

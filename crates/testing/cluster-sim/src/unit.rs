@@ -29,7 +29,9 @@ use gemel_scsi::space::{PoolSpace, Space};
 use gemel_store::Store;
 use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::Volume;
-use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
+use gemel_volume::device::{
+    AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry, SmallWrite,
+};
 
 pub(super) type Unit = LogicalUnit<Device>;
 
@@ -407,7 +409,7 @@ impl BlockDevice for Device {
         Ok(())
     }
 
-    async fn write_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+    async fn write_together(&self, writes: &[SmallWrite<'_>]) -> Option<Result<(), DeviceError>> {
         let _use = self.begin();
         self.volume.write_together(writes).await
     }

@@ -172,7 +172,7 @@ impl<P: Pool> ConnectionTask<P> {
         start: &impl Fn(Arrived<Device<P>, TaskId>) -> F,
     ) -> bool {
         let (mut any, mut has_other_write) = (false, false);
-        while let Some(event) = self.transport.poll_event() {
+        while let Some((event, ahead)) = self.transport.poll_event() {
             any = true;
             match event {
                 Event::Command(command) => match &self.attachment {
@@ -181,12 +181,16 @@ impl<P: Pool> ConnectionTask<P> {
                         let load = self
                             .transport
                             .begin_command(written + command.expected_in.min(TRANSFER_BYTES) as usize);
-                        let other = self.reads.start(admit(attachment, command, load), &mut self.transport);
+                        let arrived = admit(attachment, command, load);
+                        if let Ok(admitted) = &arrived.1 {
+                            self.server.targets.renew_searcher(&ahead, admitted, &mut self.transport);
+                        }
+                        let other = self.reads.start(arrived, &mut self.transport);
                         // Writes begin in the order of their arrival, because they may overlap.
                         let other = if has_other_write {
                             other
                         } else {
-                            other.and_then(|other| self.writes.start(other))
+                            other.and_then(|other| self.writes.start(other, &ahead))
                         };
                         if let Some(other) = other {
                             has_other_write |= other.0.writes || other.2.expected_in == 0;

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use super::ahead::Preview;
 use super::commands::{Done, counted_lun, result_of_read};
 use super::transport::Machine;
 use gemel_base::runtime::Instant;
@@ -14,6 +15,8 @@ use gemel_iscsi::pdu::TaskManagementResult;
 use gemel_iscsi::pdu::login::LoginStatus;
 use gemel_iscsi::policy::LoginPolicy;
 use gemel_iscsi::sessions::Tsih;
+use gemel_scsi::cdb::Cdb;
+use gemel_scsi::plain_read::read_blocks;
 use gemel_throttle::Throttle;
 
 /// What the session half tells the transport half.
@@ -45,6 +48,15 @@ impl Machine for Connection {
 
     fn read_done(task: TaskId, data: Vec<Bytes>) -> Instruction {
         Instruction::Complete((task, Some(result_of_read(data))))
+    }
+
+    fn preview(event: &Event) -> Option<Preview<'_>> {
+        let Event::Command(command) = event else { return None };
+        if let [data] = &command.data_out[..] {
+            return Some(Preview::Write(data));
+        }
+        let (address, count) = read_blocks(&Cdb::new(command.cdb.as_slice()))?;
+        Some(Preview::Read { unit: u64::from_be_bytes(command.lun), address, count })
     }
 
     fn complete_read(&mut self, task: TaskId, data: &[Bytes], now: Instant) {

@@ -6,6 +6,7 @@
 //! between source addresses.
 
 mod accepting;
+mod ahead;
 mod commands;
 mod connection;
 mod credentials;

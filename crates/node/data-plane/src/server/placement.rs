@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
+use super::ahead::{Ahead, UnitSearcher};
 use super::remote::{Remote, Request};
 use super::transfers::Ended;
 use super::transport::{Machine, Transport};
@@ -25,7 +26,7 @@ use gemel_threads::{InFlight, IoThreads};
 pub struct Placement<M: Machine> {
     place: Place<M>,
     /// Events from an I/O thread. They precede those that the state machine still holds.
-    reported: VecDeque<M::Event>,
+    reported: VecDeque<(M::Event, Ahead)>,
     /// The same for transfers.
     transferred: Ended<M>,
     workers: Rc<Workers>,
@@ -123,6 +124,11 @@ impl<M: Machine> Placement<M> {
         self.send(Request::Transfer(task, transfer));
     }
 
+    /// Answers [`Ahead::NeedsSearcher`].
+    pub fn set_searcher(&mut self, unit: u64, searcher: UnitSearcher) {
+        self.send(Request::SetSearcher(unit, Box::new(searcher)));
+    }
+
     #[inline(always)]
     fn send(&mut self, request: Request<M>) {
         match &mut self.place {
@@ -132,9 +138,9 @@ impl<M: Machine> Placement<M> {
         }
     }
 
-    /// The transport's next event.
-    pub fn poll_event(&mut self) -> Option<M::Event> {
-        self.reported.pop_front().or_else(|| self.local()?.poll_event())
+    /// The transport's next event, and what an I/O thread has done for it.
+    pub fn poll_event(&mut self) -> Option<(M::Event, Ahead)> {
+        self.reported.pop_front().or_else(|| Some((self.local()?.poll_event()?, Ahead::Nothing)))
     }
 
     /// Whether the transport's thread should read from the disks. A loaded ordering thread should not.

@@ -12,6 +12,7 @@ use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::LocalBoxFuture;
 
+use super::ahead::{Ahead, UnitSearcher, WorkAhead};
 use super::transfers::Ended;
 use super::transport::{MAX_ITERATIONS, Machine, PortableTransport, Transport};
 use gemel_base::read_plan::{Outcome, Transfer};
@@ -34,13 +35,14 @@ pub struct Remote<M: Machine> {
 pub enum Request<M: Machine> {
     Apply(M::Instruction),
     Transfer(M::Task, Transfer),
+    SetSearcher(u64, Box<UnitSearcher>),
     /// Checks that the I/O thread is running.
     Probe,
     Return,
 }
 
 enum Report<M: Machine> {
-    Event(M::Event),
+    Event((M::Event, Ahead)),
     Transferred(M::Task, Outcome),
     ProbeAnswered,
     /// Only the ordering thread can answer the next PDU.
@@ -91,7 +93,7 @@ impl<M: Machine> Remote<M> {
     pub fn poll(
         &mut self,
         context: &mut Context<'_>,
-        events: &mut VecDeque<M::Event>,
+        events: &mut VecDeque<(M::Event, Ahead)>,
         ended: &mut Ended<M>,
     ) -> Poll<(PortableTransport<M>, Vec<Request<M>>)> {
         while let Poll::Ready(Some(reports)) = self.reports.poll_next_unpin(context) {
@@ -118,6 +120,8 @@ impl<M: Machine> Request<M> {
         match self {
             Self::Apply(instruction) => transport.apply(instruction),
             Self::Transfer(task, transfer) => transport.transfer(task, transfer),
+            // The transport has returned meanwhile.
+            Self::SetSearcher(..) => {}
             Self::Probe | Self::Return => unreachable!("the I/O thread answers these itself"),
         }
     }
@@ -130,9 +134,9 @@ async fn serve<M: Machine>(
     mut reports: Sender<Report<M>>,
 ) -> PortableTransport<M> {
     let mut transport = transport.resume(None);
-    let mut has_asked = false;
+    let (mut has_asked, mut ahead) = (false, WorkAhead::default());
     poll_fn(|context| {
-        let progress = turn(context, &mut transport, &mut requests, &mut reports.batch);
+        let progress = turn(context, &mut transport, &mut ahead, &mut requests, &mut reports.batch);
         if !has_asked && transport.machine().needs_policy() {
             has_asked = true;
             reports.batch.push(Report::NeedsPolicy);
@@ -152,6 +156,7 @@ async fn serve<M: Machine>(
 fn turn<M: Machine>(
     context: &mut Context<'_>,
     transport: &mut Transport<M>,
+    ahead: &mut WorkAhead,
     requests: &mut UnboundedReceiver<Vec<Request<M>>>,
     reports: &mut Vec<Report<M>>,
 ) -> Poll<()> {
@@ -162,6 +167,7 @@ fn turn<M: Machine>(
         for request in batch.unwrap_or_else(|| vec![Request::Return]) {
             match request {
                 Request::Probe => reports.push(Report::ProbeAnswered),
+                Request::SetSearcher(unit, searcher) => ahead.set_searcher(unit, searcher),
                 Request::Return => return Poll::Ready(()),
                 other => other.apply(transport),
             }
@@ -169,7 +175,10 @@ fn turn<M: Machine>(
     }
     for _ in 0..MAX_ITERATIONS {
         let is_busy = transport.poll_input(context) | transport.poll_transmit(context);
-        reports.extend(std::iter::from_fn(|| transport.poll_event()).map(Report::Event));
+        while let Some(event) = transport.poll_event() {
+            let done = ahead.prepare(M::preview(&event));
+            reports.push(Report::Event((event, done)));
+        }
         if transport.ends_turn(context, is_busy) {
             return Poll::Pending;
         }

@@ -5,8 +5,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::ahead::{Ahead, UnitSearcher};
 use super::hosts::Meter;
+use super::placement::Placement;
 use super::refusals::{Cause, Refusals};
+use super::transport::Machine;
 use crate::data::access::{Access, SharedTarget};
 use crate::data::pool::Pool;
 use crate::data::volumes::{ServedVolume, Volumes};
@@ -15,7 +18,7 @@ use gemel_iscsi::policy::Credentials;
 use gemel_pair::ServedStore;
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::limits;
-use gemel_scsi::session::{Inventory, Presence, Session};
+use gemel_scsi::session::{Admitted, Inventory, Presence, Session};
 use gemel_volume::Volume;
 
 pub type Device<P> = Volume<ServedStore<<P as Pool>::Store>>;
@@ -60,6 +63,22 @@ impl<P: Pool> Targets<P> {
         }
         let volume = self.volumes.of_target(target)?;
         self.access.may_use(initiator, volume.id).then_some(Target::Own(volume))
+    }
+
+    /// Gives the I/O thread a searcher for the command's volume, if it has asked for one.
+    #[inline]
+    pub fn renew_searcher<M: Machine>(
+        &self,
+        ahead: &Ahead,
+        admitted: &Admitted<Device<P>>,
+        transport: &mut Placement<M>,
+    ) {
+        if let Ahead::NeedsSearcher(unit) = ahead
+            && let Some(store) = self.volumes.pool().disk_store()
+            && let Ok(searcher) = store.searcher(admitted.volume())
+        {
+            transport.set_searcher(*unit, UnitSearcher { searcher, block_bytes: admitted.block_bytes() });
+        }
     }
 
     /// The volumes of a target that are open on this node.

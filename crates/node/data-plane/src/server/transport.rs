@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
+use super::ahead::Preview;
 use super::transfers::{Ended, Transfers};
 use crate::clock;
 use gemel_base::buffer::BufferPool;
@@ -39,6 +40,8 @@ pub trait Machine: Sized + 'static {
 
     /// The instruction that completes a read with its data.
     fn read_done(task: Self::Task, data: Vec<Bytes>) -> Self::Instruction;
+    /// What the command in an event asks for.
+    fn preview(event: &Self::Event) -> Option<Preview<'_>>;
     fn apply(&mut self, instruction: Self::Instruction, now: Instant);
     /// Applies [`Self::read_done`].
     fn complete_read(&mut self, task: Self::Task, data: &[Bytes], now: Instant);

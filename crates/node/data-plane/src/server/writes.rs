@@ -7,6 +7,7 @@ use gemel_scsi::command::Response;
 use gemel_scsi::plain_write::{PlainWrite, WriteBatch, Written};
 use gemel_volume::device::BlockDevice;
 
+use super::ahead::Ahead;
 use super::placement::Placement;
 use super::ticket::{Arrived, Responder, Ticket};
 
@@ -35,14 +36,17 @@ impl<D: BlockDevice + 'static, R: Responder> Writes<D, R> {
     }
 
     /// Takes a command if it is a plain write, which begins at the next [`Self::poll`]. Returns any other.
-    pub fn start(&mut self, arrived: Arrived<D, R>) -> Option<Arrived<D, R>> {
-        let (ticket, write) = match arrived {
+    pub fn start(&mut self, arrived: Arrived<D, R>, ahead: &Ahead) -> Option<Arrived<D, R>> {
+        let (ticket, mut write) = match arrived {
             (ticket, Ok(admitted), command) if ticket.writes => match PlainWrite::start(admitted, command) {
                 Ok(write) => (ticket, write),
                 Err((admitted, command)) => return Some((ticket, Ok(admitted), command)),
             },
             other => return Some(other),
         };
+        if let Ahead::Checksums(known) = ahead {
+            write.checksums = *known;
+        }
         // Only the unit's last batch may grow, so that overlapping writes keep their order.
         let last = self.arrived.iter_mut().rfind(|batch| batch.has_unit_of(&write));
         match last.filter(|batch| batch.takes(&write)) {

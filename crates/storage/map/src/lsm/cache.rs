@@ -3,7 +3,8 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use gemel_base::units::BLOCK_SIZE;
@@ -29,7 +30,7 @@ pub(super) struct Cache {
     extra_bytes: usize,
     /// About twice the size of the map, once that is known. More blocks would only be those of replaced tables.
     pub(super) max_blocks: usize,
-    blocks: HashMap<BlockKey, CachedBlock>,
+    blocks: SharedBlocks,
     eviction_order: VecDeque<BlockKey>,
     /// Tables whose indexes are in memory, and how many bytes those take.
     indexed: VecDeque<(Weak<Table>, usize)>,
@@ -42,11 +43,35 @@ pub(super) struct Cache {
     pub(super) misses: u64,
 }
 
-struct CachedBlock {
-    bytes: Bytes,
-    head: Box<Head>,
+/// The cached blocks. Only the tree's thread changes them. Other threads hold the lock just to take one.
+#[derive(Clone, Default)]
+pub(super) struct SharedBlocks(Arc<RwLock<CachedBlocks>>);
+
+type CachedBlocks = HashMap<BlockKey, Arc<CachedBlock>>;
+
+pub(super) struct CachedBlock {
+    pub(super) bytes: Bytes,
+    pub(super) head: Head,
     /// Since it was last considered for eviction.
-    is_used: bool,
+    is_used: AtomicBool,
+}
+
+impl SharedBlocks {
+    /// A block for another thread. `None` also while the cache is being changed.
+    pub(super) fn try_use(&self, key: BlockKey) -> Option<Arc<CachedBlock>> {
+        let block = self.0.try_read().ok()?.get(&key)?.clone();
+        block.is_used.store(true, Ordering::Relaxed);
+        Some(block)
+    }
+
+    #[inline]
+    fn read(&self) -> RwLockReadGuard<'_, CachedBlocks> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, CachedBlocks> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Cache {
@@ -54,7 +79,7 @@ impl Cache {
         Self {
             capacity,
             index_capacity,
-            blocks: HashMap::default(),
+            blocks: SharedBlocks::default(),
             eviction_order: VecDeque::new(),
             indexed: VecDeque::new(),
             index_bytes: 0,
@@ -84,33 +109,42 @@ impl Cache {
         self.bound_blocks();
     }
 
-    /// A cached block. With `is_use`, it counts as a hit and stays longer.
+    pub(super) fn shared_blocks(&self) -> SharedBlocks {
+        self.blocks.clone()
+    }
+
+    /// Passes a cached block to `read`. With `is_use`, it counts as a hit and stays longer.
     #[inline]
-    fn get(&mut self, key: BlockKey, is_use: bool) -> Option<&CachedBlock> {
-        let block = self.blocks.get_mut(&key)?;
-        block.is_used |= is_use;
-        self.hits += u64::from(is_use);
-        Some(block)
+    fn with<T>(&mut self, key: BlockKey, is_use: bool, read: impl FnOnce(&CachedBlock) -> T) -> Option<T> {
+        let blocks = self.blocks.read();
+        let block = blocks.get(&key)?;
+        if is_use {
+            block.is_used.store(true, Ordering::Relaxed);
+            self.hits += 1;
+        }
+        Some(read(block))
     }
 
     fn put(&mut self, key: BlockKey, bytes: Bytes) {
-        let Some(head) = Head::of(&bytes).map(Box::new) else { return };
-        if self.blocks.insert(key, CachedBlock { bytes, head, is_used: false }).is_none() {
+        let Some(head) = Head::of(&bytes) else { return };
+        let block = Arc::new(CachedBlock { bytes, head, is_used: false.into() });
+        if self.blocks.write().insert(key, block).is_none() {
             self.eviction_order.push_back(key);
             self.bound_blocks();
         }
     }
 
     fn bound_blocks(&mut self) {
-        debug_assert!(self.blocks.len() <= self.eviction_order.len(), "a cached block cannot be evicted");
-        while self.blocks.len() > self.max_blocks
-            || self.blocks.len() * CACHED_BLOCK_BYTES
+        let mut blocks = self.blocks.write();
+        debug_assert!(blocks.len() <= self.eviction_order.len(), "a cached block cannot be evicted");
+        while blocks.len() > self.max_blocks
+            || blocks.len() * CACHED_BLOCK_BYTES
                 > self.capacity.saturating_sub(self.index_bytes) + self.extra_bytes
         {
             let Some(key) = self.eviction_order.pop_front() else { break };
-            match self.blocks.get_mut(&key).is_some_and(|block| std::mem::take(&mut block.is_used)) {
+            match blocks.get(&key).is_some_and(|block| block.is_used.swap(false, Ordering::Relaxed)) {
                 true => self.eviction_order.push_back(key),
-                false => _ = self.blocks.remove(&key),
+                false => _ = blocks.remove(&key),
             }
         }
     }
@@ -147,7 +181,7 @@ impl Cache {
     /// Bytes in memory: blocks, indexes.
     pub(super) fn memory(&mut self) -> (usize, usize) {
         self.forget_dropped_tables();
-        (self.blocks.len() * CACHED_BLOCK_BYTES, self.index_bytes)
+        (self.blocks.read().len() * CACHED_BLOCK_BYTES, self.index_bytes)
     }
 }
 
@@ -280,8 +314,7 @@ impl Pins {
             return self
                 .cache
                 .borrow_mut()
-                .get(key, self.is_cached)
-                .map(|block| read(&block.head, &block.bytes));
+                .with(key, self.is_cached, |block| read(&block.head, &block.bytes));
         }
         let bytes = self.block(key)?;
         Some(read(&Head::of(&bytes)?, &bytes))
@@ -292,7 +325,7 @@ impl Pins {
         if let Some(bytes) = self.blocks.borrow().get(&key) {
             return Some(bytes.clone());
         }
-        let bytes = self.cache.borrow_mut().get(key, self.is_cached)?.bytes.clone();
+        let bytes = self.cache.borrow_mut().with(key, self.is_cached, |block| block.bytes.clone())?;
         self.blocks.borrow_mut().insert(key, bytes.clone());
         Some(bytes)
     }

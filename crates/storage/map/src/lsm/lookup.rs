@@ -7,9 +7,10 @@
 mod salvage;
 mod scans;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::future::join_all;
 
@@ -19,6 +20,7 @@ use super::block::Head;
 use super::cache::{Cache, HashMap, Pins, Unreadable};
 use super::collector::{Collector, MAX_KEPT_RECORDS, Wanted};
 use super::record::{Key, LogRecord, Row, shown_at};
+use super::search::Results;
 use super::storage::{TableId, TableStorage};
 use super::sweep::Missing;
 use super::table::Table;
@@ -37,6 +39,8 @@ pub(super) struct Tree<S> {
     /// Memory that each attempt uses again.
     pub(super) collector: RefCell<Collector>,
     pub(super) shown: RefCell<Vec<VisibleBlock>>,
+    /// What other threads have found, from the first searcher on.
+    pub(super) searched: OnceCell<Arc<Results>>,
 }
 
 /// The result of a lookup for one block, with the volume that owns the entry.
@@ -456,14 +460,23 @@ impl<S: TableStorage> Attempt<'_, S> {
             memtable.rows_overlapping(volume, &blocks, |row| collector.take(&row, &blocks));
             collector.next_source();
         });
+        let searched = self.tree.searched.get().and_then(|results| results.of(volume, &blocks));
         for run in state.runs.iter().rev() {
             run.for_tables_of(volume, &blocks, |table, here| {
                 let Some(summary) = table.meta.summary(volume) else { return };
                 let open = collector.open_to(summary.greatest);
                 let open = open.start.max(here.start)..open.end.min(here.end);
-                if !open.is_empty() {
-                    self.rows_in(table, (volume, &open), &mut collector, &mut missing);
+                if open.is_empty() {
+                    return;
                 }
+                let Some((rows, hits)) = searched.as_ref().and_then(|found| found.rows_of(table.meta.id))
+                else {
+                    return self.rows_in(table, (volume, &open), &mut collector, &mut missing);
+                };
+                table.used.set(1);
+                self.tree.cache.borrow_mut().hits += hits;
+                let overlapping = rows.iter().filter(|row| row.start < open.end && open.start < row.end);
+                overlapping.for_each(|row| collector.take(row, &open));
             });
             collector.next_source();
             if wanted == Wanted::ShownAt(Version::GREATEST)

@@ -34,6 +34,7 @@ mod reclaimable;
 mod record;
 pub mod references;
 mod run;
+mod search;
 mod sorted_rows;
 mod space;
 mod storage;
@@ -65,6 +66,7 @@ pub use reclaimable::Effort;
 use record::LogRecord;
 pub use record::{ALL_KEYS, Key, keys_of};
 pub use references::Scan;
+pub use search::Searcher;
 pub use storage::{MemoryTables, TableId, TableStorage};
 use tree::State;
 pub use tree::{TreeOptions, scaled, table_blocks};
@@ -126,8 +128,10 @@ impl<S: TableStorage> LsmMap<S> {
     pub fn new(storage: S, options: TreeOptions) -> Self {
         let cache = Rc::new(RefCell::new(Cache::new(options.cache_bytes, options.index_bytes)));
         let state = State::new(options);
-        let (collector, shown) = Default::default();
-        Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache, collector, shown }) }
+        let (collector, shown, searched) = Default::default();
+        Self {
+            tree: Rc::new(Tree { storage, state: RefCell::new(state), cache, collector, shown, searched }),
+        }
     }
 
     /// The records in memory, in units of full memtables. At one or more, a flush is due.

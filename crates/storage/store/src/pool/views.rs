@@ -13,6 +13,7 @@ use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::Content;
 use gemel_map::Lineage;
+use gemel_map::lsm::Searcher;
 use gemel_store_api::source::SOURCE;
 use gemel_store_api::{
     BlockRun, BlockWrite, ChangeLog, ChangedRun, Changes, LocalStore, MAX_ANCESTORS, Restore, SnapshotEntry,
@@ -192,6 +193,15 @@ impl Store {
             let content = |length, checksum| Content::Clone { length, checksum, origin, snapshot };
             self.put_record(clone, version, record, content).await
         })
+    }
+
+    /// Lets other threads search the map for a volume's reads.
+    ///
+    /// # Errors
+    /// If there is no such volume.
+    pub fn searcher(&self, volume: VolumeId) -> Result<Searcher, StoreError> {
+        let contents = self.parts().contents.borrow();
+        Ok(contents.tree().searcher(&contents.lineage(volume, None)?))
     }
 
     /// The snapshot that a volume is a clone of: its volume and its version.

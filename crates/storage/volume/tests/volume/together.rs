@@ -4,6 +4,7 @@ use std::slice::from_ref;
 
 use bytes::Bytes;
 use futures::future::join;
+use gemel_base::checksum::KnownChecksums;
 use gemel_volume::device::{BlockDevice, DeviceError};
 
 use crate::Rig;
@@ -11,7 +12,9 @@ use crate::Rig;
 /// Writes `length` bytes of `fill` at each address.
 async fn write(rig: &Rig, writes: &[(u64, usize, u8)]) -> Option<Result<(), DeviceError>> {
     let data: Vec<Bytes> = writes.iter().map(|(_, length, fill)| vec![*fill; *length].into()).collect();
-    let writes: Vec<_> = writes.iter().zip(&data).map(|(write, data)| (write.0, from_ref(data))).collect();
+    let known = Vec::from_iter(data.iter().map(|data| KnownChecksums::of(data).unwrap_or_default()));
+    let all = writes.iter().zip(&data).zip(&known);
+    let writes = Vec::from_iter(all.map(|((write, data), known)| (write.0, from_ref(data), known)));
     rig.volume.write_together(&writes).await
 }
 

@@ -79,6 +79,7 @@ struct World_ {
     merges_ranges: bool,
     features: u32,
     compared: RefCell<u64>,
+    searcher: RefCell<Option<gemel_map::lsm::Searcher>>,
 }
 
 /// Blocks of a copy, at most.
@@ -408,6 +409,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
         next_place: RefCell::new(16),
         incarnation: RefCell::new(0),
         compared: RefCell::new(0),
+        searcher: RefCell::new(None),
     });
     let inner = world.clone();
     let main = async move {

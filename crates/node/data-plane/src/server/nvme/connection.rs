@@ -11,6 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use super::View;
 use super::machine::Instruction;
 use crate::data::pool::Pool;
+use crate::server::ahead::Ahead;
 use crate::server::mailbox::Mailbox;
 use crate::server::placement::Placement;
 use crate::server::reads::Reads;
@@ -140,10 +141,10 @@ impl<P: Pool> QueueTask<P> {
 
     fn handle_events(&mut self) -> bool {
         let mut any = false;
-        while let Some(event) = self.transport.poll_event() {
+        while let Some((event, ahead)) = self.transport.poll_event() {
             any = true;
             match event {
-                Event::Request(request) if self.ended.is_some() => self.start(request),
+                Event::Request(request) if self.ended.is_some() => self.start(request, &ahead),
                 Event::Request(_) => {}
                 Event::Close(reason) => self.close(reason),
             }
@@ -151,7 +152,7 @@ impl<P: Pool> QueueTask<P> {
         any
     }
 
-    fn start(&mut self, request: Request) {
+    fn start(&mut self, request: Request, ahead: &Ahead) {
         let (id, bytes, queue) = (request.entry.id(), request.entry.data_bytes(), self.queue.clone());
         let mut ticket = None;
         if let Some(attachment) = &self.attachment
@@ -168,8 +169,9 @@ impl<P: Pool> QueueTask<P> {
                 &attachment.meter,
                 load,
             );
+            self.view.server.targets.renew_searcher(ahead, &admitted, &mut self.transport);
             let other = self.reads.start((own, Ok(admitted), command), &mut self.transport);
-            let Some((own, ..)) = other.and_then(|other| self.writes.start(other)) else { return };
+            let Some((own, ..)) = other.and_then(|other| self.writes.start(other, ahead)) else { return };
             ticket = Some(own);
         }
         self.executions.push(Box::pin(async move {

@@ -4,6 +4,7 @@ use std::io::IoSlice;
 
 use bytes::Bytes;
 
+use crate::server::ahead::Preview;
 use crate::server::transport::Machine;
 use gemel_base::runtime::Instant;
 use gemel_nvme::command::Reply;
@@ -29,6 +30,16 @@ impl Machine for Connection {
 
     fn read_done(task: u16, data: Vec<Bytes>) -> Instruction {
         Instruction::Complete(task, Some(Reply::with_pieces(data)))
+    }
+
+    fn preview(event: &Event) -> Option<Preview<'_>> {
+        let Event::Request(request) = event else { return None };
+        Some(match request.entry.read_blocks() {
+            Some((address, count)) => {
+                Preview::Read { unit: request.entry.namespace().into(), address, count }
+            }
+            None => Preview::Write(&request.data),
+        })
     }
 
     fn complete_read(&mut self, task: u16, data: &[Bytes], _: Instant) {

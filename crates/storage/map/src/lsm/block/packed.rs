@@ -1,7 +1,7 @@
 //! Reads rows from a data block in its packed form. No bytes cause a panic.
 
-use std::cell::{Cell, OnceCell};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use gemel_array::Location;
 use gemel_base::checksum::Crc32;
@@ -30,9 +30,14 @@ pub(in crate::lsm) struct Head {
     /// Some field does not fit one load, or could overflow.
     is_wide: bool,
     /// Whether no row ends before the previous one. Finding that out pays from the second search on.
-    are_ends_sorted: OnceCell<bool>,
-    was_searched: Cell<bool>,
+    ends: AtomicU8,
 }
+
+/// The values of [`Head::ends`].
+const NOT_SEARCHED: u8 = 0;
+const SEARCHED_ONCE: u8 = 1;
+const SORTED: u8 = 2;
+const UNSORTED: u8 = 3;
 
 type Block = [u8; BLOCK_SIZE];
 type Fields = [u64; COLUMNS];
@@ -72,18 +77,9 @@ impl Head {
         let mut reader = Reader::new(bytes.get(4..BLOCK_SIZE)?);
         let [format @ (FORMAT | RUNS_FORMAT), 0] = reader.array().ok()? else { return None };
         let (count, volume) = (reader.u16().ok()?, VolumeId(reader.u32().ok()?));
-        let (bases, widths, begins, are_ends_sorted, was_searched) = Default::default();
-        let mut head = Self {
-            volume,
-            count,
-            bases,
-            widths,
-            begins,
-            checksums_at: None,
-            is_wide: false,
-            are_ends_sorted,
-            was_searched,
-        };
+        let ((bases, widths, begins), ends) = (Default::default(), NOT_SEARCHED.into());
+        let mut head =
+            Self { volume, count, bases, widths, begins, checksums_at: None, is_wide: false, ends };
         for at in 0..COLUMNS {
             let column = Column::read_head(&mut reader).ok()??;
             (head.bases[at], head.widths[at]) = (column.base, column.width as u8);
@@ -128,11 +124,17 @@ impl Head {
     fn first_candidate(&self, block: &Block, address: u64) -> usize {
         let longest = Column { base: self.bases[LENGTH], width: self.widths[LENGTH].into() }.greatest();
         let last_of = |row| self.field(block, START, row)?.checked_add(self.field(block, LENGTH, row)?);
-        let are_ends_sorted = || (0..self.count.into()).map(last_of).is_sorted();
-        if longest == 0
-            || !self.was_searched.replace(true)
-            || !self.are_ends_sorted.get_or_init(are_ends_sorted)
-        {
+        let are_ends_sorted = || {
+            let ends = match self.ends.load(Ordering::Relaxed) {
+                NOT_SEARCHED => SEARCHED_ONCE,
+                SEARCHED_ONCE if (0..self.count.into()).map(last_of).is_sorted() => SORTED,
+                SEARCHED_ONCE => UNSORTED,
+                known => return known == SORTED,
+            };
+            self.ends.store(ends, Ordering::Relaxed);
+            ends == SORTED
+        };
+        if longest == 0 || !are_ends_sorted() {
             return self.rows_before(block, address.saturating_sub(longest));
         }
         (0..self.rows_before(block, address))

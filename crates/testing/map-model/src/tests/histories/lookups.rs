@@ -12,6 +12,17 @@ fn of_model(model: &MemoryMap, lineage: &Lineage, address: u64) -> Option<(Volum
     found.borrow_mut().take()
 }
 
+/// Leaves results as an I/O thread does: by a searcher that may be outdated, and for more or fewer blocks than the lookup has.
+fn search_ahead(world: &World_, lineage: &Lineage, blocks: std::ops::Range<u64>) {
+    let mut searcher = world.searcher.borrow_mut();
+    if world.random.coin() {
+        *searcher = Some(world.tree().borrow().searcher(lineage));
+    }
+    if let Some(searcher) = searcher.as_ref().filter(|_| world.random.below(4) > 0) {
+        searcher.search(&(blocks.start..blocks.end + world.random.below(4) - 1));
+    }
+}
+
 /// Runs a lookup and compares it when it completes. Returns whether it failed.
 pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
     let (lineage, address, incarnation) = (world.lineage(), world.address(), *world.incarnation.borrow());
@@ -55,6 +66,7 @@ pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
             let shown = Rc::new(RefCell::new(0));
             let (counter, inner) = (shown.clone(), world.clone());
             let of = lineage.clone();
+            search_ahead(&world, &lineage, address..address + count);
             let looking =
                 tree.borrow().look_up(&lineage, BlockAddress(address), count, move |block, found| {
                     *counter.borrow_mut() += 1;
