@@ -36,7 +36,7 @@ pub use peer::PeerSpace;
 pub use pool_state::{PoolState, TableSegments};
 pub use quotas::Quotas;
 pub use reclaim::Reclaim;
-pub use reserves::HeadReserves;
+pub use reserves::{HeadReserves, Step};
 pub use watermarks::Watermarks;
 
 /// The log's heads: open segments that are filled concurrently.

@@ -19,6 +19,15 @@ use crate::{CLEANING, FOREGROUND};
 #[derive(Clone, Copy)]
 pub struct HeadReserves([usize; HEADS]);
 
+/// The kind of a merge step.
+#[derive(Clone, Copy)]
+pub enum Step {
+    /// It writes one table. Such steps reduce the tables when they have piled up, so their need must not grow with the pile.
+    Ordinary,
+    /// It merges a range of keys through all runs, and writes several tables.
+    Range,
+}
+
 /// Reserves free segments against host writes, for moves that free none. Without it, hosts could take the segments that
 /// the moves need. The moves would then take the cleaner's reserve, and no segment could be freed again.
 pub struct MoveReservation<'a> {
@@ -157,16 +166,20 @@ impl<P: PoolState> Space<P> {
 
     /// Whether there is space for a merge step, and for the checkpoint that frees its inputs. It may exceed the budget if nothing
     /// else would bring the SSTables back within it.
-    pub fn has_room_to_merge(&self) -> bool {
+    pub fn has_room_to_merge(&self, step: Step) -> bool {
         let tables = self.pool.tables();
         let may_exceed = tables.retired == 0 && !mutant::is(Mutant::CompactionStopsAtBudget);
-        self.has_room_for_step(tables.for_flush)
+        self.has_room_for_step(step, tables.for_flush)
             && (tables.used + tables.for_step + tables.for_flush <= self.table_budget() || may_exceed)
     }
 
     /// Whether a merge step leaves `more` free segments beyond those that a checkpoint fills.
-    pub fn has_room_for_step(&self, more: usize) -> bool {
-        self.pool.free_segments() + 1 >= self.pool.tables().for_step + self.checkpoint_segments() + more
+    pub fn has_room_for_step(&self, step: Step, more: usize) -> bool {
+        let taken = match step {
+            Step::Ordinary => self.pool.tables().for_step.min(SEGMENTS_PER_TABLE),
+            Step::Range => self.pool.tables().for_step,
+        };
+        self.pool.free_segments() + 1 >= taken + self.checkpoint_segments() + more
     }
 
     /// What volumes would have and need in a pool of this shape, in blocks. The need allows for writes until it has that shape.
@@ -279,5 +292,7 @@ impl Drop for MoveReservation<'_> {
 
 /// Free segments that only the cleaner may take.
 pub(super) const CLEANER_SEGMENTS: usize = 4;
+/// A table is cut to fit one segment, but a disk may fail while it is written.
+const SEGMENTS_PER_TABLE: usize = 2;
 /// Merging more tables than this takes too long to help a cleaner that waits.
 const FEW_TABLES: usize = 32;

@@ -10,6 +10,7 @@ use gemel_store_api::space::{Headroom, SpaceRule};
 
 use super::admission::Verdict;
 use super::capacity::PoolShape;
+use super::reserves::Step;
 use super::{PoolState, Space, TableSegments, bytes};
 use crate::{CLEANING, FOREGROUND};
 
@@ -188,14 +189,28 @@ fn a_pool_of_two_disks_never_writes_to_one_alone() {
 fn a_merge_exceeds_the_budget_only_if_no_checkpoint_would_make_room() {
     let mut space = space();
     space.pool.tables = TableSegments { used: 6, retired: 1, for_flush: 1, for_step: 1 };
-    assert!(space.has_room_to_merge() && !space.is_table_budget_short());
+    assert!(space.has_room_to_merge(Step::Range) && !space.is_table_budget_short());
     space.pool.tables.used = 7;
     assert!(space.is_table_budget_short());
-    assert!(!space.has_room_to_merge() && !space.are_tables_crowded(0) && space.are_tables_crowded(1));
+    assert!(
+        !space.has_room_to_merge(Step::Range) && !space.are_tables_crowded(0) && space.are_tables_crowded(1)
+    );
     space.pool.tables.retired = 0;
-    assert!(space.has_room_to_merge() && space.are_tables_crowded(0));
+    assert!(space.has_room_to_merge(Step::Range) && space.are_tables_crowded(0));
     space.pool.free_segments = 3;
-    assert!(!space.has_room_to_merge() && space.has_room_for_step(0));
+    assert!(!space.has_room_to_merge(Step::Range) && space.has_room_for_step(Step::Range, 0));
+}
+
+#[test]
+fn tables_that_pile_up_do_not_stop_the_merges_that_reduce_them() {
+    let mut space = space();
+    space.pool.tables = TableSegments { used: 4, retired: 0, for_flush: 1, for_step: 2 };
+    space.pool.free_segments = space.keep_free()[CLEANING] - 1;
+    assert!(space.has_room_to_merge(Step::Ordinary));
+    space.pool.tables = TableSegments { used: 8, for_step: 4, ..space.pool.tables };
+    assert!(space.has_room_to_merge(Step::Ordinary) && !space.has_room_to_merge(Step::Range));
+    space.pool.free_segments -= 1;
+    assert!(!space.has_room_to_merge(Step::Ordinary));
 }
 
 #[test]

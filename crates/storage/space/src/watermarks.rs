@@ -1,6 +1,6 @@
 //! The levels of free space at which the cleaner starts, hosts are throttled, and checkpoints and compactions are due.
 
-use super::reserves::CLEANER_SEGMENTS;
+use super::reserves::{CLEANER_SEGMENTS, Step};
 use super::{PoolState, Space, bytes};
 use crate::{CLEANING, FOREGROUND};
 
@@ -81,7 +81,7 @@ impl<P: PoolState> Space<P> {
 
     /// Whether SSTables take so much of their budget that the retired ones should be freed.
     pub fn is_table_budget_short(&self) -> bool {
-        self.pool.tables().used * 4 > self.table_budget() * 3 || !self.has_room_to_merge()
+        self.pool.tables().used * 4 > self.table_budget() * 3 || !self.has_room_to_merge(Step::Range)
     }
 
     /// Whether less than an eighth of the capacity is free.

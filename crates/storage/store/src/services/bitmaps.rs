@@ -81,7 +81,7 @@ impl Bitmaps {
             contents.tree().scan_references()
         };
         // The scan keeps merged tables from being freed, so it gives up before they can block compaction.
-        while !self.env.is_stopped() && self.space.has_room_for_step(1) {
+        while !self.env.is_stopped() && self.space.has_room_for_step(gemel_space::Step::Range, 1) {
             let found = match tables.next().await {
                 Ok(Some(found)) => found,
                 Ok(None) => return true,

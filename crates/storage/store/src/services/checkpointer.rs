@@ -10,7 +10,7 @@ use gemel_base::event::Severity;
 use gemel_base::runtime::yield_now;
 use gemel_map::lsm::{Effort, TreeOptions};
 use gemel_message::message;
-use gemel_space::{CLEANING, FOREGROUND};
+use gemel_space::{CLEANING, FOREGROUND, Step};
 
 use crate::base::env::Env;
 use crate::base::mutant::{self, Mutant};
@@ -134,8 +134,9 @@ impl Checkpointer {
         self.compaction.note_no_victims();
         let is_in_need = self.log.is_stalled(FOREGROUND) && !self.log.is_idle();
         let will_merge = || {
+            let step = if self.contents.borrow().tree().has_merges() { Step::Ordinary } else { Step::Range };
             self.compaction.request_merge(Effort::Exhaustive)
-                && (self.space.has_room_to_merge() || self.checkpoints.is_busy())
+                && (self.space.has_room_to_merge(step) || self.checkpoints.is_busy())
         };
         if !is_in_need || will_merge() {
             return;

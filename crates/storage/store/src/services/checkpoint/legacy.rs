@@ -14,7 +14,7 @@ use gemel_array::superblock::{DENSE_FORMAT, KEYED_FORMAT, SHARING_FORMAT};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_format::root::CheckpointReference;
 use gemel_map::lsm::{ALL_KEYS, Entries, Key};
-use gemel_space::PoolState;
+use gemel_space::{PoolState, Step};
 use gemel_store_api::StoreError;
 
 use super::stream::{CheckpointReader, CheckpointWriter};
@@ -79,7 +79,7 @@ impl Checkpoints {
         self.needs_pages()
             && !self.have_pages_failed.get()
             && self.map().tree.records_in_memory() > 0
-            && !self.space.has_room_for_step(self.space.pool.tables().for_flush)
+            && !self.space.has_room_for_step(Step::Range, self.space.pool.tables().for_flush)
     }
 
     /// Whether the node may still go back to a release that needs pages. Every release reads tables, but then reserves more

@@ -5,7 +5,7 @@ use std::ops::Range;
 use gemel_array::superblock::LARGE_FORMAT;
 use gemel_base::units::{Version, VolumeId};
 use gemel_map::lsm::{Key, table_blocks};
-use gemel_space::PoolState;
+use gemel_space::{PoolState, Step};
 use gemel_store_api::StoreError;
 
 use super::Checkpoints;
@@ -21,8 +21,10 @@ impl Checkpoints {
         if !map.tree.has_merges() && map.tree.run_count() > 1 && self.space.are_tables_crowded(1) {
             map.tree.begin_bottom_merge();
         }
-        let has_room =
-            || if is_flushed { self.space.has_room_for_step(0) } else { self.space.has_room_to_merge() };
+        let has_room = || match is_flushed {
+            true => self.space.has_room_for_step(Step::Ordinary, 0),
+            false => self.space.has_room_to_merge(Step::Ordinary),
+        };
         if !map.tree.has_merges() || !has_room() {
             return Ok(false);
         }
@@ -50,7 +52,7 @@ impl Checkpoints {
     pub(crate) async fn merge_range(&self, keys: Range<Key>) -> Result<Key, StoreError> {
         let (_turn, map) = (self.merging.lock().await, self.map());
         self.is_merge_after_flush.set(false);
-        if !self.space.has_room_to_merge() {
+        if !self.space.has_room_to_merge(Step::Range) {
             return Err(StoreError::OutOfSpace);
         }
         let (step, reached) = map.tree.merge_range(keys, self.may_forget()).await?;

@@ -19,7 +19,7 @@ use gemel_base::units::VolumeId;
 use gemel_format::batch::SegmentUse;
 use gemel_map::lsm::{LsmMap, TableId};
 use gemel_message::message;
-use gemel_space::{FOREGROUND, PoolState};
+use gemel_space::{FOREGROUND, PoolState, Step};
 use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
@@ -63,11 +63,12 @@ impl Compaction {
     /// moves keep causing checkpoints while hosts are stalled.
     pub(crate) fn holds_off_checkpoints(&self) -> bool {
         let (contents, space) = (self.contents.borrow(), &self.space);
-        (contents.are_merges_behind() || !space.has_room_for_step(2 * space.pool.tables().for_flush))
+        (contents.are_merges_behind()
+            || !space.has_room_for_step(Step::Range, 2 * space.pool.tables().for_flush))
             && contents.retired_tables() == 0
             && contents.tree().has_merges()
             && space.are_tables_crowded(0)
-            && space.has_room_to_merge()
+            && space.has_room_to_merge(Step::Ordinary)
             && !mutant::is(Mutant::CheckpointsStarveCompaction)
     }
 

@@ -13,7 +13,7 @@ use gemel_array::superblock::LARGE_FORMAT;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_map::lsm::{ALL_KEYS, Effort, Key, keys_of};
-use gemel_space::PoolState;
+use gemel_space::{PoolState, Step};
 use gemel_store_api::StoreError;
 
 use super::Compaction;
@@ -175,7 +175,7 @@ impl Compaction {
         let effort = if self.space.is_nearly_full() { Effort::Thorough } else { Effort::Cheap };
         // An idle pool may never get space for the merges, and rollbacks and resyncs wait for the caller's compression.
         let lacks_space = || {
-            !self.space.has_room_to_merge()
+            !self.space.has_room_to_merge(Step::Range)
                 && self.tree().retired_tables() == 0
                 && !self.checkpoints.is_busy()
         };
