@@ -27,7 +27,7 @@ pub mod volume_map;
 
 use gemel_array::Location;
 use gemel_base::checksum::Crc32;
-use gemel_base::units::{Version, VolumeId};
+use gemel_base::units::{BlockIdentity, Version, VolumeId};
 
 pub use keyed_since::KeyedSince;
 
@@ -213,6 +213,14 @@ impl Lineage {
     pub fn views(&self) -> impl Iterator<Item = View> {
         std::iter::once(self.view).chain(self.ancestors.iter().copied())
     }
+}
+
+/// Whether `next` is the block after `one`, and has the same version.
+#[must_use]
+#[inline]
+pub fn is_next_in_extent(one: &BlockIdentity, next: &BlockIdentity) -> bool {
+    one.address.0.checked_add(1) == Some(next.address.0)
+        && (one.volume, one.version) == (next.volume, next.version)
 }
 
 /// The views of a lineage as layers, each of which shows the next where it has no entry.

@@ -139,7 +139,7 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     pub fn may_be_overwritten(&self, block: BlockIdentity) -> bool {
-        self.map.is_overwritten_in_memory(block) || self.map.overwrites().may_have(block)
+        self.map.is_overwritten_in_memory(block, 1) || self.map.overwrites().may_have(block, 1)
     }
 
     pub fn scan_references(&self) -> lsm::Scan<S> {

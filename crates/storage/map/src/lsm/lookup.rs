@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 
-use super::super::{Layers, Lineage, MapEntry, MapExtent, View};
+use super::super::{Layers, Lineage, MapEntry, MapExtent, View, is_next_in_extent};
 use super::Entries;
 use super::block::Head;
 use super::cache::{Cache, HashMap, Pins, Unreadable};
@@ -167,8 +167,8 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// For each block version: its entry if it is kept, and whether a newer one exists. The lookups share their reads.
-    /// Each result was valid at some instant during the call.
+    /// For each block version: its entry if it is kept, and whether a newer one exists. The lookups share their reads, and
+    /// an extent takes one. Each result was valid at some instant during the call.
     pub(super) async fn look_up_versions(
         &self,
         blocks: &[BlockIdentity],
@@ -178,28 +178,27 @@ impl<S: TableStorage> Tree<S> {
             pins: Pins::new(self.cache.clone(), self.cache.borrow().holds_map()),
             bad: HashMap::default(),
         };
-        let (mut found, mut open) = (vec![None; blocks.len()], Vec::from_iter(0..blocks.len()));
+        let (mut found, mut open, mut end) = (vec![None; blocks.len()], Vec::with_capacity(blocks.len()), 0);
+        for extent in blocks.chunk_by(is_next_in_extent) {
+            open.push(end..end + extent.len());
+            end += extent.len();
+        }
         while !open.is_empty() {
             let mut missing = Vec::new();
-            for index in std::mem::take(&mut open) {
-                let BlockIdentity { volume, address, version } = blocks[index];
-                let keep = |_, kept: &[LogRecord]| {
+            for extent in std::mem::take(&mut open) {
+                let BlockIdentity { volume, address, version } = blocks[extent.start];
+                let keep = |block, kept: &[LogRecord]| {
                     let is_older = kept.iter().any(|kept| kept.version > version);
-                    found[index] =
+                    found[extent.start + (block - address.0) as usize] =
                         kept.iter().find(|kept| kept.version == version).map(|kept| (kept.entry(), is_older));
                 };
-                match attempt.gather(
-                    &self.state.borrow(),
-                    volume,
-                    address.0..address.0 + 1,
-                    Wanted::From(version),
-                    keep,
-                ) {
+                let addresses = address.0..address.0 + extent.len() as u64;
+                match attempt.gather(&self.state.borrow(), volume, addresses, Wanted::From(version), keep) {
                     Ok(_) => {}
                     Err(Stop::Failed(error)) => return Err(error),
                     Err(Stop::Missing(more)) => {
                         missing.extend(more);
-                        open.push(index);
+                        open.push(extent);
                     }
                 }
             }

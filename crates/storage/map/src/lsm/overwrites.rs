@@ -1,4 +1,4 @@
-//! Tells whether a lookup is likely to find a newer version of a block, which no merge has applied to it yet.
+//! Tells whether a lookup is likely to find a newer version of some block of an extent, which no merge has applied yet.
 //!
 //! It reads nothing: it consults the memtables, and those filters that are in memory. The answer may be wrong either way.
 
@@ -22,12 +22,10 @@ struct UpperRun {
 }
 
 impl<S: TableStorage> LsmMap<S> {
-    /// The answer of the memtables.
-    pub fn is_overwritten_in_memory(
-        &self,
-        BlockIdentity { volume, address, version }: BlockIdentity,
-    ) -> bool {
-        let (blocks, mut is_newer) = (address.0..address.0 + 1, false);
+    /// The answer of the memtables, for `count` blocks from `first` on.
+    pub fn is_overwritten_in_memory(&self, first: BlockIdentity, count: u64) -> bool {
+        let BlockIdentity { volume, address, version } = first;
+        let (blocks, mut is_newer) = (address.0..address.0 + count, false);
         for memtable in self.tree.state.borrow().memtables() {
             memtable.rows_overlapping(volume, &blocks, |row| is_newer |= row.record.version > version);
         }
@@ -49,16 +47,17 @@ impl<S: TableStorage> LsmMap<S> {
 }
 
 impl Overwrites {
-    /// The answer of the tables.
-    pub fn may_have(&self, BlockIdentity { volume, address, version }: BlockIdentity) -> bool {
-        let (key, blocks) = (ordinal((volume, address.0)), address.0..address.0 + 1);
-        self.0.iter().filter(|run| ordinal(run.from) <= key).any(|UpperRun { tables, .. }| {
-            tables.get(tables.partition_point(|(meta, _)| ordinal(meta.last) < key)).is_some_and(
-                |(meta, index)| {
-                    meta.summary(volume).is_some_and(|summary| summary.greatest > version)
-                        && index.blocks_with(volume, &blocks).next().is_some()
-                },
-            )
+    /// The answer of the tables, for `count` blocks from `first` on.
+    pub fn may_have(&self, first: BlockIdentity, count: u64) -> bool {
+        let BlockIdentity { volume, address, version } = first;
+        let blocks = address.0..address.0 + count;
+        let (start, end) = (ordinal((volume, blocks.start)), ordinal((volume, blocks.end)));
+        self.0.iter().filter(|run| ordinal(run.from) < end).any(|UpperRun { tables, .. }| {
+            let later = &tables[tables.partition_point(|(meta, _)| ordinal(meta.last) < start)..];
+            later.iter().take_while(|(meta, _)| ordinal(meta.first) < end).any(|(meta, index)| {
+                meta.summary(volume).is_some_and(|summary| summary.greatest > version)
+                    && index.blocks_with(volume, &blocks).next().is_some()
+            })
         })
     }
 }

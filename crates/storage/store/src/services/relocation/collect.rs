@@ -12,11 +12,11 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, MemberSet, SegmentIndex, Slot, Tier};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::compute;
-use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockIdentity, VolumeId};
 use gemel_format::batch::{BatchHeader, Content};
 use gemel_format::block::{Block, Item};
 use gemel_format::frame::DECOMPRESSION_COST;
-use gemel_map::{MapEntry, MapValue};
+use gemel_map::{MapEntry, MapValue, is_next_in_extent};
 use gemel_store_api::StoreError;
 
 use super::Relocator;
@@ -162,11 +162,11 @@ impl Relocator {
         } else {
             BLOCKS_PER_SLICE
         }) {
-            let (mut others, in_tables) = (some.to_vec(), in_tables.clone());
-            likely.extend(others.extract_if(.., |block| tree.is_overwritten_in_memory(block.identity)));
-            let search = move || {
-                (Vec::from_iter(others.extract_if(.., |block| in_tables.may_have(block.identity))), others)
-            };
+            let (in_memory, others) =
+                partition_extents(some, |first, count| tree.is_overwritten_in_memory(first, count));
+            likely.extend(in_memory);
+            let in_tables = in_tables.clone();
+            let search = move || partition_extents(&others, |first, count| in_tables.may_have(first, count));
             let (more, others) = compute(runtime, some.len() * BLOCK_SIZE, search).await;
             likely.extend(more);
             kept.extend(others);
@@ -280,6 +280,19 @@ impl Relocator {
         }
         moves
     }
+}
+
+/// The blocks of the extents that `is_chosen` selects by their first block and their length, and the other blocks.
+fn partition_extents(
+    blocks: &[Block],
+    is_chosen: impl Fn(BlockIdentity, u64) -> bool,
+) -> (Vec<Block>, Vec<Block>) {
+    let (mut chosen, mut others) = (Vec::new(), Vec::with_capacity(blocks.len()));
+    for extent in blocks.chunk_by(|one, next| is_next_in_extent(&one.identity, &next.identity)) {
+        let list = if is_chosen(extent[0].identity, extent.len() as u64) { &mut chosen } else { &mut others };
+        list.extend_from_slice(extent);
+    }
+    (chosen, others)
 }
 
 /// The blocks that the segment's headers list, and whether every header and directory was found.

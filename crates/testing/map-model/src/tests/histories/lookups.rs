@@ -60,6 +60,9 @@ pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
                 let owner = |entry: Option<MapEntry>| entry.map(|entry| (view.volume, entry));
                 world.compare("one version", owner(expected), owner(found.unwrap()));
             }
+            if is_current(&world) && !may_fail {
+                look_up_extent(&world, view.volume, address..address + count, version).await;
+            }
             false
         }
         _ => {
@@ -84,6 +87,28 @@ pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
             }
             false
         }
+    }
+}
+
+/// Looks up one version of consecutive blocks, as the cleaner does. It is compared if nothing has changed meanwhile.
+async fn look_up_extent(world: &World_, volume: VolumeId, blocks: std::ops::Range<u64>, version: Version) {
+    let changes = || (*world.incarnation.borrow(), world.log.borrow().len());
+    let identity =
+        |address| gemel_base::units::BlockIdentity { volume, address: BlockAddress(address), version };
+    let (before, looking) =
+        (changes(), world.tree().borrow().look_up_versions(blocks.clone().map(identity).collect()));
+    let found = looking.await;
+    if changes() != before {
+        return;
+    }
+    for (address, found) in blocks.zip(found.unwrap()) {
+        let expected = world.model.borrow().look_up_version(volume, BlockAddress(address), version);
+        let expected = futures::FutureExt::now_or_never(expected).unwrap().unwrap();
+        world.compare(
+            "an extent",
+            expected.map(|entry| (volume, entry)),
+            found.map(|(entry, _)| (volume, entry)),
+        );
     }
 }
 
