@@ -132,6 +132,12 @@ fn an_encrypted_pool_stops_cleanly_under_load_and_keeps_its_data() {
     });
     node.restart();
     host.reconnect(node.portals[0]);
+    // The map is in tables now, which the I/O threads search.
+    for _ in 0..2 {
+        host.load_until_io_threads_send(&node);
+        host.read_blocks(1500, DEPTH);
+        host.run(100, DEPTH, MIXED);
+    }
     host.check_all();
 }
 

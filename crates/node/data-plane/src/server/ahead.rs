@@ -85,3 +85,20 @@ const MIN_READS: usize = 1024;
 const READS_PER_TABLE: usize = 8;
 /// A host can name units that do not exist.
 const MAX_UNITS: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_unit_asks_for_a_searcher_rarely_and_unknown_ones_take_bounded_memory() {
+        let mut ahead = WorkAhead::default();
+        let mut asks = |unit| {
+            let read = Preview::Read { unit, address: u64::MAX, count: 8 };
+            matches!(ahead.prepare(Some(read)), Ahead::NeedsSearcher(own) if own == unit)
+        };
+        assert_eq!((0..6 * MIN_READS as u64).filter(|read| asks(read % 2)).count(), 6);
+        assert!((2..10_000).all(asks));
+        assert!(ahead.units.len() <= MAX_UNITS + 1);
+    }
+}

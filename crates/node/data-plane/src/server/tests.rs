@@ -105,7 +105,7 @@ async fn echo(mut placement: Placement<Connection>, moves: &AtomicUsize) -> Opti
         running.drain(..).for_each(|(done, _load)| placement.apply(Instruction::Complete(done)));
         let mut is_busy = placement.poll_input(context);
         note_place(&placement);
-        while let Some(event) = placement.poll_event() {
+        while let Some((event, _)) = placement.poll_event() {
             match event {
                 Event::SessionRequested(_) => placement.apply(Instruction::Admit(Tsih(1))),
                 Event::Command(command) => {

@@ -4,6 +4,7 @@ mod amplification;
 mod histories;
 mod mutants;
 mod runs;
+mod searches;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
