@@ -183,10 +183,21 @@ impl Array {
 
     /// Writes back rows that were reconstructed and verified. Does nothing if the disk is not in use or is read-only.
     pub async fn repair_rows(&self, segment: SegmentIndex, slot: Slot, row: u32, data: Bytes) {
-        if !self.is_read_only() && self.membership().disk(slot).is_some() && !self.lacks(slot, segment) {
+        if self.takes_repairs(segment, slot) {
+            add(&self.membership().watch(slot).repairs, (data.len() / BLOCK_SIZE) as u64);
+        }
+        self.complete_rows(segment, slot, row, data).await;
+    }
+
+    fn takes_repairs(&self, segment: SegmentIndex, slot: Slot) -> bool {
+        !self.is_read_only() && self.membership().disk(slot).is_some() && !self.lacks(slot, segment)
+    }
+
+    /// Like [`Self::repair_rows`] for a write that a crash may have interrupted, which does not count as an error of the disk.
+    pub async fn complete_rows(&self, segment: SegmentIndex, slot: Slot, row: u32, data: Bytes) {
+        if self.takes_repairs(segment, slot) {
             let (watch, offset, length) =
                 (self.membership().watch(slot), self.offset(segment, row), data.len());
-            add(&watch.repairs, (length / BLOCK_SIZE) as u64);
             self.write_column(slot, offset, &[data]).await;
             watch.read_errors.forget(segment, row..row + (length / BLOCK_SIZE) as u32);
         }

@@ -36,6 +36,8 @@ pub struct Budget {
     is_stopped: Cell<bool>,
     /// The tasks that are working or resting.
     tasks: Cell<u32>,
+    /// The turns in progress with [`Share::Fixed`].
+    fixed_turns: Cell<u32>,
     hosts: RefCell<HostSpeed>,
 }
 
@@ -46,7 +48,9 @@ pub enum Share {
     UpTo(f64),
     /// The same for work that nobody has asked for, which may hardly slow hosts at all.
     Spare(f64),
-    /// This much in any case, because redundancy or the hosts' own speed depends on it.
+    /// This much, because the hosts' own speed depends on it. Its [slices] still yield to lone writes.
+    Sliced(f64),
+    /// This much in any case, because redundancy or waiting hosts depend on it.
     Fixed(f64),
 }
 
@@ -61,6 +65,8 @@ pub struct Turn<'a> {
     began: Instant,
     /// It is in progress, and yields to hosts.
     is_measured: bool,
+    /// It is in progress with [`Share::Fixed`].
+    is_fixed: bool,
 }
 
 /// Measures the latency of a host's command until it is dropped.
@@ -72,9 +78,9 @@ pub struct HostCommand {
 impl Budget {
     /// A budget whose rests are reviewed at each `progress` signal.
     pub fn new(runtime: RuntimeHandle, progress: Signal) -> Rc<Self> {
-        let (priority, is_stopped, tasks) = Default::default();
+        let (priority, is_stopped, tasks, fixed_turns) = Default::default();
         let hosts = RefCell::new(HostSpeed { updated: runtime.now(), ..HostSpeed::default() });
-        Rc::new(Self { priority, runtime, progress, is_stopped, tasks, hosts })
+        Rc::new(Self { priority, runtime, progress, is_stopped, tasks, fixed_turns, hosts })
     }
 
     /// Ends all rests.
@@ -93,10 +99,18 @@ impl Budget {
 
     /// Begins a step of a task that has `share` now.
     pub fn turn(&self, share: Share) -> Turn<'_> {
-        let (began, is_measured) = (self.runtime.now(), !matches!(share, Share::Fixed(_)));
+        let (began, is_measured) = (self.runtime.now(), matches!(share, Share::UpTo(_) | Share::Spare(_)));
+        let is_fixed = matches!(share, Share::Fixed(_));
+        self.fixed_turns.update(|turns| turns + u32::from(is_fixed));
         self.tasks.update(|tasks| tasks + 1);
         self.hosts.borrow_mut().at(began).turns += u32::from(is_measured);
-        Turn { budget: self, began, is_measured }
+        Turn { budget: self, began, is_measured, is_fixed }
+    }
+
+    /// Whether a task is working that must not yield to hosts.
+    #[inline]
+    pub fn has_fixed_turn(&self) -> bool {
+        self.fixed_turns.get() > 0
     }
 
     /// Counts a host's command. Only a few are timed, and only while there is background work.
@@ -114,7 +128,7 @@ impl Budget {
         let (part, for_hosts) = match share {
             Share::UpTo(part) => (part, rest(loss() / MAX_HOST_LOSS)),
             Share::Spare(part) => (part, rest(loss() / MAX_SPARE_LOSS)),
-            Share::Fixed(part) => (part, Duration::ZERO),
+            Share::Sliced(part) | Share::Fixed(part) => (part, Duration::ZERO),
         };
         for_hosts.clamp(rest(1.0 / part).min(MAX_IDLE_REST), MAX_REST)
     }
@@ -140,6 +154,7 @@ impl Turn<'_> {
     }
 
     fn end(&mut self) {
+        self.budget.fixed_turns.update(|turns| turns - u32::from(std::mem::take(&mut self.is_fixed)));
         if std::mem::take(&mut self.is_measured) {
             let (mut hosts, now) = (self.budget.hosts.borrow_mut(), self.budget.runtime.now());
             hosts.at(now).turns -= 1;

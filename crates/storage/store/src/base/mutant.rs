@@ -68,5 +68,9 @@ seeded_bugs! {
         MergeTakesLastSegments,
         /// Only a resync or a restart lets the cleaner try a segment again whose rows of the map were unreadable.
         SegmentsStayGivenUp,
+        /// Completing a stripe that a crash has interrupted counts as an error of its disk.
+        TornStripeCountsAsError,
+        /// Work with a fixed share gets only one slice for each lone write.
+        FixedShareYields,
     }
 }

@@ -212,6 +212,33 @@ fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
 }
 
 #[test]
+fn only_work_that_may_yield_waits_for_lone_writes() {
+    use futures::FutureExt;
+    use gemel_budget::Share;
+    for (share, yields) in [
+        (Share::ALL, false),
+        (Share::Fixed(0.5), false),
+        (Share::Sliced(0.5), true),
+        (Share::UpTo(0.5), true),
+    ] {
+        let pool = Pool::new(4, 32, 40, StoreOptions::default());
+        let env = &pool.store.parts().env;
+        let _turn = env.budget.turn(share);
+        write_alone(&pool, 0..8);
+        let version = pool.next_version();
+        assert_eq!(
+            pool.within(
+                Duration::from_micros(1),
+                pool.store.append(VOLUME, version, vec![block(8, version)])
+            ),
+            None
+        );
+        let slices = (0..3).filter_map(|_| env.slices.ration(&*env.runtime).now_or_never()).count();
+        assert_eq!(slices, if yields { 1 } else { 3 });
+    }
+}
+
+#[test]
 fn every_own_mutant_is_found() {
     search::all_are_found("store (pool formats 6 to 8)", &Mutant::ALL, |mutant| {
         let scenario: fn() = match mutant {
@@ -268,6 +295,10 @@ fn every_own_mutant_is_found() {
             Mutant::MergeTakesLastSegments => {
                 super::stuck::a_merge_leaves_the_segments_of_the_next_checkpoint
             }
+            Mutant::TornStripeCountsAsError => {
+                super::hostile::recovery_repairs_an_old_block_with_the_right_checksum
+            }
+            Mutant::FixedShareYields => only_work_that_may_yield_waits_for_lone_writes,
             Mutant::RestOnOneDisk => {
                 super::healing::data_on_one_disk_is_moved_without_rests_although_that_slows_hosts
             }

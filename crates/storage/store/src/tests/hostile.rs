@@ -160,6 +160,8 @@ pub(super) fn recovery_repairs_an_old_block_with_the_right_checksum() {
         let rescued = open_read_only(&pool, None);
         assert_eq!(rescued.snapshots(ATTACKER).unwrap()[0].record, RECORD, "{stale:?}, in a rescue");
         pool.restart();
+        let errors: u64 = pool.store.array().status().iter().map(|disk| disk.repairs).sum();
+        assert!(is_proven || errors == 0, "a crash may have interrupted that write");
         assert_written_together(&pool, stale);
         assert_eq!(scrub(&pool), 0);
     }

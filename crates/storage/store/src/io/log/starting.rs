@@ -48,9 +48,16 @@ impl Log {
         if queue == FOREGROUND {
             self.env
                 .slices
-                .note_batch(self.chain.borrow().has_lone_writes() && !self.is_cleaning_urgent(), now);
+                .note_batch(self.chain.borrow().has_lone_writes() && self.may_background_yield(), now);
         }
         built
+    }
+
+    /// Whether background work may be slowed down for lone writes.
+    fn may_background_yield(&self) -> bool {
+        use crate::base::mutant::{self, Mutant};
+        !self.is_cleaning_urgent()
+            && (!self.env.budget.has_fixed_turn() || mutant::is(Mutant::FixedShareYields))
     }
 
     /// Builds a seal if it is still needed; the batch is empty if nothing is queued. While writes wait for the cleaner, the
@@ -83,7 +90,7 @@ impl Log {
                 || self.segments.table().has_unconverted(&self.segments.get(segment))
                 || (head == FOREGROUND && fast.is_misplaced(self.env.array.tier_of(segment)))
         };
-        let may_slow_down = queue == CLEANING && !self.is_cleaning_urgent();
+        let may_slow_down = queue == CLEANING && self.may_background_yield();
         let has_short_moves = may_slow_down
             && self
                 .segments

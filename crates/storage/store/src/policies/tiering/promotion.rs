@@ -122,7 +122,7 @@ impl Tiering {
 }
 
 /// Hosts are slow until their hot regions have moved.
-const HOT_SHARE: Share = Share::Fixed(0.5);
+const HOT_SHARE: Share = Share::Sliced(0.5);
 const POLICY_SHARE: Share = Share::UpTo(0.5);
 /// Blocks that are placed together: 4 MiB.
 const WINDOW_BLOCKS: u64 = 1024;

@@ -143,7 +143,7 @@ impl Compaction {
         if contents.is_map_behind() || self.log.is_stalled(FOREGROUND) || self.ranges.is_urgent() {
             return Share::ALL;
         }
-        if contents.tree().has_merges() { Share::Fixed(0.5) } else { Share::UpTo(0.5) }
+        if contents.tree().has_merges() { Share::Sliced(0.5) } else { Share::UpTo(0.5) }
     }
 
     /// Stops the pool. Writes would wait forever for compaction, so it is better that the other node serves.

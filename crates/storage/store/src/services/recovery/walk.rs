@@ -362,7 +362,10 @@ impl<'a> Walk<'a> {
             let expected = expected_column(header, *slot, &columns);
             let may_differ = found.as_ref() != Some(&expected) || array.is_fallback_for(*slot, segment);
             if may_differ && !mutant::is(Mutant::TailNotRepaired) {
-                array.repair_rows(segment, *slot, first_row, expected).await;
+                match header.number <= self.proven || is_own(OwnMutant::TornStripeCountsAsError) {
+                    true => array.repair_rows(segment, *slot, first_row, expected).await,
+                    false => array.complete_rows(segment, *slot, first_row, expected).await,
+                }
             } else {
                 array.repair_successor(Location::of_row(segment, *slot, first_row), expected).await;
             }
