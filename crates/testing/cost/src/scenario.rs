@@ -96,7 +96,7 @@ const WRITE: Case = Case::new("write-4k-32", Workload::random(100, 4096, 32), Le
 const LARGE_WRITE: Case =
     Case::new("write-64k-16", Workload::random(100, 64 << 10, 16), Length::BusyCycles(12));
 const BULK_WRITE: Case = Case::new("write-1m-8", Workload::random(100, 1 << 20, 8), Length::BusyCycles(6));
-const LONE_WRITE: Case = Case::new("write-8k-1", Workload::random(100, 8192, 1), Length::Cycles(1));
+const LONE_WRITE: Case = Case::new("write-8k-1", Workload::random(100, 8192, 1), Length::Cycles(3));
 
 impl Case {
     const fn new(name: &'static str, workload: Workload, length: Length) -> Self {
@@ -215,9 +215,12 @@ fn write_second_run(nodes: &Nodes, loads: &mut [Load; 2]) -> Result<()> {
     let has_two =
         || nodes.logs()[0][before..].rsplit_once(" runs=").is_some_and(|(_, runs)| runs.starts_with("2\n"));
     loads.iter_mut().zip(2000..).for_each(|(load, seed)| load.restart(WRITE.workload, WHOLE_VOLUME, seed));
+    // A cleaner that is behind causes another checkpoint. After one such attempt, it catches up in each step.
+    let mut has_tried = false;
     for _ in 0..4 * VOLUME_MIB {
         loads.iter_mut().try_for_each(|load| run_commands(load, 128))?;
-        if has_two() {
+        has_tried |= has_two();
+        if has_tried {
             lockstep::settle();
         }
         if has_two() {
