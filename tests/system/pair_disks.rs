@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use gemel_array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, Uuid};
@@ -13,6 +12,7 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_map::lsm::{TableId, is_intact};
 use gemel_rpc::time::show_duration;
 
+use crate::second_accident::Injection;
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
 use crate::support::host::{Host, Load};
 use crate::support::sparse::allocated_blocks;
@@ -329,10 +329,6 @@ fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
 /// strace makes one system call of the process fail, because no available file system can do that.
 #[test]
 fn scenario_23_a_flush_that_fails_once_costs_the_disk_and_nothing_else() {
-    if Command::new("strace").arg("--version").output().is_err() {
-        gemel_test_support::skip("there is no strace here");
-        return;
-    }
     let pool = "engine = \"threads\"\n".to_owned();
     let site = Site::with(ClusterSettings { pool, ..ClusterSettings::on_plain_files() }, "64M");
     let load = site.load(0..2);
@@ -343,33 +339,18 @@ fn scenario_23_a_flush_that_fails_once_costs_the_disk_and_nothing_else() {
         let mut states = disks.filter(|disk| disk["path"] == path).map(|disk| disk["state"].to_string());
         states.next().unwrap_or_default()
     };
-    for (node, disk) in [("a", 1), ("b", 3)] {
-        let path = site.cluster.disk_path(node, disk).display().to_string();
-        let mut failing = Command::new("strace");
-        failing.args([
-            "-f",
-            "-qq",
-            "-o",
-            "/dev/null",
-            "-p",
-            &site.cluster.pid(node).to_string(),
-            "-P",
-            &path,
-        ]);
-        failing.args(["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=1"]);
-        let mut failing = failing.stderr(Stdio::piped()).spawn().unwrap();
-        let has_failed = || state(node, &path).contains("failed");
-        let is_over =
-            holds_within(Duration::from_secs(20), || has_failed() || failing.try_wait().unwrap().is_some());
-        let ended = failing.try_wait().unwrap();
-        // strace detaches from the process when it is interrupted.
-        let _ = Command::new("/bin/kill").args(["-INT", &failing.id().to_string()]).status();
-        let output = failing.wait_with_output().unwrap();
-        if ended.is_some() && !has_failed() {
-            gemel_test_support::skip(&format!("{}", String::from_utf8_lossy(&output.stderr)));
-            return;
-        }
-        assert!(is_over, "the disk is still in use");
+    // A small or lone write carries its own flush. Large ones among others share one.
+    let mut large = site.host(2, 512);
+    for (node, disk, call) in [("a", 1, "pwritev2"), ("b", 3, "fdatasync")] {
+        let path = site.cluster.disk_path(node, disk);
+        let failing =
+            Injection::start(site.cluster.pid(node), std::slice::from_ref(&path), call, "EIO:when=1");
+        let has_failed = holds_within(Duration::from_secs(20), || {
+            large.fill();
+            state(node, &path.display().to_string()).contains("failed")
+        });
+        drop(failing);
+        assert!(has_failed, "the disk is still in use after a failed {call}");
         assert!(site.has_event(node, "disk-failed"));
         load.wait_for_more();
         assert_eq!(
@@ -386,7 +367,9 @@ fn scenario_23_a_flush_that_fails_once_costs_the_disk_and_nothing_else() {
         let path = site.cluster.disk_path(node, disk).display().to_string();
         assert!(!state(node, &path).contains("ok"), "disk {disk} of {node} is in use again");
     }
-    site.check_on_both(&mut load.finish());
+    let mut hosts = load.finish();
+    hosts.push(large);
+    site.check_on_both(&mut hosts);
 }
 
 impl Site {

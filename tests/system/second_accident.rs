@@ -261,10 +261,10 @@ fn a_node_without_space_under_its_disks_gives_way_only_to_one_that_has_some() {
 }
 
 /// Makes system calls of a process on some files fail, until it is dropped.
-struct Injection(Child);
+pub struct Injection(Child);
 
 impl Injection {
-    fn start(pid: u32, files: &[PathBuf], calls: &str, error: &str) -> Self {
+    pub fn start(pid: u32, files: &[PathBuf], calls: &str, error: &str) -> Self {
         let mut strace = Command::new("strace");
         strace.args(["-f", "-qq", "-o", "/dev/null", "-p", &pid.to_string()]);
         for file in files {
