@@ -1,6 +1,7 @@
 //! Simulated hosts. They write, read and unmap at random, and check every result against the oracle.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store::Store;
+use gemel_store::map::lsm::Searcher;
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 use gemel_testkit::planned;
 use gemel_testkit::random::Random;
@@ -129,6 +131,8 @@ pub(super) struct Client {
     pub(super) epoch: u32,
     pub(super) keeps_snapshots: bool,
     pub(super) rolls_back: bool,
+    /// By volume, as an I/O thread keeps them.
+    pub(super) searchers: RefCell<BTreeMap<VolumeId, Searcher>>,
 }
 
 /// Why a client stops early.
@@ -374,6 +378,19 @@ impl Client {
         Ok(())
     }
 
+    /// Searches the map's tables before a read, with a list of them that is mostly out of date.
+    fn search_ahead(&self, volume: VolumeId, address: BlockAddress, count: u64) {
+        let mut searchers = self.searchers.borrow_mut();
+        if (address.0.is_multiple_of(7) || !searchers.contains_key(&volume))
+            && let Ok(searcher) = self.store.searcher(volume)
+        {
+            searchers.insert(volume, searcher);
+        }
+        if let Some(searcher) = searchers.get(&volume) {
+            searcher.search(&(address.0..address.0 + count));
+        }
+    }
+
     /// Reads by a plan where the address is even. Some transfers start so late that the cleaner has moved their blocks.
     async fn read_as_host(
         &self,
@@ -381,6 +398,9 @@ impl Client {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
+        if !address.0.is_multiple_of(3) {
+            self.search_ahead(volume, address, count);
+        }
         if address.0.is_multiple_of(2) {
             let mut plan = match self.store.fetch(volume, address, count, ReadMode::Planned).await? {
                 Fetched::Data(data) => return Ok(data),

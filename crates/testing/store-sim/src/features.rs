@@ -25,6 +25,7 @@ pub enum Feature {
     AllDisksGone,
     /// A pool that grows also has disks taken out.
     Shrinking,
+    SharedFlushes,
 }
 
 impl Feature {
@@ -41,7 +42,7 @@ impl Feature {
         features
     }
 
-    const CHANCES: [(Self, u64); 17] = [
+    const CHANCES: [(Self, u64); 18] = [
         (Self::TinyTree, 30),
         (Self::OlderMember, 20),
         (Self::Encryption, 20),
@@ -59,6 +60,7 @@ impl Feature {
         (Self::NoSpaceUnderDisks, 8),
         (Self::AllDisksGone, 8),
         (Self::Shrinking, 40),
+        (Self::SharedFlushes, 40),
     ];
 }
 
@@ -99,6 +101,7 @@ const EXERCISED: &[(&str, Condition)] = &[
     ("hard disks", |plan, _| plan.has_hard_disks),
     ("expansion", |_, report| report.expansions > 0),
     ("fast tier", |plan, _| plan.fast_disks > 0),
+    ("shared flushes", |plan, _| plan.shares_flushes),
     ("discards", |plan, _| plan.discards),
     ("defragmentation", |plan, _| plan.defragments),
     ("upgrade", |plan, _| plan.upgrades),
@@ -116,6 +119,11 @@ pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
     (THEMES, THEMES, "each theme requires another outcome"),
     (&["scaled tree"], &["tiny tree"], "a pool has one map"),
     (&["upgrade"], &["double parity", "compression"], "a release without MACs cannot open their formats"),
+    (
+        &["shared flushes"],
+        &["one fault", "two faults", "healing"],
+        "a failed flush fails all disks of its device",
+    ),
     (&["upgrade"], &["forgeries"], "only MACs tell every forgery from a torn stripe"),
     (
         &["writes only"],

@@ -58,7 +58,7 @@ use gemel_array::superblock::LogKey;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_testkit::executor::Executor;
-use gemel_testkit::medium::SimulatedMedium;
+use gemel_testkit::medium::{FlushGroup, SimulatedMedium};
 use gemel_testkit::random::Random;
 
 /// The allocator of `gemeld`. Simulations allocate heavily.
@@ -143,7 +143,11 @@ impl PoolUnderTest {
         let fast_bytes = if plan.fast_disks > 0 { plan.fast_bytes(random) } else { 0 };
         let bytes =
             |n| if n < plan.disks - plan.fast_disks { plan.disk_bytes(plan.segments) } else { fast_bytes };
-        let medium = |n| SimulatedMedium::new(&format!("disk{n}"), bytes(n), random.next());
+        let device = FlushGroup::shared(1);
+        let medium = |n| match plan.shares_flushes {
+            true => SimulatedMedium::in_group(&format!("disk{n}"), bytes(n), random.next(), &device),
+            false => SimulatedMedium::new(&format!("disk{n}"), bytes(n), random.next()),
+        };
         let media = (0..plan.disks).map(medium).collect();
         let site = SharedState::new(&plan);
         let (report, phase) = (Cell::default(), Cell::new("formatting"));

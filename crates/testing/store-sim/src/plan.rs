@@ -118,6 +118,8 @@ pub(super) struct Plan {
     pub(super) retires: bool,
     /// The map keeps its tables on disk. They are small, so that merges are frequent.
     pub(super) tree: Option<TreeOptions>,
+    /// The first disks are files on one device, and one flush covers them all.
+    pub(super) shares_flushes: bool,
     /// The disks are encrypted.
     pub(super) encrypts: bool,
     /// Some reads are slow enough for the cleaner to reach their segment.
@@ -171,6 +173,7 @@ impl Plan {
         plan.retires = has(Feature::Retirement);
         plan.upgrades = has(Feature::Upgrade) && !plan.forges;
         plan.defragments = has(Feature::Defragmentation) && may_read;
+        plan.shares_flushes = has(Feature::SharedFlushes) && !theme.has_faults() && theme != Theme::Healing;
         plan.encrypts = has(Feature::Encryption);
         plan.compresses = has(Feature::Compression) && may_read && !plan.upgrades;
         plan.has_older_member = has(Feature::OlderMember) || plan.upgrades;
@@ -249,6 +252,7 @@ impl Plan {
             upgrades: false,
             keyed_from: 0,
             retires: false,
+            shares_flushes: false,
             encrypts: false,
             tree: None,
             grows: false,

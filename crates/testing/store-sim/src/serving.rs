@@ -96,6 +96,7 @@ impl PoolUnderTest {
             epoch,
             keeps_snapshots: self.plan.snapshots,
             rolls_back: self.plan.rolls_back,
+            searchers: Default::default(),
         };
         let mut work: Vec<LocalBoxFuture<'static, ()>> = Vec::new();
         for _ in 0..1 + random.index(6) {
