@@ -297,6 +297,18 @@ impl PlainSink for Plain<'_> {
     }
 
     #[inline(always)]
+    fn take_entries(&mut self, rows: &[Stored], is_alone: impl Fn(&Stored, &Stored) -> bool) -> usize {
+        let is_all = self.limits.is_all;
+        let count = self.block.push_entries(
+            rows,
+            #[inline(always)]
+            |row, next| is_alone(row, next) && (row.counts() || !is_all),
+        );
+        self.taken += count as u64;
+        count
+    }
+
+    #[inline(always)]
     fn take_together(&mut self, records: &[LogRecord], last: &Stored, checksums: &[u32]) -> bool {
         let (mut savings, entries) = (0, last.entries());
         let resolved = match records {

@@ -258,14 +258,18 @@ impl TableBuilder {
             older: 0,
         };
         let mut summary = self.volumes.pop_if(|last| last.volume == volume).unwrap_or(blank);
-        for of_epoch in rows.chunk_by(|one, next| one.version().epoch == next.version().epoch) {
-            let (epoch, mut smallest, mut greatest) = (of_epoch[0].version().epoch, u64::MAX, 0);
-            for row in of_epoch {
+        let mut rest = &rows[..];
+        while let Some(first) = rest.first() {
+            let (epoch, mut smallest, mut greatest) = (first.version().epoch, u64::MAX, 0);
+            while let [row, later @ ..] = rest
+                && row.version().epoch == epoch
+            {
                 let sequence = row.version().sequence;
                 (smallest, greatest, end) =
                     (smallest.min(sequence), greatest.max(sequence), end.max(row.end()));
                 summary.counted += if row.counts() { row.entries() } else { 0 };
                 summary.older += if row.is_older() { row.entries() } else { 0 };
+                rest = later;
             }
             summary.smallest = summary.smallest.min(Version { epoch, sequence: smallest });
             summary.greatest = summary.greatest.max(Version { epoch, sequence: greatest });

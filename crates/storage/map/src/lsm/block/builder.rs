@@ -59,8 +59,14 @@ impl Layout {
         let more = row.entries() - 1;
         self.is_usual
             && row.has_data()
-            && (0..FIELDS).fold(0, |any, at| any | beyond(at, 0)) == 0
+            && self.holds_first(row)
             && (more == 0 || beyond(START, more) | beyond(ROW, more) == 0)
+    }
+
+    /// The same for the first entry of a row with data, in a usual layout.
+    #[inline(always)]
+    fn holds_first(&self, row: &Stored) -> bool {
+        (0..FIELDS).fold(0, |any, at| any | row.0[at].wrapping_sub(self.smallest[at]) & self.excess[at]) == 0
     }
 
     /// Includes the last entries of rows with data in `greatest`.
@@ -164,6 +170,33 @@ impl BlockBuilder {
         fits
     }
 
+    /// Adds the first of `rows` as long as `is_taken` accepts each with its successor, and it is one entry with data that needs only
+    /// to be copied. Returns their number.
+    #[inline(always)]
+    pub(in crate::lsm) fn push_entries(
+        &mut self,
+        rows: &[Stored],
+        is_taken: impl Fn(&Stored, &Stored) -> bool,
+    ) -> usize {
+        let Some(mut last) = self.rows.stored.last().filter(|_| self.layout.is_usual) else { return 0 };
+        let room = self.layout.room.min(self.max_entries).saturating_sub(self.entries) as usize;
+        let mut rest = &rows[..rows.len().min(room + 1)];
+        let offered = rest.len();
+        while let [row, next, ..] = rest
+            && row.entries() == 1
+            && is_taken(row, next)
+            && row.has_data()
+            && self.layout.holds_first(row)
+            && !row.continues(last)
+        {
+            (last, rest) = (row, &rest[1..]);
+        }
+        let count = offered - rest.len();
+        self.rows.stored.extend_from_slice(&rows[..count]);
+        self.entries += count as u64;
+        count
+    }
+
     /// Extends a hole to `end`, if that fits.
     pub(in crate::lsm) fn extend(&mut self, index: usize, end: u64) -> bool {
         let mut hole = self.rows.stored[index];
@@ -237,10 +270,13 @@ impl BlockBuilder {
             // From the end, so that no row is overwritten before it is read.
             let (mut read, mut written) = (stored.len(), self.entries as usize);
             stored.resize(written, stored[0]);
-            while read < written {
-                read -= 1;
-                let run = stored[read];
-                written -= run.entries() as usize;
+            while read < written
+                && let Some(at) = stored[..read].iter().rposition(|row| row.entries() > 1)
+            {
+                let run = stored[at];
+                written -= read - at - 1;
+                stored.copy_within(at + 1..read, written);
+                (read, written) = (at, written - run.entries() as usize);
                 (0..run.entries())
                     .for_each(|at| stored[written + at as usize] = run.part(at..at + 1, checksums));
             }

@@ -13,9 +13,9 @@ use super::{
     CHECKSUM, CHECKSUM_BYTES, COLUMNS, FORMAT, KIND, LENGTH, MAX_ROWS, MAX_RUN_BLOCKS, RUNS_FORMAT, SECTORS,
     START,
 };
-use crate::MapValue;
 use crate::bits::{self, Column, WORD_BITS};
 use crate::lsm::record::{LogRecord, Row};
+use crate::{KIND_DATA, MapValue};
 
 /// The parsed head of a block. The cache keeps it beside the block.
 pub(in crate::lsm) struct Head {
@@ -50,6 +50,9 @@ pub(in crate::lsm) fn decode(bytes: &[u8]) -> Option<Rows> {
     let mut stored = vec![head.constants(); count.next_multiple_of(MAX_LOADED)];
     head.unpack_into(block, 0..count, &mut stored)?;
     stored.truncate(count);
+    if head.has_only_entries() {
+        return Some(Rows { stored, checksums: Vec::new() });
+    }
     let following = block[head.checksums_at.map_or(BLOCK_SIZE, usize::from)..].as_chunks().0;
     let (checksums, mut entries) =
         (Vec::from_iter(following.iter().map(|bytes| u32::from_le_bytes(*bytes))), count);
@@ -92,6 +95,15 @@ impl Head {
         }
         head.checksums_at = (format == RUNS_FORMAT).then_some(end.div_ceil(8) as u16);
         (end <= BLOCK_SIZE * 8).then_some(head)
+    }
+
+    /// Whether the columns can hold nothing but valid entries with data.
+    fn has_only_entries(&self) -> bool {
+        let greatest = |at: usize| Column { base: self.bases[at], width: self.widths[at].into() }.greatest();
+        !self.is_wide
+            && self.checksums_at.is_none()
+            && (self.widths[KIND], self.bases[KIND] & 3) == (0, KIND_DATA.into())
+            && greatest(LENGTH) | greatest(CHECKSUM) >> 32 == 0
     }
 
     /// Calls `found` for each row that overlaps `addresses`, in order, without unpacking the others. `None` if the block is

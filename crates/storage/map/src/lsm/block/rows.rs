@@ -113,7 +113,8 @@ impl Stored {
     #[inline(always)]
     pub(super) fn continues(&self, last: &Self) -> bool {
         self.0[SEQUENCE] == last.0[SEQUENCE]
-            && (self.0[START], self.0[ROW]) == (last.end(), last.0[ROW].wrapping_add(last.entries()))
+            && self.0[ROW] == last.0[ROW].wrapping_add(last.entries())
+            && self.0[START] == last.end()
             && [EPOCH, VOLUME, KIND, SEGMENT, SLOT, SECTOR].into_iter().all(|at| self.0[at] == last.0[at])
             && self.is_older() == last.is_older()
             && self.has_data()

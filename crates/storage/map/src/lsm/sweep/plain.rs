@@ -12,6 +12,10 @@ pub(in crate::lsm) trait PlainSink {
     /// Takes a [plain write](Stored::is_plain_write) whose blocks have no other record, if it can take all of it.
     fn take_alone(&mut self, row: &Stored, checksums: &[u32]) -> bool;
 
+    /// The same for the first of `rows`, as long as `is_alone` accepts each with its successor. It may stop at any row, and returns
+    /// how many it has taken.
+    fn take_entries(&mut self, rows: &[Stored], is_alone: impl Fn(&Stored, &Stored) -> bool) -> usize;
+
     /// The same for blocks that all resolve like the first, which has `records` in log order. `last` is the last of their rows.
     fn take_together(&mut self, records: &[LogRecord], last: &Stored, checksums: &[u32]) -> bool;
 }
@@ -101,15 +105,24 @@ impl<T: TableHandle> Source<T> {
         let end = if self.keys.end.0 == volume { self.keys.end.1 } else { u64::MAX };
         let (all, checksums) =
             ((self.offset == 0).then_some(&self.rows.stored[self.position..])?, &self.rows.checksums[..]);
+        let is_alone = std::convert::identity(
+            #[inline(always)]
+            |row: &Stored, next: &Stored| {
+                row.end() <= until
+                    && (row.end()..end).contains(&next.key().1)
+                    && next.key().0 == volume
+                    && row.is_plain_write()
+            },
+        );
         let mut rest = all;
-        while let [row, next, ..] = rest
-            && row.end() <= until
-            && (row.end()..end).contains(&next.key().1)
-            && next.key().0 == volume
-            && row.is_plain_write()
-            && sink.take_alone(row, checksums)
-        {
-            rest = &rest[1..];
+        loop {
+            rest = &rest[sink.take_entries(rest, is_alone)..];
+            match rest {
+                [row, next, ..] if is_alone(row, next) && sink.take_alone(row, checksums) => {
+                    rest = &rest[1..]
+                }
+                _ => break,
+            }
         }
         self.position += all.len() - rest.len();
         (rest.len() < all.len()).then(|| rest[0].key().1)
