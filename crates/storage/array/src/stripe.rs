@@ -24,8 +24,8 @@ pub struct Stripe {
     /// The data columns, then P and Q. The head and its parity are one piece each.
     pieces: Arc<Vec<Bytes>>,
     columns: Vec<Range<usize>>,
-    /// The parity of the head's rows, while the head is missing.
-    head_parity: Vec<AlignedBuf>,
+    /// While the head is missing: space for it, and then each parity column of its rows.
+    head: Option<AlignedBuf>,
 }
 
 /// Which blocks of a stripe are meant.
@@ -41,14 +41,14 @@ pub enum Part {
 
 impl Default for Stripe {
     fn default() -> Self {
-        let (pieces, columns, head_parity) = Default::default();
+        let (pieces, columns) = Default::default();
         Self {
             layout: StripeLayout::new(MemberSet::first(1), 0),
             height: 0,
             head_rows: 0,
             pieces,
             columns,
-            head_parity,
+            head: None,
         }
     }
 }
@@ -86,7 +86,7 @@ impl Stripe {
             None => self.pieces = Arc::default(),
         }
         self.columns.clear();
-        self.head_parity.clear();
+        self.head = None;
     }
 
     /// The size of its data columns.
@@ -99,10 +99,10 @@ impl Stripe {
     pub fn add_parity(&mut self, buffers: &BufferPool, visit: &mut dyn FnMut(usize, &[u8])) {
         let Self { height, head_rows, .. } = *self;
         let count = self.layout.parity_columns();
-        let buffers_of =
-            |rows: usize| (0..if rows > 0 { count } else { 0 }).map(move |_| buffers.get(rows * BLOCK_SIZE));
-        self.head_parity.extend(buffers_of(head_rows));
-        let mut body: SmallVec<[AlignedBuf; 2]> = buffers_of(height - head_rows).collect();
+        self.head = (head_rows > 0).then(|| buffers.get((1 + count) * head_rows * BLOCK_SIZE));
+        let bodies = 0..if height > head_rows { count } else { 0 };
+        let mut body: SmallVec<[AlignedBuf; 2]> =
+            bodies.map(|_| buffers.get((height - head_rows) * BLOCK_SIZE)).collect();
         self.sum_rows(&mut body, visit);
         let (pieces, mut body) = (Arc::make_mut(&mut self.pieces), body.into_iter());
         for _ in 0..count {
@@ -131,28 +131,29 @@ impl Stripe {
             if row + 1 == height && mutant::is(Mutant::ParityMissesLastRow) {
                 break;
             }
-            let (targets, offset) = if row < head_rows {
-                (&mut self.head_parity[..], row)
-            } else {
-                (&mut *body, row - head_rows)
-            };
-            for (target, is_q) in targets.iter_mut().zip([false, true]) {
-                parity::of_row(&mut target[offset * BLOCK_SIZE..][..BLOCK_SIZE], &blocks, is_q);
+            for index in 0..self.layout.parity_columns() {
+                let (target, offset) = match &mut self.head {
+                    Some(head) if row < head_rows => (head, (1 + index) * head_rows + row),
+                    _ => (&mut body[index], row - head_rows),
+                };
+                parity::of_row(&mut target[offset * BLOCK_SIZE..][..BLOCK_SIZE], &blocks, index == 1);
             }
         }
     }
 
-    /// Sets the head to `bytes`, followed by zeros. Call it after [`Self::add_parity`].
-    pub fn set_head(&mut self, bytes: &[u8], buffers: &BufferPool) {
-        let (mut head, pieces) = (buffers.get(self.head_rows * BLOCK_SIZE), Arc::make_mut(&mut self.pieces));
+    /// Sets the head to `bytes`, followed by zeros. Call it once, after [`Self::add_parity`].
+    pub fn set_head(&mut self, bytes: &[u8]) {
+        let (mut all, length) = (self.head.take().expect("it has a head"), self.head_rows * BLOCK_SIZE);
+        let (head, sums) = all.split_at_mut(length);
         head[..bytes.len()].copy_from_slice(bytes);
         head[bytes.len()..].fill(0);
-        pieces[0] = head.freeze();
-        for (mut sum, column) in self.head_parity.drain(..).zip(&self.columns[self.layout.data_columns()..]) {
-            // The first column has the factor 1 in Q too.
-            parity::xor_into(&mut sum[..bytes.len()], bytes);
-            pieces[column.start] = sum.freeze();
+        // The first column has the factor 1 in Q too.
+        sums.chunks_mut(length).for_each(|sum| parity::xor_into(&mut sum[..bytes.len()], bytes));
+        let (mut all, pieces) = (all.freeze(), Arc::make_mut(&mut self.pieces));
+        for column in self.columns[self.layout.data_columns()..].iter().rev() {
+            pieces[column.start] = all.split_off(all.len() - length);
         }
+        pieces[0] = all;
     }
 
     /// What each disk has of a part, and from which row of the stripe on.

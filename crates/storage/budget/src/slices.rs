@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use futures::future::select;
+use futures::future::{Either, select};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::signal::Signal;
 
@@ -36,10 +36,17 @@ impl Slices {
 
     /// The same for work that waits for a disk in each slice.
     pub async fn ration(&self, runtime: &dyn Runtime) {
+        // The time only moves later, so a timer that has not fired is still early enough.
+        let mut timer = None;
         while let Some(until) = self.rationed_until.get().filter(|_| !self.has_slice.take()) {
             match until.since(runtime.now()) {
                 Duration::ZERO => self.rationed_until.set(None),
-                left => _ = select(self.changed.wait(), runtime.sleep(left)).await,
+                left => {
+                    let tick = timer.take().unwrap_or_else(|| runtime.sleep(left));
+                    if let Either::Left(((), tick)) = select(self.changed.wait(), tick).await {
+                        timer = Some(tick);
+                    }
+                }
             }
         }
     }

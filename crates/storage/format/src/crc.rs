@@ -17,7 +17,24 @@ pub(crate) fn divided_by_x(value: u32) -> u32 {
 }
 
 pub(crate) fn product(one: u32, other: u32) -> u32 {
-    (0..32).fold(0, |product, bit| times_x(product) ^ ((one >> bit & 1) * other))
+    /// What the four lowest bits become when they are multiplied by x four times.
+    const OVERFLOWS: [u32; 16] = {
+        let (mut all, mut bits) = ([0; 16], 0);
+        while bits < 16 {
+            all[bits] = times_x(times_x(times_x(times_x(bits as u32))));
+            bits += 1;
+        }
+        all
+    };
+    let mut multiples = [0; 16];
+    let mut power = other;
+    for bit in [8, 4, 2, 1] {
+        (0..16).step_by(2 * bit).for_each(|higher| multiples[higher + bit] = multiples[higher] ^ power);
+        power = times_x(power);
+    }
+    (0..8).fold(0, |product: u32, digit| {
+        product >> 4 ^ OVERFLOWS[product as usize & 15] ^ multiples[(one >> (4 * digit)) as usize & 15]
+    })
 }
 
 /// The checksum of whole entries that are padded with zeros to whole blocks.

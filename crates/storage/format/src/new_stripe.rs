@@ -57,7 +57,7 @@ impl NewStripe {
         }
         if part != Part::Body {
             authenticator.sign(&mut self.header, &mut self.hashes);
-            self.stripe.set_head(&self.header, buffers);
+            self.stripe.set_head(&self.header);
         }
     }
 

@@ -36,6 +36,18 @@ impl Store {
         Ok(self.parts().log.submit_holding(records, pins))
     }
 
+    /// Whether the blocks fit with space to spare even if all are new, so that neither lookups nor waiting could help.
+    pub(crate) fn has_ample_space(
+        &self,
+        volume: VolumeId,
+        written: impl Iterator<Item = Range<u64>>,
+    ) -> bool {
+        let (space, all) =
+            (&self.parts().space, written.map(|blocks| blocks.end - blocks.start).sum::<u64>());
+        !self.parts().compressor.may_have_compressed(volume)
+            && space.admits(volume, all + space.margin(volume))
+    }
+
     /// Looks up which of the blocks are already allocated, if space is low. An overwrite that counted as new space could make
     /// the store refuse other writes until the next merge.
     pub(crate) async fn learn_space(

@@ -355,6 +355,9 @@ impl BlockStore for Store {
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
         let blocks = writes.iter().map(blocks_with_data);
+        if !matches!(writes, [BlockWrite::Shared { .. }]) && self.has_ample_space(volume, blocks.clone()) {
+            return Prepared::NOTHING;
+        }
         self.learn_space(volume, blocks.clone()).await;
         // A shared write is always alone in its append. Boxed, because that is rare.
         let prepared = match writes {
