@@ -6,8 +6,7 @@
 //! Eviction is S3-FIFO. New entries go to a small queue, and move on to the main queue only if they are read again, so a
 //! scan displaces only the small one. Large reads are admitted only the second time.
 //!
-//! The kernel takes half as long to provide new memory as a large read takes. So while the cache grows, such reads add only a small
-//! part of what they miss.
+//! New memory can cost more than the read that fills it, above all in a virtual machine. So the cache grows at a limited rate.
 
 pub mod heat;
 mod history;
@@ -20,6 +19,7 @@ use foldhash::HashMap;
 
 use gemel_array::{Location, SegmentIndex};
 use gemel_base::checksum::{Checksums, Crc32};
+use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_store_api::outlook::CacheUsage;
 
@@ -35,8 +35,8 @@ pub struct ReadCache {
     /// Each entry is in one of them.
     queues: [Queue; 2],
     history: History,
-    /// The new memory that large reads have taken ahead of their part.
-    growth_debt: u64,
+    /// The new memory that it has taken ahead of its rate, and when that was last reduced.
+    growth_debt: (u64, Instant),
     usage: CacheUsage,
 }
 
@@ -103,11 +103,18 @@ impl ReadCache {
 
     /// Offers rows that were missed and have passed their checksums, as part of a read of `read_blocks`. `data` must return
     /// a whole buffer of the pool, because a slice would keep more memory than is counted.
-    pub fn offer(&mut self, rows: Rows<'_>, read_blocks: u64, data: impl FnOnce() -> Bytes) {
+    pub fn offer(
+        &mut self,
+        rows: Rows<'_>,
+        read_blocks: u64,
+        now: impl FnOnce() -> Instant,
+        data: impl FnOnce() -> Bytes,
+    ) {
         let cost = cost(rows.checksums.len());
         let is_repeated = self.history.take(rows.place, rows.generation);
-        let is_turned_away = read_blocks >= LARGE_BLOCKS && !self.admits_large(cost, is_repeated);
-        if is_turned_away || cost > self.usage.capacity_bytes / SMALL_PART {
+        let is_wanted =
+            (is_repeated || read_blocks < LARGE_BLOCKS) && cost <= self.usage.capacity_bytes / SMALL_PART;
+        if !is_wanted || !self.has_memory(cost, is_repeated, now) {
             return self.history.add(rows.place, rows.generation, cost);
         }
         let Rows { place, generation, checksums } = rows;
@@ -138,14 +145,20 @@ impl ReadCache {
         self.evict();
     }
 
-    /// Whether a part of a large read is kept.
-    fn admits_large(&mut self, cost: u64, is_repeated: bool) -> bool {
-        self.growth_debt = self.growth_debt.saturating_sub(cost / GROWTH_PART);
-        if !is_repeated || self.used_bytes() + cost > self.usage.capacity_bytes {
-            return is_repeated;
+    /// Whether an entry takes the memory of others, or may take new memory. Repeated reads have half of that to themselves.
+    fn has_memory(&mut self, cost: u64, is_repeated: bool, now: impl FnOnce() -> Instant) -> bool {
+        if self.used_bytes() + cost > self.usage.capacity_bytes {
+            return true;
         }
-        let may_grow = self.growth_debt < MAX_GROWTH_DEBT;
-        self.growth_debt += if may_grow { cost } else { 0 };
+        let (limit, (debt, since)) =
+            (MAX_GROWTH_DEBT / if is_repeated { 1 } else { 2 }, &mut self.growth_debt);
+        if *debt >= limit {
+            let now = now();
+            let earned = now.since(std::mem::replace(since, now)).as_secs_f64() * GROWTH_PER_SECOND as f64;
+            *debt = debt.saturating_sub(earned as u64);
+        }
+        let may_grow = *debt < limit;
+        *debt += if may_grow { cost } else { 0 };
         may_grow
     }
 
@@ -233,9 +246,10 @@ const MAX_CHANCES: u32 = 1024;
 const MAX_CANDIDATES: usize = 4;
 /// Reads from 128 KiB on are mostly parts of a scan.
 const LARGE_BLOCKS: u64 = 32;
-/// Large reads may grow the cache by this much at once, and then by a sixteenth of what they miss.
-const MAX_GROWTH_DEBT: u64 = 64 << 20;
-const GROWTH_PART: u64 = 16;
+/// The cache may grow by this much at once.
+const MAX_GROWTH_DEBT: u64 = 32 << 20;
+/// More than hard disks deliver in small reads.
+const GROWTH_PER_SECOND: u64 = 8 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -260,7 +274,7 @@ mod tests {
         let found = cache.get(rows);
         match &found {
             Some(found) => assert!(*found == data()),
-            None => cache.offer(rows, count.into(), data),
+            None => cache.offer(rows, count.into(), Instant::default, data),
         }
         assert!(cache.usage().used_bytes <= cache.usage().capacity_bytes);
         found.is_some()
@@ -304,21 +318,21 @@ mod tests {
     }
 
     #[test]
-    fn a_long_repeated_scan_grows_the_cache_slowly() {
-        let (mut cache, data) = (ReadCache::new(1 << 30), Bytes::from(vec![0; 64 * BLOCK_SIZE]));
-        let checksums = [Crc32(0); 64];
-        let mut scan = || {
-            for first in (0..1 << 17).step_by(64) {
-                let rows = Rows { place: place(first), generation: 1, checksums: &checksums };
+    fn it_grows_at_a_limited_rate_and_repeated_reads_go_first() {
+        let (mut cache, data) = (ReadCache::new(1 << 30), Bytes::from(vec![0; BLOCK_SIZE]));
+        let mut scan = |blocks: std::ops::Range<u32>, second: u64| {
+            for first in blocks {
+                let rows = Rows { place: place(first), generation: 1, checksums: &[Crc32(0)] };
                 if cache.get(rows).is_none() {
-                    cache.offer(rows, 64, || data.clone());
+                    cache.offer(rows, 1, || Instant(second * 1_000_000_000), || data.clone());
                 }
             }
             cache.usage().used_bytes >> 20
         };
-        let [first, second, third] = [(); 3].map(|()| scan());
-        assert_eq!(first, 0);
-        assert!((64..=97).contains(&second) && (20..32).contains(&(third - second)), "{second}, {third} MiB");
+        assert_eq!(scan(0..20_000, 0), 16);
+        assert_eq!(scan(20_000..40_000, 1), 24);
+        assert_eq!(scan(20_000..40_000, 1), 40);
+        assert_eq!(scan(20_000..40_000, 3), 56);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::num::NonZero;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gemel_load::Workload;
 use rustix::fs::{Advice, fadvise};
@@ -35,13 +35,21 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     process::prewrite(&file, VOLUME_BYTES)?;
     let mut peer = PageCached(Tgtd::start(folder, tgtd::CACHE, &file)?, File::open(&file)?);
     for portal in [&own.portal, peer.0.portal()] {
-        let mut load =
-            Portal { bytes: VOLUME_BYTES / 10, ..portal.clone() }.open(Workload::sequential(0, 4096, 32))?;
-        (0..2).try_for_each(|_| load.run_once().map(drop))?;
-        load.close()?;
+        warm(&Portal { bytes: VOLUME_BYTES / 10, ..portal.clone() })?;
     }
     suite.settle(&own.processes())?;
     suite.compare(GROUP.cases, &mut [&mut own, &mut peer])
+}
+
+/// Reads all of `portal` again and again, for as long as the read cache takes to grow by so much.
+pub(crate) fn warm(portal: &Portal) -> Result<()> {
+    const GROWTH_PER_SECOND: u64 = 8 << 20;
+    let (began, mut load) = (Instant::now(), portal.open(Workload::sequential(0, 4096, 32))?);
+    while began.elapsed().as_secs() <= portal.bytes / GROWTH_PER_SECOND {
+        load.run_once()?;
+    }
+    load.close()?;
+    Ok(())
 }
 
 impl Target for PageCached {

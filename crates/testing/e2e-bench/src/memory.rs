@@ -72,9 +72,7 @@ fn run_nodes(suite: &mut Suite, folder: &Path, releases: &Releases) -> Result<()
         site.set(&format!("cache_memory = {}", 2 * CACHED_BYTES))?;
         volume.portal =
             Portal { bytes: CACHED_BYTES, processes: vec![site.node.process_id()], ..volume.portal.clone() };
-        let mut load = volume.portal.open(Workload::sequential(0, 4096, 32))?;
-        load.run_once()?;
-        load.close()?;
+        crate::cache::warm(&volume.portal)?;
     }
     compare(suite, &[CACHED_READ_32], &mut volumes)
 }

@@ -142,7 +142,7 @@ impl Plan {
         if self.uses_cache
             && let Some(rows) = self.reader.cached_rows(run)
         {
-            self.reader.cache.borrow_mut().offer(rows, self.blocks, data);
+            self.reader.cache.borrow_mut().offer(rows, self.blocks, || self.reader.env.runtime.now(), data);
         }
     }
 }
