@@ -78,17 +78,23 @@ fn resync_rate_over_slow_lines() {
 
 #[test]
 fn a_burst_of_writes_is_slowed_down_and_keeps_its_replica() {
-    burst_after(0);
+    burst_after(0, line(5));
 }
 
 /// TCP floods the line at the rate that it has measured on the fast links.
 #[test]
 fn a_link_that_slows_after_heavy_use_keeps_its_replica() {
-    burst_after(12);
+    burst_after(12, line(5));
+}
+
+/// Nothing is lost there, but the other direction's acknowledgements wait behind the data.
+#[test]
+fn a_link_that_slows_with_a_long_queue_keeps_its_replica() {
+    burst_after(12, Line { queue: Duration::from_secs(4), ..line(5) });
 }
 
 /// Writes 4 MiB over the slow line, after `fast_bursts` times as much over the fast links.
-fn burst_after(fast_bursts: usize) {
+fn burst_after(fast_bursts: usize, line: Line) {
     let Some((cluster, target)) = start() else { return };
     let epoch = || cluster.try_ask("a", &["volume", "show", VOLUME]).unwrap()["epoch"].clone();
     let mut session =
@@ -106,7 +112,7 @@ fn burst_after(fast_bursts: usize) {
     };
     (0..fast_bursts).for_each(|_| burst());
     let before = epoch();
-    let Some(_link) = slow_down(&cluster, line(5)) else { return };
+    let Some(_link) = slow_down(&cluster, line) else { return };
     // This takes seven seconds on the line.
     burst();
     assert_eq!((cluster.volume("a", VOLUME, "state").as_str(), epoch()), ("in-sync", before));

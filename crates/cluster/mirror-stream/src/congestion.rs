@@ -1,7 +1,8 @@
 //! Notices a flooded link, on which connections stall although both ends are alive.
 //!
 //! When a link suddenly slows, TCP keeps sending at the old rate. Most packets are lost, retransmissions too, and every
-//! connection on that link may be silent for seconds. A link that is cut looks different: nothing arrives out of order,
+//! connection on that link may be silent for seconds. A link with a long queue loses nothing, but delays the acknowledgements
+//! that the other direction needs, with the same effect. A link that is cut looks different: nothing arrives out of order,
 //! and without acknowledgements TCP retransmits one packet at a time.
 
 use std::mem::offset_of;
@@ -9,10 +10,10 @@ use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How much longer a connection may be silent after heavy loss, and the peer may take to answer.
+/// How much longer a connection may be silent after a flood, and the peer may take to answer.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// When a connection to the peer last saw heavy loss. The lock is shared by the threads of all connections.
+/// When a connection to the peer last saw heavy loss or a long queue. The lock is shared by the threads of all connections.
 #[derive(Clone, Default)]
 pub(super) struct Congestion(Arc<Mutex<Option<Instant>>>);
 
@@ -25,12 +26,14 @@ impl Congestion {
         };
         if is_heavy(|own| own.retransmitted, |own| own.sent)
             || is_heavy(|own| own.out_of_order, |own| own.received)
+            || now.round_trip >= LONG_ROUND_TRIP
+                && now.delivered.wrapping_sub(before.delivered) >= MIN_DELIVERED_PACKETS
         {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
     }
 
-    /// Whether there was heavy loss within the last [`GRACE`].
+    /// Whether the link was flooded within the last [`GRACE`].
     pub(super) fn is_recent(&self) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < GRACE)
     }
@@ -43,6 +46,9 @@ pub(super) struct Packets {
     retransmitted: u32,
     received: u32,
     pub(super) out_of_order: u32,
+    /// Those with data that the other side has acknowledged.
+    delivered: u32,
+    round_trip: Duration,
 }
 
 impl Packets {
@@ -64,12 +70,18 @@ impl Packets {
             retransmitted: info[offset_of!(libc::tcp_info, tcpi_total_retrans) / 4],
             received: info[offset_of!(libc::tcp_info, tcpi_segs_in) / 4],
             out_of_order: info[offset_of!(libc::tcp_info, tcpi_rcv_ooopack) / 4],
+            delivered: info[offset_of!(libc::tcp_info, tcpi_delivered) / 4],
+            round_trip: Duration::from_micros(info[offset_of!(libc::tcp_info, tcpi_rtt) / 4].into()),
         }
     }
 }
 
 /// In one observation. More than a connection retransmits without any acknowledgement.
 const MIN_LOST_PACKETS: u32 = 12;
+/// In one observation. More than pings and heartbeats.
+const MIN_DELIVERED_PACKETS: u32 = 4;
+/// More than a delayed acknowledgement adds.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(300);
 
 #[cfg(test)]
 mod tests {
@@ -79,11 +91,26 @@ mod tests {
     fn only_heavy_loss_counts() {
         let is_noticed = |(sent, retransmitted), (received, out_of_order)| {
             let congestion = Congestion::default();
-            congestion.observe(Packets::default(), Packets { sent, retransmitted, received, out_of_order });
+            congestion.observe(
+                Packets::default(),
+                Packets { sent, retransmitted, received, out_of_order, ..Packets::default() },
+            );
             congestion.is_recent()
         };
         assert!(is_noticed((900, 800), (40, 0)) && is_noticed((40, 0), (40, 35)));
         assert!(!is_noticed((2, 2), (0, 0)), "a cut link");
         assert!(!is_noticed((80_000, 200), (80_000, 900)), "a busy switch");
+    }
+
+    #[test]
+    fn a_long_queue_counts_while_data_gets_through() {
+        let is_noticed = |delivered, milliseconds| {
+            let (congestion, round_trip) = (Congestion::default(), Duration::from_millis(milliseconds));
+            congestion.observe(Packets::default(), Packets { delivered, round_trip, ..Packets::default() });
+            congestion.is_recent()
+        };
+        assert!(is_noticed(14, 400));
+        assert!(!is_noticed(0, 2000), "it was cut since");
+        assert!(!is_noticed(8000, 1), "the kernel of a paused node");
     }
 }
