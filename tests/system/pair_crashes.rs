@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use gemel_iscsi::initiator::{Event, LoginSettings};
+use gemel_iscsi::initiator::{Event, InitiatorError, LoginSettings};
+use gemel_iscsi::pdu::login::LoginStatus;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
 use crate::support::host::{Host, Load};
-use crate::support::initiator::{Session, write_command};
+use crate::support::initiator::{Session, SessionError, write_command};
 
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
@@ -221,6 +222,28 @@ fn scenario_08_both_rooms_die_and_come_back_one_after_the_other() {
     site.cluster.spawn("a");
     hosts.iter_mut().for_each(Host::check_all);
     site.check_on_both(&mut hosts);
+}
+
+/// Linux gives up a target that is said not to exist.
+#[test]
+fn a_node_that_may_have_missed_a_new_target_tells_hosts_to_try_again() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    cluster.stop("b");
+    let target = cluster.create_volume(VOLUME, "16M", &["--primary", "a"]);
+    let refusal = |node, target: &str| match Session::open(
+        cluster.portal(node),
+        LoginSettings::normal("iqn.2026-11.io.gemel:host", target),
+    ) {
+        Err(SessionError::Initiator(InitiatorError::Refused(status))) => Some(status),
+        _ => None,
+    };
+    cluster.wait_until("a node in contact knows its targets", || {
+        refusal("a", &format!("{target}-other")) == Some(LoginStatus::NOT_FOUND)
+    });
+    ["a", "w"].iter().for_each(|member| cluster.kill(member));
+    cluster.spawn("b");
+    cluster.wait_until("node b answers", || refusal("b", &target).is_some());
+    assert_eq!(refusal("b", &target), Some(LoginStatus::SERVICE_UNAVAILABLE));
 }
 
 #[test]

@@ -22,7 +22,8 @@ pub trait PolicyHistory: LoginPolicy {
     /// Earlier credentials that `initiator` may still use instead of its present ones, newest first.
     fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials>;
 
-    /// Whether the rules may have changed elsewhere. An initiator whose authentication fails is then told to try again.
+    /// Whether the rules may have changed elsewhere. An initiator whose authentication fails, or whose target is unknown, is
+    /// then told to try again.
     fn may_be_outdated(&self) -> bool;
 }
 

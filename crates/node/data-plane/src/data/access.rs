@@ -24,6 +24,8 @@ pub struct Access {
     require_chap: Cell<bool>,
     /// Whether this node is out of contact with its cluster, which may have changed rules and volumes.
     pub(crate) may_be_outdated: Cell<bool>,
+    /// Whether the first rules have arrived.
+    pub(crate) has_rules: Cell<bool>,
     /// By name.
     targets: RefCell<BTreeMap<String, Arc<SharedTarget>>>,
 }
@@ -66,6 +68,7 @@ impl Access {
             volumes.entry(id).or_default().pinned = Some(pinned);
         }
         self.set_chap(rules.chap);
+        self.has_rules.set(true);
         volumes.into_iter().filter_map(|(id, access)| self.set(id, access).then_some(id)).collect()
     }
 

@@ -78,6 +78,7 @@ impl AccessFollower {
             change.narrowed.extend(self.access.set(id, access).then_some(id));
         }
         self.follow_targets(comparable, state, &mut change);
+        self.access.has_rules.set(true);
         change
     }
 

@@ -47,7 +47,7 @@ impl<P: Pool> PolicyHistory for Policy<P> {
     }
 
     fn may_be_outdated(&self) -> bool {
-        self.targets.access.may_be_outdated.get()
+        self.targets.access.may_be_outdated.get() || !self.targets.access.has_rules.get()
     }
 }
 

@@ -226,7 +226,7 @@ impl Login {
             Ok(step) => step,
             Err(mut failure) => {
                 self.phase = Phase::Failed;
-                if failure.status == LoginStatus::AUTHENTICATION_FAILURE
+                if matches!(failure.status, LoginStatus::AUTHENTICATION_FAILURE | LoginStatus::NOT_FOUND)
                     && self.context.history.as_ref().is_some_and(|history| history.may_be_outdated())
                 {
                     failure.status = LoginStatus::SERVICE_UNAVAILABLE;
