@@ -168,8 +168,10 @@ pub fn run(folder: &Path, name: &str) -> Result<()> {
         progress(&format!("counted {commands} commands of {}", case.name));
     }
     lockstep::begin_period(WARM_UP_PERIOD);
-    lockstep::settle();
-    write_second_run(&nodes, &mut loads)?;
+    if cases().any(|((_, case), _)| matches!(case.length, Length::Commands(_))) {
+        lockstep::settle();
+        write_second_run(&nodes, &mut loads)?;
+    }
     for (&(protocol, case), period) in cases() {
         let (Length::Commands(commands), load) = (case.length, &mut loads[protocol as usize]) else {
             continue;
