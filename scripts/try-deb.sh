@@ -1,5 +1,5 @@
 #!/bin/sh
-# Follows docs/manual/install.md exactly, with the packages of `make deb`, on clean machines that have the guide's
+# Follows steps 1 to 3 of docs/manual/guide.md, with the packages of `make deb`, on clean machines that have the guide's
 # addresses: two servers, the witness and a workstation. The commands are read from the guide, systemd starts the
 # services from their units, and a host reads the volume. Each machine is a Debian root file system in its own
 # namespaces, on a private network, and is removed afterwards. Needs root and takes a minute, or three on the first run.
@@ -20,8 +20,8 @@ install_on() {
     until_true "$1 does not boot" on "$1" systemctl is-active multi-user.target
     case $1 in
     admin) packages='apt install ./gemel-tools_*.deb' ;;
-    w) packages=$(grep '^apt install .*gemel-witness_' docs/manual/install.md) ;;
-    *) packages=$(grep '^apt install .*gemel_' docs/manual/install.md) ;;
+    w) packages=$(grep '^apt install .*gemel-witness_' docs/manual/guide.md) ;;
+    *) packages=$(grep '^apt install .*gemel_' docs/manual/guide.md) ;;
     esac
     on "$1" sh -c "cd /opt && $packages" >"$place/$1.log" 2>&1 || fail "the packages do not install"
 }
@@ -37,8 +37,8 @@ follow() {
     done
     case "$command" in
     "gemel cluster show") until_true "the cluster does not become healthy" on a gemel status ;;
-    # Without a terminal, the password is read from standard input.
-    "gemel user add"*) command="echo '$password' | $command" ;;
+    # In place of the link, the password is read from standard input.
+    "gemel user add"*) command="echo '$password' | ${command% --link}" ;;
     esac
     echo "$machine# $command"
     on "$machine" sh -c "cd && $command" >"$place/said" 2>&1 || { cat "$place/said" >&2; fail "the command failed"; }
@@ -85,8 +85,8 @@ boot admin 4
 for machine in a b w admin; do install_on "$machine"; done
 echo "try-deb: the packages are installed on four machines"
 
-# The guide's code blocks that are marked with a machine name.
-awk '/^```/ { machine = $1 == "```sh" ? $2 : ""; next } machine { print machine, $0 }' docs/manual/install.md >"$place/guide"
+# The guide's commands, each on one line after the machine of its prompt.
+sed -n -e '/^## 4\./q' -e ':join' -e '/\\$/{N;s/\\\n *//;b join' -e '}' -e 's/^\([a-z]*\)\$ /\1 /p' docs/manual/guide.md >"$place/guide"
 token_b='' token_w=''
 while read -r machine command; do
     follow "$machine" "$command" </dev/null
@@ -120,8 +120,8 @@ reads() {
     case $answer in *Vendor:GEMEL*) ;; *) echo "$answer" && return 1 ;; esac
 }
 for address in 192.0.2.1 192.0.2.2; do
-    until_true "the host does not find its volume at $address" reads host1 "$address"
-    ! reads host2 "$address" >/dev/null || fail "a host that was not allowed finds the volume"
+    until_true "the host does not find its volume at $address" reads kvm1 "$address"
+    ! reads kvm2 "$address" >/dev/null || fail "a host that was not allowed finds the volume"
     # A browser that trusts the consoles' authority.
     page=$(curl -sSL --cacert "$place/a/var/lib/gemel/console-ca.crt" -b '' -d name=anne --data-urlencode "password=$password" \
         "https://$address:3262/login") || true
@@ -145,7 +145,7 @@ on a systemctl restart gemeld
 until_true "the volume is not mirrored again" is_mirrored
 ups 'OB LB'
 until_true "a does not wait for power" on a sh -c 'journalctl -u gemeld | grep "waiting for power"'
-until_true "the other room does not serve" reads host1 192.0.2.2
+until_true "the other room does not serve" reads kvm1 192.0.2.2
 # Longer than systemd's restart delay.
 sleep 5
 ups OL

@@ -56,12 +56,12 @@ disk_of() { # disk_of NODE VOLUME
 }
 
 write_fstab() { # write_fstab NODE
-    lines=$(for volume in data wal; do code_block install fstab | sed "s/DISK/$(disk_of "$1" $volume)/; s|/srv/data|/srv/$volume|"; done)
+    lines=$(for volume in data wal; do code_block guide fstab | sed "s/DISK/$(disk_of "$1" $volume)/; s|/srv/data|/srv/$volume|"; done)
     must host "echo '$lines' >/etc/fstab; systemctl daemon-reload"
 }
 
 connect_commands() {
-    if [ "$protocol" = nvme ]; then code_block hosts nvme; else code_block install iscsi; fi
+    if [ "$protocol" = nvme ]; then code_block hosts nvme; else code_block guide iscsi; fi
 }
 
 set_up_host() {

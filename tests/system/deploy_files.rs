@@ -234,8 +234,8 @@ fn multipath_reads_its_configuration() {
     {
         assert!(device.contains(line), "{line} in {text}");
     }
-    // The guide shows the commands for ESXi as they are shipped.
-    let guide = include_str!("../../docs/manual/install.md");
+    // The manual shows the commands for ESXi as they are shipped.
+    let guide = include_str!("../../docs/manual/hosts.md");
     let own = read("hosts/esx-claim-rule.sh");
     let lines = own.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.for_each(|line| assert!(guide.contains(line), "{line}"));

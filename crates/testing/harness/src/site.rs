@@ -14,6 +14,8 @@ use super::service::{create_disk, errors, finish, wait_until};
 /// A site of machines `a`, `b` and `w`, each with a folder.
 pub struct Site {
     pub folder: tempfile::TempDir,
+    /// Variables for the services.
+    pub environment: Vec<(String, String)>,
     /// The first two numbers after 127.
     network: (u8, u8),
     running: Vec<(String, Child)>,
@@ -27,7 +29,8 @@ impl Default for Site {
 
 impl Site {
     pub fn new() -> Self {
-        Self { folder: tempfile::tempdir().unwrap(), network: free_network(), running: Vec::new() }
+        let folder = tempfile::tempdir().unwrap();
+        Self { folder, environment: Vec::new(), network: free_network(), running: Vec::new() }
     }
 
     /// The address of a machine. Each site has its own addresses, so all can use the default ports.
@@ -107,6 +110,7 @@ impl Site {
         let log = File::options().create(true).append(true).open(self.file(machine, "log")).unwrap();
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", program, "--config"]).arg(self.file(machine, configuration));
+        command.envs(self.environment.iter().cloned());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         self.running.push((machine.to_owned(), child));
     }
@@ -160,9 +164,18 @@ impl Site {
     }
 
     pub fn kill(&mut self, machine: &str) {
+        self.end(machine, "-KILL");
+    }
+
+    /// Stops a machine's service as systemd would.
+    pub fn stop(&mut self, machine: &str) {
+        self.end(machine, "-TERM");
+    }
+
+    fn end(&mut self, machine: &str, signal: &str) {
         let position = self.running.iter().position(|(name, _)| name == machine).unwrap();
         let (_, mut child) = self.running.remove(position);
-        child.kill().unwrap();
+        assert!(Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
         child.wait().unwrap();
     }
 
