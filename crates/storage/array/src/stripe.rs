@@ -131,13 +131,14 @@ impl Stripe {
             if row + 1 == height && mutant::is(Mutant::ParityMissesLastRow) {
                 break;
             }
-            for index in 0..self.layout.parity_columns() {
+            let sum = |index: usize| {
                 let (target, offset) = match &mut self.head {
                     Some(head) if row < head_rows => (head, (1 + index) * head_rows + row),
                     _ => (&mut body[index], row - head_rows),
                 };
                 parity::of_row(&mut target[offset * BLOCK_SIZE..][..BLOCK_SIZE], &blocks, index == 1);
-            }
+            };
+            (0..self.layout.parity_columns()).for_each(sum);
         }
     }
 
