@@ -130,8 +130,11 @@ impl PoolUnderTest {
             }
             if is_mapped(&allocation, block).is_none() {
                 let count = self.site.block_address((address % 97).min(blocks - 1 - address)).0 + 1;
-                let runs = store.allocation_at(VolumeId(volume), at, block, count, 200).await;
-                allocation = runs.map_err(|error| error.to_string())?;
+                allocation = match store.allocation_at(VolumeId(volume), at, block, count, 200).await {
+                    Ok(runs) => runs,
+                    Err(error) if self.site.tolerates(&error) => return Ok(()),
+                    Err(error) => return Err(format!("allocation of snapshot {}: {error}", at.sequence)),
+                };
             }
             if is_mapped(&allocation, block) != Some(now != 0) {
                 return Err(format!(

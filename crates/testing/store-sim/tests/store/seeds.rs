@@ -104,6 +104,14 @@ fn an_old_header_in_a_full_stripe_does_not_prevent_a_reconstruction() {
 }
 
 #[test]
+fn two_faults_can_strike_the_map_of_a_snapshot_whose_blocks_are_readable() {
+    use Feature::*;
+    let features =
+        [OlderMember, Compression, DoubleParity, Growth, Rollbacks, Upgrade, LateKey, Defragmentation];
+    run_features(1611, Theme::TwoFaults, &features).unwrap();
+}
+
+#[test]
 fn merges_in_a_narrowed_pool_leave_space_for_a_checkpoint() {
     use Feature::*;
     run_features(942, Theme::OneFault, &[Encryption, Compression, Retirement, NoSpaceUnderDisks]).unwrap();
