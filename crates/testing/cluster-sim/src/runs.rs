@@ -121,10 +121,11 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     let progress = VOLUMES.map(Progress::new);
     let healed = heal_watching(&cluster, || progress.iter().for_each(|own| own.update(&cluster))).await;
     // The timeouts are a hundred times shorter here, and the disks are not faster, so wide hosts and their rollbacks can overload
-    // them. Resyncs must still advance, and end once the load does.
+    // them. Resyncs must still advance while there is space, and end once the load does.
+    let advances = |own: &Progress| cluster.clock.now().since(own.advanced_at.get()) < MAX_STANDSTILL;
     let is_overloaded = cluster.has(Feature::WideHosts)
         && healed.as_ref().is_err_and(|problem| problem.contains(RECOVERY))
-        && progress.iter().all(|own| cluster.clock.now().since(own.advanced_at.get()) < MAX_STANDSTILL);
+        && (progress.iter().all(advances) || snapshots::fill_both_pools(&cluster));
     if is_overloaded {
         cluster.count_event("overloaded recoveries");
     } else {
@@ -132,6 +133,9 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     }
     cluster.trace(|| "stop".to_owned());
     cluster.until("the hosts stop", 4000, || hosts.stop()).await?;
+    if snapshots::fill_both_pools(&cluster) {
+        snapshots::free_space(&cluster).await;
+    }
     if is_overloaded {
         heal(&cluster).await?;
     }
@@ -436,6 +440,15 @@ fn compression_does_not_hold_up_a_rollback_while_merges_lack_space() {
     let faults = [Partitions, Crashes, PlannedStops, LogFaults, PoolLoss, DiskFaults];
     let work = [WideHosts, Rollbacks, Clones, GroupRollbacks, RecoveryLines];
     run_features(3800, &[&[Tree, Compression][..], &faults, &work].concat()).unwrap();
+}
+
+#[test]
+#[ignore = "a long run; make test-full has it"]
+fn a_resync_and_a_rollback_end_once_snapshots_no_longer_fill_the_pools() {
+    use Feature::*;
+    let faults = [Growth, Partitions, Crashes, PlannedStops, LogFaults, PoolLoss, MapDamage];
+    let work = [WideHosts, Rollbacks, Schedules, GroupRollbacks, MirrorChanges, Rotation, Tree];
+    run_features(13, &[faults, work].concat()).unwrap();
 }
 
 #[test]

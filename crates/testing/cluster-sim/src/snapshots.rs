@@ -22,7 +22,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 pub(super) use self::schedules::YEAR_MS;
-pub(super) use self::workload::run_workload;
+pub(super) use self::workload::{fill_both_pools, free_space, run_workload};
 use super::{Cluster, NAMES, command, micros};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};

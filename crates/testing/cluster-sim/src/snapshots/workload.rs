@@ -43,6 +43,22 @@ pub(crate) fn run_workload(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, wo
     }
 }
 
+/// Rollbacks and schedules take snapshots beyond [`MAX_SNAPSHOTS`], so a long run can come to this.
+pub(crate) fn fill_both_pools(cluster: &Cluster) -> bool {
+    let usage = |node| Some(cluster.incarnation(node)?.data()?.store.usage());
+    (0..2).all(|node| usage(node).is_some_and(|own| own.snapshot_bytes > own.capacity_bytes / 10 * 9))
+}
+
+/// Deletes the older snapshots, as the alert of a full pool advises.
+pub(crate) async fn free_space(cluster: &Cluster) {
+    for volume in VOLUMES {
+        let there = cluster.snapshots.of(volume, State::There);
+        for version in there.iter().rev().skip(MAX_SNAPSHOTS).filter_map(|known| known.version.get()) {
+            cluster.drop_snapshot(volume, version).await;
+        }
+    }
+}
+
 async fn random_operation(cluster: &Cluster, volume: VolumeId) {
     let random = &cluster.random;
     if cluster.has(Feature::RecoveryLines) && random.below(5) == 0 {
