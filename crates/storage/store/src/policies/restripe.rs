@@ -130,8 +130,7 @@ impl Restripe {
 
     /// Emptying a leaving disk that has failed is what restores redundancy.
     fn may_run(&self) -> bool {
-        let array = &self.env.array;
-        array.rebuilding() == MemberSet::EMPTY && array.live().union(array.leaving()) == array.all_slots()
+        self.tiers.has_full_width()
     }
 
     fn due_blocks(&self) -> u64 {

@@ -160,10 +160,16 @@ impl Tiers {
             && members != array.staying(Tier::Capacity)
     }
 
-    /// Whether such a segment is narrower than a new one would be, or lies on a capacity disk that is leaving.
+    /// Whether new segments get all the disks that stay. A leaving disk may have failed.
+    pub(crate) fn has_full_width(&self) -> bool {
+        let array = &self.env.array;
+        array.rebuilding() == MemberSet::EMPTY && array.live().union(array.leaving()) == array.all_slots()
+    }
+
+    /// Whether a segment across `members` is narrower than a new one would be, or lies on a capacity disk that is leaving.
     pub(crate) fn is_outgrown(&self, members: MemberSet) -> bool {
         let array = &self.env.array;
-        self.is_narrow(members) && array.is_whole()
+        self.is_narrow(members) && self.has_full_width()
             || members.intersection(array.leaving()).intersection(array.slots(Tier::Capacity))
                 != MemberSet::EMPTY
     }

@@ -95,6 +95,24 @@ fn a_shrink_keeps_its_pace_until_a_leaving_disk_fails() {
     }
 }
 
+#[test]
+fn an_idle_pool_that_grew_during_a_shrink_removes_a_leaving_disk_that_fails() {
+    let mut rig = Rig::new(1, 5);
+    let store = rig.open();
+    write(&rig, &store, 0..200);
+    store.set_restripe_pace(true, 0);
+    rig.block_on(store.shrink(MemberSet(0b1_0000))).unwrap();
+    rig.wait(Duration::from_secs(1));
+    // This segment stays open, and lacks the added disk.
+    rig.write(&store, 200, 4, 1);
+    start_expansion(&mut rig, &store, (Tier::Capacity, false), 1);
+    rig.wait(Duration::from_secs(2));
+    rig.block_on(store.array().remove_disk(Slot(4), "failed by the test")).unwrap();
+    rig.wait(Duration::from_secs(5));
+    assert_eq!((store.array().all_slots(), store.restripe_progress()), (MemberSet(0b10_1111), None));
+    check(&rig, &store, 204);
+}
+
 fn write(rig: &Rig, store: &Store, blocks: std::ops::Range<u64>) {
     blocks.step_by(40).for_each(|address| rig.write(store, address, 40, 1));
 }
