@@ -140,6 +140,8 @@ fn an_import_is_resumed_or_given_up_after_the_client_and_the_node_were_killed() 
             let resumed = run(&service, line, &vec![byte; 48 * MIB]);
             assert!(resumed.status.success() && errors(&resumed).contains("resuming at"), "{resumed:?}");
         } else {
+            succeed(&service, "volume delete data");
+            succeed(&service, "volume undelete data");
             succeed(
                 &service,
                 &format!("snapshot rollback {} --confirm data --discard", snapshots(&service)[0]),

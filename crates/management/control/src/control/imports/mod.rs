@@ -1,5 +1,6 @@
 //! Makes an import all or nothing. A snapshot is taken before the first write; an import that does not commit is rolled back to
 //! it, by this node or by the one that serves the volume next. A volume that was created for the import is deleted instead.
+//! The import into a deleted volume rests until that is undeleted.
 
 mod digests;
 mod leases;
@@ -103,6 +104,9 @@ impl Transaction {
     /// Refuses once another node has started to undo the import, or could resume it.
     pub(super) fn check(&self) -> Result<(), Refusal> {
         let core = &self.imports.core;
+        if core.look(|state| state.volume_by_id(self.volume).is_some_and(VolumeRecord::is_deleted)) {
+            return Err(Refusal::Impossible(message!("import-cancelled")));
+        }
         if core.look(|state| {
             resumable(state, self.volume).is_some()
                 && state.volume_by_id(self.volume).is_some_and(|record| record.primary != core.node)
@@ -185,7 +189,9 @@ impl Imports {
     async fn finish_import(&self, volume: VolumeId, id: u32) -> Result<(), Refusal> {
         loop {
             let found = self.core.look(|state| {
-                let record = state.volume_by_id(volume).filter(|record| record.primary == self.core.node)?;
+                let record = state
+                    .volume_by_id(volume)
+                    .filter(|record| record.primary == self.core.node && !record.is_deleted())?;
                 Some((record.name.clone(), record.import.filter(|import| import.id == id)?))
             });
             let Some((name, import)) = found else { return Ok(()) };

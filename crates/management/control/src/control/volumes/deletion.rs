@@ -57,9 +57,10 @@ impl Volumes {
             false => self.snapshots.check_unprotected(&name, &snapshots).map(|()| None)?,
         };
         let held_until_ms = retained.and_then(|own| own.protected_until_ms);
+        let is_partial = record.is_being_imported() && record.import.is_some_and(|own| own.is_new_volume);
         // A volume that cannot be served would hold up the recovery of its pool.
         let is_worth_keeping =
-            !self.is_offline(&record, &report) && record.import.is_none() && !record.is_snapshot_export;
+            !self.is_offline(&record, &report) && !is_partial && !record.is_snapshot_export;
         let is_kept = !request.purge
             && is_worth_keeping
             && self.core.check_lifecycle_format().is_ok()
