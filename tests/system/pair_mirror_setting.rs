@@ -40,3 +40,18 @@ fn a_volume_and_its_clone_go_from_one_node_to_the_other_and_back() {
         cluster.try_ask("b", &["pool", "show", "--node", "b"]).is_some_and(|pool| pool["used_bytes"] == 0)
     });
 }
+
+#[test]
+fn a_deleted_clone_changes_its_mirror_with_its_origin() {
+    let cluster = Cluster::start(ClusterSettings::on_plain_files());
+    cluster.create_volume("data", "8M", &["--local"]);
+    cluster.administer("a", &["volume", "clone", "data", "copy"]);
+    cluster.administer("a", &["volume", "delete", "copy"]);
+    cluster.administer("a", &["volume", "set", "data", "--mirror", "on"]);
+    cluster.administer("a", &["volume", "undelete", "copy"]);
+    for volume in ["data", "copy"] {
+        cluster.wait_in_sync("a", volume);
+    }
+    cluster.administer("a", &["volume", "delete", "copy"]);
+    cluster.administer("a", &["volume", "set", "data", "--mirror", "off"]);
+}

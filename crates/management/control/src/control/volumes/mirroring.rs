@@ -86,8 +86,12 @@ impl Volumes {
         is_on: bool,
         peer: OtherCopy,
     ) -> Result<Vec<Message>, Refusal> {
-        let (report, outlook, node) =
-            (self.data_plane.report().await?, self.data_plane.ask_outlook().await?, &self.core.node);
+        // The usual report hides the family's deleted volumes.
+        let (report, outlook, node) = (
+            self.data_plane.ask(Request::Report).await?,
+            self.data_plane.ask_outlook().await?,
+            &self.core.node,
+        );
         let (mut stored_bytes, mut needed_bytes) = (0, 0);
         for record in family {
             // Only a copy that is being served is known to be complete.
