@@ -83,4 +83,8 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
     site.kill("a");
     load.finish();
     log_in_by_chap(&site, "b");
+    site.kill("w");
+    wait_until("a dry run needs a majority too", || {
+        !site.gemel("b", &["cluster", "rotate-ca", "--force", "--dry-run"]).status.success()
+    });
 }

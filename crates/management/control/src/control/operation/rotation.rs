@@ -8,6 +8,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::authority::AuthorityCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::impact::Change;
 use gemel_node::config::Config;
 use gemel_peer::authority::Authority;
 use gemel_rpc::management::{Plan, RotateCaRequest};
@@ -39,10 +40,10 @@ impl Operation {
         }
         lines.insert(0, message!("rotation-plan-members", members = listed(&members)));
         lines.extend(consequences(&state, config));
+        let command = AuthorityCommand::Rotate(members.clone()).toward(known.generation.saturating_add(1));
+        self.core.approve(Change::Commands(vec![command.clone()])).await?;
         if !request.dry_run {
-            self.core
-                .change(AuthorityCommand::Rotate(members.clone()).toward(known.generation.saturating_add(1)))
-                .await?;
+            self.core.change(command).await?;
             self.core.events.log_info(
                 "ca-rotation-started",
                 message!("rotation-started", members = listed(&members)),
