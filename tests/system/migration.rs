@@ -268,6 +268,15 @@ fn a_source_is_not_released_while_the_clone_of_a_deleted_volume_needs_it() {
     node.administer(&["volume", "undelete", "first"]);
     node.administer(&["volume", "migrate", "first", "--limit", "0", "--wait"]);
     assert!(node.administer(&["volume", "migrate", "second"]).contains("can be unplugged"));
+
+    node.administer(&["volume", "migrate", source, "third", "--limit", "4K"]);
+    let until = gemel_rpc::time::show_seconds(
+        std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 3_600_000,
+    );
+    node.administer(&["snapshot", "create", "third@kept", "--protect-until", &until]);
+    assert!(
+        stderr(node.gemel(&["volume", "migrate", "third", "--abandon", "--dry-run"])).contains("protected")
+    );
 }
 
 #[test]

@@ -41,6 +41,7 @@ impl Migrations {
                     clone = clone.name
                 )));
             }
+            self.volumes.check_deletable(record).await?;
             let line = message!("migration-plan-abandon", volume, size, source = own.settings.address);
             let loss = match self.condition(record.id) {
                 Condition::Opening | Condition::Unavailable(_) => Some(message!(

@@ -95,6 +95,14 @@ impl Volumes {
         Ok(messages::DeleteVolumeResponse { purge_ms, needed_by: needed_by.unwrap_or_default() })
     }
 
+    /// Refuses as an ordinary deletion would. Changes nothing.
+    pub(crate) async fn check_deletable(&self, record: &VolumeRecord) -> Result<(), Refusal> {
+        let (name, report) = (record.name.clone(), self.data_plane.report().await?);
+        let snapshots = self.snapshots.records(record.id, &name, &report).await?;
+        self.snapshots.check_unprotected(&name, &snapshots)?;
+        self.core.check(Command::TrashVolume { name, force: record.is_retired(), deleted_unix_ms: now_ms() })
+    }
+
     /// Purges, in one change, those of these volumes that need no further check: they have neither snapshots nor clones.
     pub async fn purge_plain_volumes(&self, names: &[String]) -> Result<(), Refusal> {
         let _change_lock = self.core.change_lock().await;
