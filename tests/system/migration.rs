@@ -252,6 +252,8 @@ fn a_source_is_not_released_while_the_clone_of_a_deleted_volume_needs_it() {
     let source = path.to_str().unwrap();
     node.administer(&["volume", "migrate", source, "first", "--limit", "4K"]);
     node.administer(&["volume", "clone", "first", "copy"]);
+    let refusal = stderr(node.gemel(&["volume", "migrate", "first", "--finish", "--zeros"]));
+    assert!(refusal.contains("its clones: volume copy"), "{refusal}");
     node.administer(&["volume", "delete", "first", "--deferred", "--confirm", "first"]);
     assert!(node.administer(&["volume", "migrate", "first"]).contains("copying"));
     assert!(

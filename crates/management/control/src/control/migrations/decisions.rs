@@ -11,6 +11,7 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_migration::StepError;
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::MigrationRequest;
+use gemel_node::volume_names::list;
 use gemel_rpc::management::MigrateVolumeRequest;
 use gemel_source::{Condition, Source};
 
@@ -61,6 +62,13 @@ impl Migrations {
         let loss = match request.zeros {
             true => message!("migration-zeroes-rest", volume, size, offset, end),
             false => message!("migration-loses-rest", volume, size, offset, end),
+        };
+        let clones = state.family(record).into_iter().filter(|own| own.id != record.id && !own.is_deleted());
+        let loss = match Vec::from_iter(clones.map(|own| own.name.to_string())) {
+            clones if clones.is_empty() => loss,
+            clones => {
+                Message::clauses([loss, message!("migration-clones-lose-too", volumes = list(&clones))])
+            }
         };
         let mut others = record.in_sync.iter().filter(|node| !is_complete && **node != record.primary);
         if let Some(node) = others.find(|node| own.position(record, node).block > survey.missing_within.start)
