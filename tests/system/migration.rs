@@ -234,6 +234,9 @@ fn a_written_source_is_found_and_own_disks_are_refused() {
             && String::from_utf8_lossy(&stopped.stdout).contains("changed at byte 131072"),
         "{stopped:?}"
     );
+    node.administer(&["job", "pause", "migration:lun"]);
+    assert!(node.administer(&["volume", "migrate", "lun"]).contains("stopped: the source has changed"));
+    node.administer(&["job", "resume", "migration:lun"]);
     assert!(node.administer(&["volume", "migrate", "lun", "--force", "--wait"]).contains("not compared"));
     for volume in ["file", "lun"] {
         let copy = folder.path().join(format!("{volume}.raw"));

@@ -89,10 +89,15 @@ impl Migrations {
         let positions = || record.in_sync.iter().map(|node| own.position(record, node));
         let job = own.is_active().then(|| self.job(record, own));
         let other_reader = || Some(migrating(remaining_reader(state, own)?, &own.settings.address));
-        let (waiting, waiting_text) =
-            encode(&job.as_ref().map(|job| job.waiting(state)).or_else(other_reader).unwrap_or_default());
+        // Resuming does not help with this, so it is shown in place of a pause.
+        let stop = job
+            .as_ref()
+            .and_then(|job| job.wait.as_ref())
+            .filter(|wait| wait.remedy == Remedy::AcceptChanges);
+        let reason =
+            stop.map(|wait| wait.reason.clone()).or_else(|| job.as_ref().map(|job| job.waiting(state)));
+        let (waiting, waiting_text) = encode(&reason.or_else(other_reader).unwrap_or_default());
         let (phase, percent) = job.as_ref().map_or(("done", 100), |job| (job.phase, job.percent()));
-        let stopped = job.and_then(|job| job.wait).is_some_and(|wait| wait.remedy == Remedy::AcceptChanges);
         messages::Migration {
             volume: record.name.to_string(),
             source: own.settings.address.clone(),
@@ -107,7 +112,7 @@ impl Migrations {
                 * BLOCK_SIZE as u64,
             waiting,
             waiting_text,
-            stopped,
+            stopped: stop.is_some(),
             changes_accepted: own.accepts_changes,
             holes_trusted: own.settings.trusts_holes,
         }
