@@ -202,6 +202,7 @@ fn hosts_go_on_with_the_data_of_another_array() {
 fn a_written_source_is_found_and_own_disks_are_refused() {
     let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
     let (path, mut node) = (folder.path().join("old"), Node::start(folder.path(), NodeSettings::default()));
+    assert!(node.administer(&["volume", "migrate"]).contains("No migration is recorded."));
     let own = node.disk_path(0).display().to_string();
     assert!(stderr(node.gemel(&["volume", "migrate", &own, "own", "--force"])).contains("disk of a pool"));
     let data = image(&path, 3);

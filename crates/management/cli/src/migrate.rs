@@ -168,7 +168,10 @@ async fn show(client: &mut Client, output: Output, volume: String, wait: bool) -
     if all.is_empty() && !volume.is_empty() {
         return Err(CliError::Refused(format!("no migration of volume {volume} is recorded")));
     }
-    all.iter().try_for_each(|own| output.one(own, |own| state(own) + "\n"))?;
+    output.list(&all, |all| match all {
+        [] => "No migration is recorded.\n".to_owned(),
+        all => all.iter().map(|own| state(own) + "\n").collect(),
+    })?;
     match all.iter().find(|own| wait && (own.stopped || own.unreadable_bytes > 0)) {
         Some(own) => Err(CliError::Refused(format!(
             "volume {} is not a full copy of its source; `gemel status` says what to do",
