@@ -289,6 +289,9 @@ fn a_snapshot_larger_than_its_volume_is_never_truncated() {
         let why = "volume data was larger when data@large was taken";
         refused(&cluster.gemel(node, &["volume", "export", "data@large", text(&path)]), 65, why);
         refused(&cluster.gemel(node, &["volume", "clone", "data@large", "copy"]), 65, why);
+        for source in ["data@large", "data,@large"] {
+            refused(&cluster.gemel(node, &["snapshot", "rollback", source, "--confirm", VOLUME]), 65, why);
+        }
     }
     good(&cluster.gemel("b", &["volume", "export", VOLUME, text(&at("small"))]), "what it is now");
     cluster.administer("a", &["volume", "resize", VOLUME, "--size", "64M"]);

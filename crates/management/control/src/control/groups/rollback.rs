@@ -34,6 +34,8 @@ impl Groups {
             volume_ids: records.iter().map(|record| record.id.0).collect(),
             snapshots: vec![snapshot; records.len()],
             at_ms,
+            // A rollback would truncate a larger snapshot just as a clone would.
+            for_clones: true,
             ..Default::default()
         };
         let sources = self.sources(&wanted, others).await?;

@@ -144,6 +144,8 @@ impl Snapshots {
             Some(at_ms) => self.recovery_point_at(id, &volume, at_ms).await?,
             None => self.snapshot_named(id, &volume, &request.name).await?,
         };
+        let record = self.core.record_of(&volume)?;
+        self.check_snapshot_fits(&volume, record.size_bytes, &wanted).await?;
         if sessions > 0 && !request.force {
             return Err(Refusal::Impossible(message!("rollback-volume-has-sessions", volume, sessions)));
         }
@@ -158,7 +160,7 @@ impl Snapshots {
         if request.discard {
             self.core.announce_discard(id, message!("impact-contents-discarded", volume));
         } else {
-            self.approve_rewriting(&[self.core.record_of(&volume)?], &[to]).await?;
+            self.approve_rewriting(&[record], &[to]).await?;
         }
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
