@@ -112,14 +112,11 @@ pub(super) fn parse_change(
     Ok(changed)
 }
 
-/// What remains of a schedule without the times of `removed`. One with a single time is identified without that time.
+/// What remains of a schedule without the times of `removed`.
 pub(super) fn without_times(
     known: PolicySchedule,
     removed: &PolicySchedule,
 ) -> Result<Option<PolicySchedule>, Refusal> {
-    if known.later_minutes.is_empty() {
-        return Ok(None);
-    }
     let mut later_minutes = BTreeSet::from_iter(known.minutes());
     if !removed.minutes().all(|minute| later_minutes.remove(&minute)) {
         let times = show(&known).at;
@@ -283,7 +280,8 @@ mod tests {
         assert_eq!(merged(vec![daily("14"), weekly.clone(), daily("2")]), [daily("2,14"), weekly]);
         assert_eq!(without_times(daily("2,14"), &daily("2")).unwrap(), Some(daily("14")));
         assert_eq!(without_times(daily("2,14"), &daily("14,2")).unwrap(), None);
-        assert_eq!(without_times(daily("2"), &daily("3")).unwrap(), None);
+        assert_eq!(without_times(daily("2"), &daily("2")).unwrap(), None);
+        assert!(without_times(daily("2"), &daily("3")).is_err());
         assert!(without_times(daily("2,14"), &daily("3")).is_err());
     }
 
