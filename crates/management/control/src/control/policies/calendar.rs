@@ -29,6 +29,14 @@ pub(super) fn due_times(schedule: &PolicySchedule, zone: &TimeZone, now_ms: u64)
     (last.unwrap_or(0), next.unwrap_or(u64::MAX))
 }
 
+/// When the oldest of the snapshots that a schedule keeps was due, if the newest was due at `due_ms`.
+pub(super) fn kept_since_ms(schedule: &PolicySchedule, zone: &TimeZone, due_ms: u64) -> u64 {
+    let due = Timestamp::from_millisecond(due_ms.cast_signed()).unwrap_or_default();
+    let days = std::iter::successors(Some(zone.to_datetime(due).date()), |day| day.yesterday().ok());
+    let times = days.flat_map(|day| BTreeSet::from_iter(times_on(schedule, zone, day)).into_iter().rev());
+    times.filter(|time| *time <= due_ms).nth(schedule.rotation().keep.saturating_sub(1) as usize).unwrap_or(0)
+}
+
 fn times_on(schedule: &PolicySchedule, zone: &TimeZone, day: Date) -> Vec<u64> {
     let (every_seconds, weekdays, day_of_month) = schedule.frequency();
     let is_weekday = weekdays == 0 || weekdays & 1 << day.weekday().to_monday_zero_offset() != 0;
@@ -283,6 +291,23 @@ mod tests {
         assert_eq!(without_times(daily("2"), &daily("2")).unwrap(), None);
         assert!(without_times(daily("2"), &daily("3")).is_err());
         assert!(without_times(daily("2,14"), &daily("3")).is_err());
+    }
+
+    #[test]
+    fn days_without_a_snapshot_do_not_count_as_kept() {
+        let monday_ms = "2027-02-01T00:00Z".parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs();
+        for (every_seconds, at, days, expected) in [
+            (0, "", "", "2027-01-30T00:00"),
+            (0, "", "mon-fri", "2027-01-28T00:00"),
+            (0, "0,14", "mon-fri", "2027-01-27T14:00"),
+            (3600, "", "mon-fri", "2027-01-29T22:00"),
+            (0, "", "1", "2026-12-01T00:00"),
+        ] {
+            let mut own = schedule(every_seconds, at, days).unwrap();
+            own.interval.keep = 3;
+            let since = gemel_rpc::time::show_seconds(kept_since_ms(&own, &TimeZone::UTC, monday_ms));
+            assert!(since.starts_with(expected), "{at} {days}: {since}");
+        }
     }
 
     #[test]

@@ -52,6 +52,7 @@ struct Followed {
 struct Turn {
     policy: PolicyName,
     schedule: PolicySchedule,
+    zone: TimeZone,
     mark: u64,
     due_ms: u64,
     next_ms: u64,
@@ -103,11 +104,17 @@ impl Policies {
             for schedule in &policy.rules.schedules {
                 // Snapshots at the wrong hour are better than none.
                 let mut failure = zone.as_ref().err().map(ToMessage::to_message);
-                let (due_ms, next_ms) =
-                    calendar::due_times(schedule, zone.as_ref().unwrap_or(&TimeZone::UTC), now_ms());
+                let zone = zone.as_ref().map_or(TimeZone::UTC, Clone::clone);
+                let (due_ms, next_ms) = calendar::due_times(schedule, &zone, now_ms());
                 let mark = schedule.mark(name);
-                let turn =
-                    Rc::new(Turn { policy: name.clone(), schedule: schedule.clone(), mark, due_ms, next_ms });
+                let turn = Rc::new(Turn {
+                    policy: name.clone(),
+                    schedule: schedule.clone(),
+                    zone,
+                    mark,
+                    due_ms,
+                    next_ms,
+                });
                 for group in &groups {
                     let is_running =
                         group.own.iter().any(|id| before.get(&(mark, *id)).is_some_and(|own| own.is_running));
@@ -298,7 +305,7 @@ impl Policies {
             time_for,
         );
         // The extra snapshots of a group that has grown must not displace those of the periods that are kept.
-        let kept = turn.due_ms.saturating_sub(schedule.span_ms())..=now_ms();
+        let kept = calendar::kept_since_ms(&turn.schedule, &turn.zone, turn.due_ms)..=now_ms();
         expired.retain(|(_, record)| !kept.contains(&record.taken_unix_ms));
         self.snapshots.drop_expired(id, volume, expired).await
     }
