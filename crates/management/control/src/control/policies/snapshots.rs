@@ -165,7 +165,10 @@ impl Policies {
     ) -> Progress {
         let mut progress = Progress::new();
         for (id, mut followed) in std::mem::take(&mut job.due) {
-            let outcome = self.follow_volume(&mut job, id, &mut followed, take_group).await;
+            let taken = self.follow_volume(&mut job, id, &mut followed, take_group).await;
+            // Also after a failure: the new snapshot may need the space of those that have expired.
+            let expired = self.expire(&job.turn, id, &job.group.volumes[&id], &mut followed.past).await;
+            let outcome = taken.and_then(|is_complete| expired.map(|()| is_complete));
             followed.retry_at = Some(Instant::now() + RETRY);
             match outcome {
                 Ok(true) => {
@@ -185,7 +188,7 @@ impl Policies {
         progress
     }
 
-    /// Returns whether the volume's work is complete. Otherwise it waits for its group.
+    /// Returns whether the volume has its snapshot. Otherwise it waits for its group.
     async fn follow_volume(
         &self,
         Job { turn, group, together, .. }: &mut Job,
@@ -232,7 +235,7 @@ impl Policies {
             followed.failure = Some(message!("policy-group-taken-apart", volume));
         }
         followed.lacking_since = None;
-        self.expire(turn, id, volume, &mut followed.past).await.map(|()| true)
+        Ok(true)
     }
 
     /// How long a volume waits for its group. The leader may have the commands of many groups to run first.
