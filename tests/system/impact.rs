@@ -283,3 +283,19 @@ fn an_import_a_rollback_and_several_reservations_stop_before_they_purge_a_delete
     assert_eq!(service.json(&words("volume list --deleted")).len(), 1);
     service.succeed(&words(&import(9, "big --accept-loss")));
 }
+
+#[test]
+fn background_copies_do_not_use_up_a_quota_unasked() {
+    let service = Service::serving();
+    let shown = |volume: &str| service.json(&["volume", "show", volume]).remove(0);
+    service.fill("data", &noise(1, 8 << 20));
+    service.succeed(&words("volume clone data copy"));
+    service.fill("data", &noise(2, 8 << 20));
+    service.succeed(&words("volume set data --quota 23M"));
+    service.succeed(&words("snapshot window data 1h"));
+    wait_until("there is a recovery point", || shown("data")["kept_since_ms"].as_u64() > Some(0));
+    for rest in ["--confirm data", "--confirm data --discard"] {
+        let (_, errors) = service.refuse(&words(&format!("snapshot rollback data@clone-copy {rest}")));
+        assert!(errors.contains("do not fit in the quota"), "{rest}: {errors}");
+    }
+}

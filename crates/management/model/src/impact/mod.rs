@@ -33,6 +33,8 @@ pub enum Change {
     Shrink(NodeName, u64),
     /// This many bytes are written to the pool of this node, or else of each.
     Write(Option<NodeName>, u64),
+    /// Each of these volumes takes this many more bytes, in its pools and of its quota.
+    Grow(Vec<(VolumeId, u64)>),
 }
 
 impl Change {
@@ -50,7 +52,7 @@ impl Change {
                 Some(Self::Commands(all.into_iter().cloned().collect()))
             }
             Self::Shrink(..) => Some(self.clone()),
-            Self::Write(..) | Self::Move(..) | Self::Fail(_) => None,
+            Self::Write(..) | Self::Grow(_) | Self::Move(..) | Self::Fail(_) => None,
         }
     }
 
@@ -59,7 +61,7 @@ impl Change {
     pub fn needs_reports(&self, state: &ControlState) -> bool {
         match self {
             Self::Commands(commands) => commands.iter().any(|command| needs_reports(state, command)),
-            Self::Move(..) | Self::Fail(_) | Self::Write(..) | Self::Shrink(..) => true,
+            Self::Move(..) | Self::Fail(_) | Self::Write(..) | Self::Grow(_) | Self::Shrink(..) => true,
         }
     }
 }
@@ -133,6 +135,18 @@ impl Facts {
                 written
                     .filter_map(|(_, own)| own.pool.as_mut())
                     .for_each(|pool| pool.incoming_bytes = *bytes);
+            }
+            Change::Grow(volumes) => {
+                for (id, bytes) in volumes {
+                    let record = self.state.volume_by_id(*id).ok_or(Rejection::NoSuchVolumeId(*id))?;
+                    let copies = after.nodes.iter_mut().filter(|(node, _)| {
+                        record.redundancy == Redundancy::Mirrored || **node == record.primary
+                    });
+                    for pool in copies.filter_map(|(_, own)| own.pool.as_mut()) {
+                        pool.incoming_bytes += *bytes;
+                        *pool.counted_bytes.entry(*id).or_default() += *bytes;
+                    }
+                }
             }
             Change::Shrink(node, bytes) => {
                 after.pool_mut(node).into_iter().for_each(|pool| pool.capacity_bytes = *bytes)

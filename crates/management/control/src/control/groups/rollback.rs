@@ -61,10 +61,8 @@ impl Groups {
                     .announce_discard(record.id, message!("impact-contents-discarded", volume = record.name));
             }
         }
-        if !discard {
-            let targets = Vec::from_iter(sources.iter().map(|own| own.point.version));
-            self.snapshots.approve_rewriting(&records, &targets).await?;
-        }
+        let targets = Vec::from_iter(sources.iter().map(|own| own.point.version));
+        self.snapshots.approve_rewriting(&records, &targets, discard).await?;
         self.core.change(begin).await?;
         self.wait_for_end(id).await?;
         self.data_plane.catch_up().await?;

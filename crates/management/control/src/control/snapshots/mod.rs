@@ -20,7 +20,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
@@ -159,9 +159,8 @@ impl Snapshots {
         let (to, name) = (wanted.version, &wanted.record.name);
         if request.discard {
             self.core.announce_discard(id, message!("impact-contents-discarded", volume));
-        } else {
-            self.approve_rewriting(&[record], &[to]).await?;
         }
+        self.approve_rewriting(&[record], &[to], request.discard).await?;
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
         self.core.set_ending(gemel_jobs::JobKind::Rollback, volume.as_str(), "done");
@@ -193,27 +192,28 @@ impl Snapshots {
         &self,
         records: &[VolumeRecord],
         targets: &[Version],
+        discard: bool,
     ) -> Result<(), Refusal> {
-        let bytes = records.iter().map(|own| own.size_bytes);
-        let only =
-            records.iter().all(|own| own.redundancy == Redundancy::Local).then(|| self.core.node.clone());
-        let mut bytes = bytes.sum();
-        if !self.core.is_harmless(&Change::Write(only.clone(), bytes)).await {
-            bytes = 0;
-            for (own, to) in
-                records.iter().zip(targets).filter(|(own, _)| own.in_sync.contains(&self.core.node))
-            {
-                // The rollback itself reports a damaged map.
-                bytes += self
-                    .data_plane
-                    .ask(|reply| Request::RollbackBytes(own.id, Some(*to), reply))
-                    .await
-                    .unwrap_or(0);
+        // A window's recovery points keep the contents that are discarded.
+        let state = self.core.state();
+        let growing = Vec::from_iter(
+            records.iter().zip(targets).filter(|&(own, _)| !discard || state.window_in_effect(own).is_some()),
+        );
+        let mut growth = Vec::from_iter(growing.iter().map(|(own, _)| (own.id, own.size_bytes)));
+        if !growth.is_empty() && !self.core.is_harmless(&Change::Grow(growth.clone())).await {
+            for ((own, to), (_, bytes)) in growing.into_iter().zip(&mut growth) {
+                if own.in_sync.contains(&self.core.node) {
+                    // The rollback itself reports a damaged map.
+                    let count = |reply| Request::RollbackBytes(own.id, Some(*to), reply);
+                    *bytes = self.data_plane.ask(count).await.unwrap_or(0);
+                } else {
+                    *bytes = 0;
+                }
             }
         }
-        match bytes {
-            0 => Ok(()),
-            bytes => self.core.approve(Change::Write(only, bytes)).await,
+        match growth.iter().all(|(_, bytes)| *bytes == 0) {
+            true => Ok(()),
+            false => self.core.approve(Change::Grow(growth)).await,
         }
     }
 
