@@ -176,6 +176,28 @@ fn a_prediction_comes_true_and_an_unasked_loss_stops_a_call_on_either_node() {
 }
 
 #[test]
+fn a_group_is_checked_alike_through_either_node() {
+    let cluster = Cluster::start(ClusterSettings::on_plain_files());
+    let image = tempfile::NamedTempFile::with_suffix(".raw").unwrap();
+    cluster.create_volume("data", "16M", &["--primary", "a"]);
+    cluster.create_volume("alone", "16M", &["--local", "--primary", "b"]);
+    let import = format!("volume import {} alone --in-place --confirm alone", image.path().display());
+    for seed in [1, 2] {
+        std::fs::write(image.path(), noise(seed, 4 << 20)).unwrap();
+        image.as_file().set_len(16 << 20).unwrap();
+        cluster.administer("b", &words(&import));
+        cluster.administer("a", &words(&format!("snapshot create data alone@s{seed}")));
+    }
+    for (quota, expected) in [("10M", vec!["space"]), ("16M", vec![])] {
+        cluster.administer("b", &["volume", "set", "alone", "--quota", quota]);
+        for node in ["a", "b"] {
+            let plan = cluster.gemel(node, &words("snapshot rollback data alone@s1 --dry-run")).stdout;
+            assert_eq!(effects(&serde_json::from_slice(&plan).unwrap()), expected, "{quota} through {node}");
+        }
+    }
+}
+
+#[test]
 fn two_nodes_do_not_promise_the_same_space() {
     let cluster = Cluster::start(ClusterSettings::on_plain_files());
     for node in ["a", "b"] {

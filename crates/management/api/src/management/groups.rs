@@ -27,7 +27,13 @@ impl Call for messages::RollBackGroupRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.groups.roll_back(request.into_inner(), (*service.others).as_ref()).await)
+        let groups = &service.control.groups;
+        let node = groups.node_for_rollback(request.get_ref());
+        let other = service.forwarding_client(node, is_forwarded(&request)).await?;
+        forward_or(other, request.into_inner(), |message| {
+            groups.roll_back(message, (*service.others).as_ref())
+        })
+        .await
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Groups, abridged, members, new_number};
 use crate::control::{Refusal, now_ms};
+use gemel_cluster::name::NodeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::{Ending, GroupCommand, Phase, RollbackPlan};
 use gemel_cluster::state::volume::VolumeRecord;
@@ -13,6 +14,14 @@ use gemel_rpc::management::{GetGroupSourcesRequest, RollBackGroupRequest, RollBa
 use gemel_rpc::time::show as show_time;
 
 impl Groups {
+    /// The other node, if only that one has a current copy of a volume, and can count what its rollback writes.
+    pub fn node_for_rollback(&self, request: &RollBackGroupRequest) -> Option<NodeName> {
+        let state = self.core.state();
+        let mut records = request.volumes.iter().filter_map(|name| state.volume(&name.parse().ok()?));
+        let elsewhere = records.find(|own| !own.in_sync.contains(&self.core.node))?;
+        Some(elsewhere.primary.clone()).filter(|node| !request.abandon && self.core.is_reachable(node))
+    }
+
     /// Rolls all volumes back, or none.
     pub async fn roll_back(
         &self,

@@ -187,7 +187,7 @@ impl Snapshots {
     }
 
     /// Predicts what gives way to a rollback to `targets`. It writes at most the volumes' sizes, so the blocks are
-    /// counted only if that much would cost something.
+    /// counted only if that much would cost something, and only this node's can be.
     pub(super) async fn approve_rewriting(
         &self,
         records: &[VolumeRecord],
@@ -206,8 +206,6 @@ impl Snapshots {
                     // The rollback itself reports a damaged map.
                     let count = |reply| Request::RollbackBytes(own.id, Some(*to), reply);
                     *bytes = self.data_plane.ask(count).await.unwrap_or(0);
-                } else {
-                    *bytes = 0;
                 }
             }
         }
