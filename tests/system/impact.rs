@@ -195,6 +195,9 @@ fn a_group_is_checked_alike_through_either_node() {
             assert_eq!(effects(&serde_json::from_slice(&plan).unwrap()), expected, "{quota} through {node}");
         }
     }
+    cluster.administer("b", &words("snapshot create alone@taken"));
+    let refused = errors(&cluster.gemel("a", &words("snapshot create data alone@taken --dry-run")));
+    assert!(refused.contains("already has a snapshot"), "{refused}");
 }
 
 #[test]

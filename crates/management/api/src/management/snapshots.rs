@@ -55,13 +55,21 @@ impl Call for messages::CreateSnapshotGroupRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let wanted = request.get_ref();
-        if wanted.if_not_exists && !wanted.volumes.is_empty() {
+        // A real call learns of a name that is taken from the data planes, which a dry run does not reach.
+        let is_dry_run = gemel_rpc::intent::is_dry_run();
+        if (wanted.if_not_exists || is_dry_run) && !wanted.volumes.is_empty() {
             let mut snapshots = Vec::new();
             for volume in &wanted.volumes {
                 snapshots.extend(existing(service, volume, &wanted.name).await?);
             }
-            if snapshots.len() == wanted.volumes.len() {
+            if wanted.if_not_exists && snapshots.len() == wanted.volumes.len() {
                 return answer(Ok(messages::ListSnapshotsResponse { snapshots }));
+            }
+            if is_dry_run && !snapshots.is_empty() {
+                return answer(Err(Refusal::Exists(message!(
+                    "group-snapshot-exists",
+                    snapshot = wanted.name
+                ))));
             }
         }
         let create = async |message: messages::CreateSnapshotGroupRequest| {

@@ -72,11 +72,6 @@ impl Snapshots {
         let members = self.members(&group.volumes)?;
         let number = mark.unwrap_or(Self::record(&name, (SnapshotKind::Manual, None))?.id);
         let join = JoinSnapshotGroupRequest { group: Some(group.clone()), number };
-        for GroupVolume { id, volume, .. } in members.iter().filter(|member| member.node == self.core.node) {
-            if self.foresees_name_clash(*id, volume, &name).await? {
-                return Err(Refusal::Exists(message!("group-snapshot-exists", snapshot = name)));
-            }
-        }
         gemel_rpc::intent::before_change().await;
         // Connect before the hosts are quiesced.
         let other = match members.iter().map(|member| &member.node).find(|node| **node != self.core.node) {
