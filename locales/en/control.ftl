@@ -360,6 +360,7 @@ purge-reason-space = the pool of node { $node } needs its space
 purge-reason-snapshot = its origin, snapshot { $snapshot }, is being deleted
 clone-detach-started = clone { $volume } is being made independent of its origin
 clone-detach-cancelled = clone { $volume } keeps its origin
+detach-waits-for-quota = paused before the copy fills the quota: raise it with `gemel volume set { $volume } --quota SIZE`
 clone-detached = volume { $volume } is now independent, and its origin can be deleted
 snapshot-export-not-detachable = volume { $volume } only exports a snapshot: clone the snapshot instead
 snapshot-not-exported = no host has access to snapshot { $volume }@{ $snapshot }

@@ -360,6 +360,7 @@ purge-reason-space = le pool du nœud { $node } a besoin de son espace
 purge-reason-snapshot = son origine, l’instantané { $snapshot }, est en cours de suppression
 clone-detach-started = le clone { $volume } devient indépendant de son origine
 clone-detach-cancelled = le clone { $volume } garde son origine
+detach-waits-for-quota = en pause avant que la copie ne remplisse le quota : augmentez-le avec `gemel volume set { $volume } --quota SIZE`
 clone-detached = le volume { $volume } est maintenant indépendant, et son origine peut être supprimée
 snapshot-export-not-detachable = le volume { $volume } ne fait qu’exporter un instantané : clonez plutôt l’instantané
 snapshot-not-exported = aucun hôte n’a accès à l’instantané { $volume }@{ $snapshot }

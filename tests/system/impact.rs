@@ -323,4 +323,10 @@ fn background_copies_do_not_use_up_a_quota_unasked() {
         let (_, errors) = service.refuse(&words(&format!("snapshot rollback data@clone-copy {rest}")));
         assert!(errors.contains("do not fit in the quota"), "{rest}: {errors}");
     }
+    service.succeed(&words("volume set copy --quota 6M"));
+    service.succeed(&words("volume detach copy"));
+    wait_until("the detach waits", || shown("copy")["detach"]["waiting"].to_string().contains("quota"));
+    assert_eq!(shown("copy")["used_bytes"], 4 << 20);
+    service.succeed(&words("volume set copy --quota 0"));
+    wait_until("the clone is independent", || shown("copy")["origin"] == "");
 }

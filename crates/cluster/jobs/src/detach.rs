@@ -99,5 +99,5 @@ fn obstacle(state: &ControlState, node: &NodeName, clone: VolumeId) -> Option<Wa
 
 /// The cursor after the last block.
 pub const END: u64 = u64::MAX;
-/// A step that passes more has skipped a gap.
-const STEP_BLOCKS: u64 = 1024;
+/// The most that a step copies. One that passes more has skipped a gap.
+pub const STEP_BLOCKS: u64 = 1024;

@@ -9,18 +9,19 @@ use futures::{FutureExt, StreamExt};
 
 use super::verification::steps::Verifier;
 use super::{Control, OwnPortals, Refusal, now_ms};
-use gemel_base::units::VolumeId;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::group::RollbackPlan;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
-use gemel_jobs::detach::{Detacher, Detaches, END};
+use gemel_jobs::detach::{Detacher, Detaches, END, STEP_BLOCKS};
 use gemel_jobs::group_rollback::{GroupMember, GroupRollbacks, PhaseResults};
 use gemel_jobs::migration::{Migrations, Migrator};
 use gemel_jobs::unmirror::{Unmirrorer, Unmirrors};
 use gemel_jobs::{Node, Remedy, Runner, Wait};
 use gemel_message::{Message, ToMessage, message};
 use gemel_migration::{Condition, Step, StepError, Stepped};
+use gemel_model::conditions::quotas::QuotaUse;
 use gemel_node::engine::{InheritedCopy, Reply, Request};
 use gemel_node::internal_requests::{GroupRequest, MigrationRequest};
 use gemel_node::peer_clients::PeerClients;
@@ -97,6 +98,26 @@ impl Control {
         }
     }
 
+    /// Refuses a step of a detach that could bring the clone near its quota.
+    async fn check_quota(&self, clone: VolumeId, from: u64) -> Result<(), Message> {
+        let state = self.core.state();
+        let Some(record) = state.volume_by_id(clone).filter(|own| state.quota_in_effect(own) > 0) else {
+            return Ok(());
+        };
+        let report = self.ask(|reply| Request::ReportVolume(clone, reply)).await?;
+        let quota = QuotaUse {
+            volume: clone,
+            name: record.name.to_string(),
+            used_bytes: report.volume(clone).map_or(0, |own| own.used_bytes + own.snapshot_bytes),
+            quota_bytes: state.quota_in_effect(record),
+        };
+        let blocks = (record.size_bytes / BLOCK_SIZE as u64).saturating_sub(from).min(STEP_BLOCKS);
+        match quota.admits_copy(blocks * BLOCK_SIZE as u64) {
+            true => Ok(()),
+            false => Err(message!("detach-waits-for-quota", volume = record.name)),
+        }
+    }
+
     async fn ask<T>(&self, make: impl FnOnce(Reply<T>) -> Request) -> Result<T, Message> {
         self.data_plane.ask(make).await.map_err(|error| Refusal::from(error).to_message())
     }
@@ -151,6 +172,7 @@ impl Migrator for Control {
 
 impl Detacher for Control {
     async fn copy_inherited(&self, clone: VolumeId, from: u64) -> Result<Option<u64>, Message> {
+        self.check_quota(clone, from).await?;
         Ok(match self.ask(|reply| Request::CopyInherited(clone, from, reply)).await? {
             InheritedCopy::ContinueAt(next) => Some(next),
             InheritedCopy::Done => Some(END),

@@ -71,6 +71,12 @@ impl QuotaUse {
         u8::try_from(u128::from(self.used_bytes) * 100 / u128::from(self.quota_bytes)).unwrap_or(100)
     }
 
+    /// Whether a background copy may add `bytes`. It leaves the last part of a quota to hosts and recovery points.
+    #[must_use]
+    pub fn admits_copy(&self, bytes: u64) -> bool {
+        bytes == 0 || self.used_bytes + bytes < self.quota_bytes / 100 * u64::from(WARNING_PERCENT)
+    }
+
     /// The usage as a message.
     #[must_use]
     pub fn message(&self) -> Message {

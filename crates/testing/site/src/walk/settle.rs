@@ -96,6 +96,14 @@ impl Walk {
                 }));
             }
         }
+        // The alert for a detach that waits for its quota comes only after a minute.
+        for (cluster, caller) in CLUSTERS.into_iter().zip(["", "far: "]).filter(|_| gives_space) {
+            let waiting =
+                self.view.of(cluster).filter(|own| own.facts["detach"].text("waiting").contains("--quota"));
+            acts.extend(
+                waiting.map(|own| Act::new(&format!("{caller}gemel volume set {} --quota 0", own.name()))),
+            );
+        }
         acts.dedup();
         for act in &acts {
             self.perform(act)?;
