@@ -193,9 +193,9 @@ impl Retention {
     /// `report`.
     async fn keep_window(&self, kept: &VolumeWindow, progress: &mut Progress, report: Option<&EngineReport>) {
         let clocks = self.snapshots.clocks();
-        match kept.window_ms {
-            0 => progress.ended(),
-            _ => self.take_recovery_point(kept, progress, clocks).await,
+        match progress.takes_points(clocks, kept.window_ms) {
+            false => progress.ended(),
+            true => self.take_recovery_point(kept, progress, clocks).await,
         }
         let Some(report) = report else { return };
         let resync = report.volume(kept.id).and_then(|volume| volume.part.as_ref()?.resync);

@@ -148,6 +148,12 @@ impl Progress {
         has_orphans
     }
 
+    /// Whether recovery points are taken. They go on beside orphans, or the last orphan would stand for all later times once the
+    /// window is set again.
+    pub fn takes_points(&self, clocks: Clocks, window_ms: u64) -> bool {
+        window_ms > 0 || clocks.uptime_ms < self.orphans_until_ms
+    }
+
     /// What is wrong with the window. `failure` is the last reason why a recovery point was not taken.
     pub fn fault(&self, clocks: Clocks, failure: Option<&Message>) -> Option<WindowFault> {
         match failure {
@@ -174,8 +180,13 @@ impl Progress {
         let is_past = |then_ms: Option<u64>, pause_ms: u64| {
             then_ms.is_none_or(|then_ms| clocks.uptime_ms.saturating_sub(then_ms) >= pause_ms)
         };
-        if clocks.uptime_ms < self.orphans_until_ms && !look.is_short {
-            return Due::Nothing;
+        if look.is_short {
+            self.orphans_until_ms = 0;
+        } else if clocks.uptime_ms < self.orphans_until_ms {
+            return match look.points >= THINNING_THRESHOLD {
+                true => Due::Drop(PruneRule::EverySecond),
+                false => Due::Nothing,
+            };
         }
         if look.window_ms == 0 || self.is_closed {
             return match is_past(self.dropped_ms, CLEANUP_INTERVAL_MS) {
@@ -314,6 +325,18 @@ mod tests {
             assert!(!progress.finds_orphans(clocks(HOUR, 0), has_window, true));
         }
         assert_eq!(progress.due(clocks(HOUR, 0), lost), Due::Drop(PruneRule::All));
+    }
+
+    #[test]
+    fn recovery_points_go_on_for_as_long_as_those_of_a_lost_window_are_kept() {
+        let (mut progress, lost) = (Progress::default(), WindowUsage { window_ms: 0, ..look() });
+        assert!(!progress.takes_points(clocks(0, 0), 0));
+        progress.finds_orphans(clocks(0, 0), false, true);
+        assert_eq!([23, 24].map(|hours| progress.takes_points(clocks(hours * HOUR, 0), 0)), [true, false]);
+        let many = WindowUsage { points: THINNING_THRESHOLD, ..lost };
+        assert_eq!(progress.due(clocks(HOUR, 0), many), Due::Drop(PruneRule::EverySecond));
+        progress.due(clocks(HOUR, 0), WindowUsage { is_short: true, ..lost });
+        assert!(!progress.takes_points(clocks(HOUR, 0), 0));
     }
 
     #[test]
