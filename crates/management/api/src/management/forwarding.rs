@@ -19,6 +19,7 @@ use gemel_peer::link::root_cause;
 use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::text::{decode, encode};
 use gemel_rpc::time::show_seconds;
 
 impl ManagementService {
@@ -325,6 +326,9 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
         }
     }
     let own = theirs.nodes.into_iter().find(|known| known.name == node);
+    if own.as_ref().is_some_and(|own| own.uptime_seconds >= CONNECT_SECONDS) {
+        add_lost_witness(status, &theirs.attention, node);
+    }
     if let (Some(own), Some(known)) = (own, status.nodes.iter_mut().find(|known| known.name == node)) {
         *known = own;
     }
@@ -355,13 +359,35 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
     let is_lost = status.volumes.iter().any(|volume| volume.state() == messages::VolumeState::Offline);
     if is_lost {
         status.health = messages::Health::Down.into();
-        (status.summary, status.summary_text) = gemel_rpc::text::encode(&NextLoss::LostInPart.to_message());
+        (status.summary, status.summary_text) = encode(&NextLoss::LostInPart.to_message());
         status.next_loss = NextLoss::LostInPart.name().to_owned();
     } else if is_reduced && status.health() == messages::Health::Ok {
         status.health = messages::Health::Degraded.into();
     }
 }
 
+/// Adds the alert of a node that alone cannot reach the witness, and so could not take over.
+fn add_lost_witness(status: &mut messages::Status, theirs: &[messages::Attention], node: &str) {
+    let is_about_witness = |item: &&messages::Attention| {
+        item.kind == Kind::MemberUnreachable.name()
+            && status.nodes.iter().all(|known| known.name != item.about)
+    };
+    if let (None, Some(item)) =
+        (status.attention.iter().find(is_about_witness), theirs.iter().find(is_about_witness))
+    {
+        let problem = decode(&item.message, &item.message_text);
+        let (message, message_text) = encode(&message!("problem-on-node", node, problem));
+        status.attention.push(messages::Attention {
+            message,
+            message_text,
+            node: node.to_owned(),
+            ..item.clone()
+        });
+    }
+}
+
+/// Longer than a node that has started takes to connect to the witness.
+const CONNECT_SECONDS: u64 = 10;
 /// Maximum number of attempts to route a call. With `RETRY_DELAY`, this is long enough to outlast a failover.
 const MAX_TRIES: u32 = 10;
 /// Timeout of a query to the other node.
@@ -415,5 +441,28 @@ mod tests {
             merge(&mut asked, status(health, VolumeState::InSync, vec![item(severity)]), "b");
             assert_eq!(asked.health(), health);
         }
+    }
+
+    #[test]
+    fn a_witness_that_only_the_other_node_has_lost_is_an_alert() {
+        let lost =
+            |about| Kind::MemberUnreachable.item(Severity::Warning, about, "lost".into(), "fix it".into());
+        let merged = |own, theirs| {
+            let node = |name: &str| messages::Node {
+                name: name.to_owned(),
+                uptime_seconds: 60,
+                ..Default::default()
+            };
+            let of = |attention| messages::Status {
+                nodes: vec![node("a"), node("b")],
+                ..status(Health::Ok, VolumeState::InSync, attention)
+            };
+            let mut asked = of(own);
+            merge(&mut asked, of(theirs), "b");
+            (asked.health(), Vec::from_iter(asked.attention.into_iter().map(|item| item.message)))
+        };
+        assert_eq!(merged(vec![], vec![lost("w")]), (Health::Degraded, vec!["on node b: lost".to_owned()]));
+        assert_eq!(merged(vec![lost("w")], vec![lost("w")]).1, ["lost"]);
+        assert_eq!(merged(vec![], vec![lost("a")]), (Health::Ok, vec![]));
     }
 }
