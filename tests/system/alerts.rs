@@ -175,6 +175,8 @@ fn a_lost_node_and_its_return_are_reported_once_by_the_other_node() {
         &["alert", "add", "webhook", "--name", "pager", "--url", &pager.url, "--severity", "error"],
     );
     wait_until("b knows of them", || pair.list("b", &["alert", "list"]).len() == 2);
+    pair.list("a", &["alert", "test", "pager"]);
+    assert_eq!(Vec::from_iter(pager.bodies().iter().map(|body| body["node"].clone())), ["a", "b"]);
     pair.kill("a");
     let items =
         |news: &str| webhook.items().into_iter().filter(|item| item["news"] == news).collect::<Vec<_>>();

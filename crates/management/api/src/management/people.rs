@@ -71,8 +71,28 @@ impl Call for messages::TestAlertsRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let tests = service.alerts.test(&request.into_inner().name).await;
-        answer(tests.map(|tests| messages::TestAlertsResponse { tests }))
+        let mut tests = service.alerts.test(&request.get_ref().name).await.map_err(status)?;
+        // Each node has its own route to a recipient, and it is the other one that reports the loss of this one.
+        let other = service.reachable_others().next().filter(|_| !is_forwarded(&request));
+        if let Some(node) = other {
+            // It may not know a new recipient yet. If it does not answer, its tests say so.
+            let _ = service.confirm_on_other(None).await;
+            for test in tests.iter_mut().filter(|test| test.error.is_empty()) {
+                let problem = match service.send(&node, Self { name: test.name.clone() }).await {
+                    Ok(theirs) => {
+                        let theirs =
+                            theirs.and_then(|theirs| theirs.into_inner().tests.pop()).unwrap_or_default();
+                        gemel_rpc::text::decode(&theirs.error, &theirs.error_text)
+                    }
+                    Err(refusal) => error::message(&explain_connection_error(refusal)),
+                };
+                if !problem.is_empty() {
+                    (test.error, test.error_text) =
+                        gemel_rpc::text::encode(&message!("problem-on-node", node, problem));
+                }
+            }
+        }
+        answer(Ok(messages::TestAlertsResponse { tests }))
     }
 }
 
