@@ -47,6 +47,29 @@ pub enum Transition {
     Over,
 }
 
+/// Decides which of the two nodes sends an alert to a recipient.
+#[derive(Clone, Copy, Debug)]
+pub struct Responsibility<'a> {
+    /// This node.
+    pub node: &'a str,
+    /// Whether it comes first among the reachable nodes.
+    pub is_first: bool,
+    /// The alerts that the other node last reported.
+    pub theirs: &'a [Attention],
+    /// Whether only the other node fails to deliver to the recipient.
+    pub stands_in: bool,
+}
+
+impl Responsibility<'_> {
+    /// Whether this node sends the alert. A cluster-wide one is left to the first node only if that has it too.
+    #[must_use]
+    pub fn covers(&self, alert: &Attention) -> bool {
+        let is_shared =
+            || self.theirs.iter().any(|other| (&other.kind, &other.about) == (&alert.kind, &alert.about));
+        self.stands_in || alert.node == self.node || alert.node.is_empty() && (self.is_first || !is_shared())
+    }
+}
+
 /// The alerts tracked for one recipient. Times come from any monotonic clock.
 #[derive(Debug, Default)]
 pub struct AlertTracker {
@@ -374,5 +397,22 @@ mod tests {
         // The node that sent an alert also sends its resolution.
         notified.is_mine = false;
         assert_eq!(notified.at(400, &[]), [(Transition::Over, 101)]);
+    }
+
+    #[test]
+    fn the_second_node_sends_what_the_first_does_not_see_or_cannot_deliver() {
+        let of = |about: &str, node: &str| Attention {
+            about: about.into(),
+            node: node.into(),
+            ..alert(Severity::Error, "")
+        };
+        let seen = [of("own", "b"), of("unseen", ""), of("shared", ""), of("theirs", "a")];
+        let sent = |is_first, stands_in| {
+            let responsibility = Responsibility { node: "b", is_first, theirs: &seen[2..], stands_in };
+            seen.each_ref().map(|alert| responsibility.covers(alert))
+        };
+        assert_eq!(sent(false, false), [true, true, false, false]);
+        assert_eq!(sent(true, false), [true, true, true, false]);
+        assert_eq!(sent(false, true), [true; 4]);
     }
 }

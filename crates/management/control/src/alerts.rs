@@ -3,7 +3,9 @@
 //!
 //! Each node polls its own status every few seconds, and reports problems with its own pool. Cluster-wide problems are
 //! reported by the first reachable node in name order, so they are reported once, even if a node is down. If the nodes
-//! cannot reach each other, both report. Recipients are part of the control state. What they have been sent is kept
+//! cannot reach each other, both report. A node also reports what the other one does not see or cannot deliver.
+//!
+//! Recipients are part of the control state. What they have been sent is kept
 //! only in memory, so a restarted node reports active alerts again. It sends a summary to a recipient that has missed messages.
 
 use std::cell::RefCell;
@@ -12,13 +14,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::control::attention::Kind;
 use super::control::{Control, Refusal, now_ms};
 use gemel_alerts::deliver;
 use gemel_alerts::message::{Message, Sender};
-use gemel_alerts::watch::{AlertTracker, RecentEvents};
+use gemel_alerts::watch::{AlertTracker, RecentEvents, Responsibility};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
@@ -27,7 +30,7 @@ use gemel_node::event_log::ReportFaults;
 use gemel_node::event_log::{Event, EventLog, EventReporter};
 use gemel_node::faults::FaultKind;
 use gemel_node::remembered::Remembered;
-use gemel_rpc::management::{AlertTest, Severity, Status};
+use gemel_rpc::management::{AlertTest, Attention, Severity, Status};
 
 /// Status polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -73,6 +76,16 @@ struct Recipient {
     retry_after: Duration,
 }
 
+/// Asks the other node for its own status. `None` if there is none, or if it does not answer.
+pub type OtherStatus = Box<dyn Fn() -> BoxFuture<'static, Option<Status>>>;
+
+/// The alerts that the other node last reported. They stay while it is silent, because that does not resolve them.
+#[derive(Default)]
+struct OtherAlerts {
+    active: Vec<Attention>,
+    is_current: bool,
+}
+
 type Recipients = Rc<RefCell<BTreeMap<AlertName, Recipient>>>;
 
 impl Alerts {
@@ -89,8 +102,8 @@ impl Alerts {
     }
 
     /// Polls the status and sends alerts, forever.
-    pub async fn run(self: Arc<Self>) {
-        let recipients = Recipients::default();
+    pub async fn run(self: Arc<Self>, other_status: OtherStatus) {
+        let (recipients, mut other) = (Recipients::default(), OtherAlerts::default());
         let started = Instant::now();
         let mut looked_ms = now_ms();
         let mut looked_through = self.log.newest_before_start();
@@ -106,10 +119,13 @@ impl Alerts {
                 // Skip the status query if there are no recipients.
                 if recipients.borrow().is_empty() {
                     looked_through = *self.log.newest().borrow();
-                } else if let Ok(status) = self.control.monitor.status().await {
+                } else if let (theirs, Ok(status)) =
+                    (other_status().await, self.control.monitor.status().await)
+                {
+                    other.is_current = theirs.map(|theirs| other.active = theirs.attention).is_some();
                     let events = self.log.after(looked_through, usize::MAX);
                     looked_through = events.last().map_or(looked_through, |event| event.sequence);
-                    self.look(&recipients, started.elapsed(), (looked_ms, now), &status, &events);
+                    self.look(&recipients, started.elapsed(), (looked_ms, now), &status, &other, &events);
                 }
                 looked_ms = now;
                 self.send(&recipients);
@@ -179,19 +195,27 @@ impl Alerts {
         now: Duration,
         between: (u64, u64),
         status: &Status,
+        other: &OtherAlerts,
         events: &[Event],
     ) {
-        let speaks_for_all = self.control.members.is_first_of_the_reachable();
+        let is_first = self.control.members.is_first_of_the_reachable();
         let own = self.control.core.node().as_str();
-        let is_mine = |item: &gemel_rpc::management::Attention| {
-            item.node == own || (item.node.is_empty() && speaks_for_all)
-        };
+        let theirs = other.active.iter().filter(|item| !item.node.is_empty());
+        let seen = Vec::from_iter(status.attention.iter().chain(theirs).cloned());
         for (name, recipient) in recipients.borrow_mut().iter_mut() {
             let target = &recipient.target;
             let repeat = Some(target.repeat_hours).filter(|hours| *hours > 0);
             let repeat = repeat.map(|hours| Duration::from_secs(3600 * u64::from(hours)));
             let least = severity(target.least);
-            let mut notices = recipient.watch.look(now, &status.attention, least, repeat, is_mine);
+            let is_failure = |item: &Attention| {
+                item.kind == Kind::FeatureUnavailable.name() && item.about == fault_subject(name)
+            };
+            let stands_in = other.is_current
+                && other.active.iter().any(is_failure)
+                && !self.failing.lock().contains(name);
+            let responsibility = Responsibility { node: own, is_first, theirs: &other.active, stands_in };
+            let mut notices =
+                recipient.watch.look(now, &seen, least, repeat, |item| responsibility.covers(item));
             notices.extend(recipient.recent_events.look(now, events, least, repeat, own, |event| {
                 Kind::is_any_led_to_by(event)
                     || Kind::named(event).is_some_and(|kind| kind != Kind::SnapshotFailed)
@@ -283,7 +307,7 @@ impl Alerts {
         self.failing.update(|failing| {
             if reason.is_some() { failing.insert(name.clone()) } else { failing.remove(name) }
         });
-        self.events.faults().set(FaultKind::Unavailable, &format!("alert {name}"), reason);
+        self.events.faults().set(FaultKind::Unavailable, &fault_subject(name), reason);
     }
 
     fn sender(&self) -> Sender {
@@ -302,6 +326,11 @@ pub fn severity(level: Level) -> Severity {
         Level::Warning => Severity::Warning,
         Level::Error => Severity::Error,
     }
+}
+
+/// What the alert about a node's failed deliveries is about.
+fn fault_subject(name: &AlertName) -> String {
+    format!("alert {name}")
 }
 
 /// Whether this minute of the day began after `after` and no later than `through`.

@@ -114,7 +114,7 @@ impl Services {
         let service = ManagementService::new(
             control.clone(),
             log,
-            alerts.clone(),
+            alerts,
             token_issuer,
             others.clone(),
             consoles,
@@ -150,7 +150,7 @@ impl Services {
             spawn_local(history.run(control.clone())),
             spawn_local(pool_watch::run(control.clone(), config.state_dir.clone(), events.clone())),
             spawn_local(disk_health::run(control.clone(), events.clone(), config.pool.retire_failing_disks)),
-            spawn_local(alerts.run()),
+            spawn_local(service.clone().send_alerts()),
             serve_locally(config, management, events.faults().clone(), stop),
             spawn_local(service.clone().watch_differences()),
             spawn_local(gemel_api::replication::run(service.clone(), config.replication.listen.clone())),

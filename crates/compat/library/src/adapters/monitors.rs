@@ -35,7 +35,7 @@ impl Alerts {
     }
 
     pub async fn run(self: Arc<Self>) {
-        self.0.clone().run().await;
+        self.0.clone().run(Box::new(|| Box::pin(std::future::ready(None)))).await;
     }
 
     pub async fn test(&self, name: &str) -> Result<Vec<AlertTest>, Refusal> {

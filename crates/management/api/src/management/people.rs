@@ -1,5 +1,7 @@
 //! The calls for users and alert recipients.
 
+use futures::FutureExt;
+
 use super::*;
 
 impl Call for messages::SetAlertRequest {
@@ -93,6 +95,18 @@ impl Call for messages::TestAlertsRequest {
             }
         }
         answer(Ok(messages::TestAlertsResponse { tests }))
+    }
+}
+
+impl ManagementService {
+    /// Sends this node's alerts, until the task is cancelled.
+    pub async fn send_alerts(self: Arc<Self>) {
+        let alerts = Arc::clone(&*self.alerts);
+        let other_status = move || {
+            let service = self.clone();
+            async move { service.ask_other(messages::GetStatusRequest {}).await }.boxed()
+        };
+        alerts.run(Box::new(other_status)).await;
     }
 }
 
