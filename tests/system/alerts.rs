@@ -46,6 +46,14 @@ fn mail_and_webhooks_are_delivered_or_the_error_is_shown() {
     for part in ["Subject: [gemel test] test message", "one@example.org, two@example.org", "node a"] {
         assert!(mails.contains(part), "{part} in {mails}");
     }
+    mail.add_to(&node, "localhost", MAIL_PASSWORD, &["--to", "unknown@example.org"]);
+    let text = String::from_utf8(node.gemel(&["alert", "test"]).stdout).unwrap();
+    assert!(text.contains("refuses unknown@example.org, and only"), "{text}");
+    assert_eq!(
+        mail.mails().matches("test message\nTo: ").count(),
+        3,
+        "the two other addresses get a mail each"
+    );
     // A name that its certificate does not have, and a wrong password.
     for (host, password, reason) in
         [("127.0.0.1", MAIL_PASSWORD, "FAILED: mail server 127.0.0.1"), ("localhost", "a guess", "(535)")]

@@ -68,6 +68,12 @@ tls.load_cert_chain(certificate, key)
 known = LoginPassword(b"gemel", password.encode())
 
 class Printer:
+    async def handle_RCPT(self, server, session, envelope, address, options):
+        if address.startswith("unknown@"):
+            return "550 no such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     async def handle_DATA(self, server, session, envelope):
         mail = message_from_bytes(envelope.content, policy=policy.default)
         if not mail["message-id"] or session.host_name.startswith("["):

@@ -8,11 +8,12 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
-use lettre::address::AddressError;
+use lettre::address::{Address, AddressError, Envelope};
 use lettre::message::{Mailbox, header};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::response::Category;
 use lettre::{SmtpTransport, Transport};
 use serde_json::json;
 
@@ -54,6 +55,13 @@ pub enum DeliveryError {
         /// The server's response, or the connection error.
         reason: String,
     },
+    /// The mail server accepted the email for only some addresses. Sending it again would duplicate it.
+    Partial {
+        /// The others.
+        addresses: Vec<String>,
+        /// The server's response.
+        reason: String,
+    },
     /// The webhook could not be reached.
     Unreachable {
         /// Scheme and host of its URL.
@@ -82,6 +90,9 @@ impl ToMessage for DeliveryError {
             }
             Self::Mail(error) => message!("delivery-mail-invalid", error),
             Self::Server { server, reason } => message!("delivery-mail-server-failed", server, reason),
+            Self::Partial { addresses, reason } => {
+                message!("delivery-addresses-refused", addresses = addresses.join(", "), reason)
+            }
             Self::Unreachable { host, reason } => message!("delivery-webhook-unreachable", host, reason),
             Self::Refused { host, status } => message!("delivery-webhook-refused", host, status),
             Self::Sealed => message!("delivery-secret-unreadable"),
@@ -93,7 +104,7 @@ impl ToMessage for DeliveryError {
 /// Delivers a message.
 ///
 /// # Errors
-/// [`DeliveryError`]. The delivery can be retried.
+/// [`DeliveryError`]. The delivery can be retried, unless it was partial.
 pub async fn deliver(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
     let delivered = async {
         match channel {
@@ -149,7 +160,25 @@ fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
         let password = password.clear().ok_or(DeliveryError::Sealed)?.to_owned();
         transport = transport.credentials(Credentials::new(user.clone(), password));
     }
-    transport.build().send(&mail).map(drop).map_err(failed)
+    let transport = transport.build();
+    let Err(error) = transport.send(&mail) else { return Ok(()) };
+    // The client gives up at the first address that the server refuses (RFC 5321 section 4.2.1).
+    let is_of_mailbox =
+        error.is_permanent() && error.status().is_some_and(|code| code.category == Category::MailSystem);
+    if !is_of_mailbox || to.len() == 1 {
+        return Err(failed(error));
+    }
+    let (envelope, text) = (mail.envelope(), mail.formatted());
+    let is_refused = |address: &&Address| {
+        let alone = Envelope::new(envelope.from().cloned(), vec![Address::clone(address)]);
+        !alone.is_ok_and(|alone| transport.send_raw(&alone, &text).is_ok())
+    };
+    let addresses = Vec::from_iter(envelope.to().iter().filter(is_refused).map(ToString::to_string));
+    match addresses.len() {
+        0 => Ok(()),
+        count if count == envelope.to().len() => Err(failed(error)),
+        _ => Err(DeliveryError::Partial { addresses, reason: error.to_string() }),
+    }
 }
 
 /// The fully qualified name that mail servers expect in EHLO: the host name, qualified with the sender's domain if

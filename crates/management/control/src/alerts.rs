@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::control::attention::Kind;
 use super::control::{Control, Refusal, now_ms};
-use gemel_alerts::deliver;
+use gemel_alerts::deliver::{self, DeliveryError};
 use gemel_alerts::message::{Message, Sender};
 use gemel_alerts::watch::{AlertTracker, RecentEvents, Responsibility};
 use gemel_base::sync::Mutex;
@@ -169,6 +169,7 @@ impl Alerts {
             let is_unchanged = targets.get(name) == Some(&recipient.target);
             if !is_unchanged {
                 self.set_fault(name, None);
+                self.set_address_fault(name, None);
             }
             is_unchanged
         });
@@ -252,7 +253,7 @@ impl Alerts {
             let channel = recipient.target.channel.clone();
             tokio::task::spawn_local(async move {
                 let tried = deliver::deliver(&channel, &message).await;
-                alerts.delivered(&recipients, &name, &message, tried.err().map(|error| error.to_message()));
+                alerts.delivered(&recipients, &name, &message, tried.err().as_ref());
             });
         }
     }
@@ -262,8 +263,10 @@ impl Alerts {
         recipients: &Recipients,
         name: &AlertName,
         message: &Message,
-        error: Option<gemel_message::Message>,
+        error: Option<&DeliveryError>,
     ) {
+        let is_partial = matches!(error, Some(DeliveryError::Partial { .. }));
+        let (is_sent, error) = (error.is_none() || is_partial, error.map(|error| error.to_message()));
         let mut deliveries = self.deliveries.lock();
         let delivery = deliveries.entry(name.clone()).or_default();
         let was_well = delivery.trouble.is_empty();
@@ -275,7 +278,7 @@ impl Alerts {
         }
         drop(deliveries);
         match &error {
-            Some(error) if was_well => {
+            Some(error) if was_well && !is_sent => {
                 let text = message!("alert-delivery-failed", name, error);
                 self.events.log_warning("alert-not-delivered", text, &[]);
             }
@@ -291,8 +294,9 @@ impl Alerts {
             return;
         };
         recipient.is_being_delivered = false;
-        self.set_fault(name, error.as_ref().map(|_| message!("fault-alerts-not-delivered")));
-        if error.is_none() {
+        self.set_fault(name, (!is_sent).then(|| message!("fault-alerts-not-delivered")));
+        self.set_address_fault(name, error.filter(|_| is_partial));
+        if is_sent {
             recipient.retry_after = RETRY[0];
             if recipient.waiting.front() == Some(message) {
                 recipient.waiting.pop_front();
@@ -308,6 +312,11 @@ impl Alerts {
             if reason.is_some() { failing.insert(name.clone()) } else { failing.remove(name) }
         });
         self.events.faults().set(FaultKind::Unavailable, &fault_subject(name), reason);
+    }
+
+    /// Apart from the recipient's fault, because nothing is queued and the other node would do no better.
+    fn set_address_fault(&self, name: &AlertName, reason: Option<gemel_message::Message>) {
+        self.events.faults().set(FaultKind::Unavailable, &format!("alert {name} --to"), reason);
     }
 
     fn sender(&self) -> Sender {
