@@ -10,6 +10,7 @@ use gemel_model::attention::safe;
 use gemel_model::conditions::escalation::may_escalate;
 use gemel_node::event_log::{Event, Severity as EventSeverity};
 use gemel_rpc::management::{Attention, Severity};
+use serde::{Deserialize, Serialize};
 
 /// How long a warning must last before it is sent.
 const WARNING_DELAY: Duration = Duration::from_secs(30);
@@ -70,7 +71,7 @@ impl Responsibility<'_> {
     }
 }
 
-/// The alerts tracked for one recipient. Times come from any monotonic clock.
+/// The alerts tracked for one recipient. Times come from a monotonic clock, which began at the time of day.
 #[derive(Debug, Default)]
 pub struct AlertTracker {
     active: BTreeMap<Identity, ActiveAlert>,
@@ -85,6 +86,17 @@ struct ActiveAlert {
     began: Duration,
     last_seen: Duration,
     notified: Option<Duration>,
+    /// Whether the recipient awaits its resolution. Unlike `notified`, this stays when the alert is to be sent again.
+    is_sent: bool,
+}
+
+/// An alert whose resolution a recipient awaits, in the form that outlasts a restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentAlert {
+    identity: Identity,
+    severity: i32,
+    message: String,
+    began: Duration,
 }
 
 fn identity(alert: &Attention) -> Identity {
@@ -92,9 +104,39 @@ fn identity(alert: &Attention) -> Identity {
 }
 
 impl AlertTracker {
+    /// The tracker after a restart. It reports these alerts as resolved, or else sends them again.
+    #[must_use]
+    pub fn resume(sent: &[SentAlert], now: Duration) -> Self {
+        let active = sent.iter().cloned().map(|SentAlert { identity, severity, message, began }| {
+            let (kind, about, node) = identity.clone();
+            let latest = Attention { kind, about, node, severity, message, ..Attention::default() };
+            (
+                identity,
+                ActiveAlert { latest, began: began.min(now), last_seen: now, notified: None, is_sent: true },
+            )
+        });
+        Self { active: active.collect() }
+    }
+
+    /// The alerts whose resolution the recipient awaits, as far as `node` can tell that by itself.
+    #[must_use]
+    pub fn sent(&self, node: &str) -> Vec<SentAlert> {
+        let sent = self
+            .active
+            .values()
+            .filter(|alert| alert.is_sent && ["", node].contains(&alert.latest.node.as_str()));
+        sent.map(|ActiveAlert { latest, began, .. }| SentAlert {
+            identity: identity(latest),
+            severity: latest.severity,
+            message: latest.message.clone(),
+            began: *began,
+        })
+        .collect()
+    }
+
     /// Whether the recipient has been notified of an alert, and not yet of its resolution.
     fn has_sent(&self, alert: &Attention) -> bool {
-        self.active.get(&identity(alert)).is_some_and(|active| active.notified.is_some())
+        self.active.get(&identity(alert)).is_some_and(|active| active.is_sent)
     }
 
     /// The notifications that are due at `now`, given the active alerts `seen`. `least` is the minimum severity, and
@@ -116,6 +158,7 @@ impl AlertTracker {
                 began: now,
                 last_seen: now,
                 notified: None,
+                is_sent: false,
             });
             if item.severity > alert.latest.severity {
                 alert.notified = None; // escalated since the last notification
@@ -132,7 +175,7 @@ impl AlertTracker {
             };
             if alert.last_seen < now {
                 let is_over = now.saturating_sub(alert.last_seen) >= RESOLVED_DELAY;
-                if is_over && alert.notified.is_some() {
+                if is_over && alert.is_sent {
                     notices.push(notice(Transition::Over, alert.last_seen));
                 }
                 return !is_over;
@@ -150,7 +193,7 @@ impl AlertTracker {
             };
             if let Some(news) = news.filter(|_| is_mine(&alert.latest)) {
                 notices.push(notice(news, now));
-                alert.notified = Some(now);
+                (alert.notified, alert.is_sent) = (Some(now), true);
             }
             true
         });
@@ -414,5 +457,21 @@ mod tests {
         assert_eq!(sent(false, false), [true, true, false, false]);
         assert_eq!(sent(true, false), [true, true, true, false]);
         assert_eq!(sent(false, true), [true; 4]);
+    }
+
+    #[test]
+    fn an_alert_that_a_restart_has_ended_is_resolved() {
+        let (mut before, error) = (Recipient::new(None), [alert(Severity::Error, "gone")]);
+        before.at(0, &error);
+        assert_eq!(before.watch.sent("a"), []);
+        before.at(10, &error);
+        let restarted = || Recipient {
+            watch: AlertTracker::resume(&before.watch.sent("a"), seconds(100)),
+            ..Recipient::new(None)
+        };
+        let mut ended = restarted();
+        assert_eq!([ended.at(101, &[]), ended.at(130, &[])], [vec![], vec![(Transition::Over, 100)]]);
+        assert_eq!(ended.watch.sent("a"), []);
+        assert_eq!(restarted().at(101, &error), [(Transition::Begun, 101)]);
     }
 }

@@ -5,8 +5,8 @@
 //! reported by the first reachable node in name order, so they are reported once, even if a node is down. If the nodes
 //! cannot reach each other, both report. A node also reports what the other one does not see or cannot deliver.
 //!
-//! Recipients are part of the control state. What they have been sent is kept
-//! only in memory, so a restarted node reports active alerts again. It sends a summary to a recipient that has missed messages.
+//! Recipients are part of the control state. A restarted node reports active alerts again, and the resolution of those that
+//! it had sent. It sends a summary to a recipient that has missed messages.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,7 +21,7 @@ use super::control::attention::Kind;
 use super::control::{Control, Refusal, now_ms};
 use gemel_alerts::deliver::{self, DeliveryError};
 use gemel_alerts::message::{Message, Sender};
-use gemel_alerts::watch::{AlertTracker, RecentEvents, Responsibility};
+use gemel_alerts::watch::{AlertTracker, RecentEvents, Responsibility, SentAlert};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
@@ -54,6 +54,8 @@ pub struct Alerts {
     deliveries: Mutex<BTreeMap<AlertName, Delivery>>,
     /// The recipients whose last delivery has failed.
     failing: Remembered<BTreeSet<AlertName>>,
+    /// The alerts whose resolution each recipient awaits.
+    sent: Remembered<BTreeMap<AlertName, Vec<SentAlert>>>,
 }
 
 /// The delivery status of a recipient.
@@ -98,21 +100,24 @@ impl Alerts {
         console: Option<String>,
     ) -> Arc<Self> {
         let failing = control.core.remembered("undelivered.json");
-        Arc::new(Self { control, log, events, console, deliveries: Mutex::default(), failing })
+        let sent = control.core.remembered("sent-alerts.json");
+        Arc::new(Self { control, log, events, console, deliveries: Mutex::default(), failing, sent })
     }
 
     /// Polls the status and sends alerts, forever.
     pub async fn run(self: Arc<Self>, other_status: OtherStatus) {
         let (recipients, mut other) = (Recipients::default(), OtherAlerts::default());
-        let started = Instant::now();
         let mut looked_ms = now_ms();
+        let (started, time_of_start) = (Instant::now(), Duration::from_millis(looked_ms));
         let mut looked_through = self.log.newest_before_start();
         tokio::time::sleep(POLL_INTERVAL).await;
         self.control
             .runner()
             .repeat(POLL_INTERVAL, async || {
+                let time = time_of_start + started.elapsed();
                 self.sync_recipients(
                     &recipients,
+                    time,
                     self.control.recipients.alert_targets().into_iter().collect(),
                 );
                 let now = now_ms();
@@ -125,7 +130,7 @@ impl Alerts {
                     other.is_current = theirs.map(|theirs| other.active = theirs.attention).is_some();
                     let events = self.log.after(looked_through, usize::MAX);
                     looked_through = events.last().map_or(looked_through, |event| event.sequence);
-                    self.look(&recipients, started.elapsed(), (looked_ms, now), &status, &other, &events);
+                    self.look(&recipients, time, (looked_ms, now), &status, &other, &events);
                 }
                 looked_ms = now;
                 self.send(&recipients);
@@ -163,22 +168,28 @@ impl Alerts {
     }
 
     /// Updates the recipients to match the control state.
-    fn sync_recipients(&self, recipients: &Recipients, targets: BTreeMap<AlertName, AlertTarget>) {
+    fn sync_recipients(
+        &self,
+        recipients: &Recipients,
+        now: Duration,
+        targets: BTreeMap<AlertName, AlertTarget>,
+    ) {
         let mut recipients = recipients.borrow_mut();
         recipients.retain(|name, recipient| {
             let is_unchanged = targets.get(name) == Some(&recipient.target);
             if !is_unchanged {
                 self.set_fault(name, None);
                 self.set_address_fault(name, None);
+                self.sent.update(|sent| sent.remove(name));
             }
             is_unchanged
         });
         let mut deliveries = self.deliveries.lock();
         deliveries.retain(|name, _| targets.contains_key(name));
         for (name, target) in targets {
-            recipients.entry(name).or_insert_with(|| Recipient {
+            recipients.entry(name).or_insert_with_key(|name| Recipient {
                 target,
-                watch: AlertTracker::default(),
+                watch: AlertTracker::resume(self.sent.lock().get(name).map_or(&[][..], Vec::as_slice), now),
                 recent_events: RecentEvents::default(),
                 waiting: VecDeque::new(),
                 is_being_delivered: false,
@@ -217,6 +228,9 @@ impl Alerts {
             let responsibility = Responsibility { node: own, is_first, theirs: &other.active, stands_in };
             let mut notices =
                 recipient.watch.look(now, &seen, least, repeat, |item| responsibility.covers(item));
+            if !notices.is_empty() {
+                self.sent.update(|sent| sent.insert(name.clone(), recipient.watch.sent(own)));
+            }
             notices.extend(recipient.recent_events.look(now, events, least, repeat, own, |event| {
                 Kind::is_any_led_to_by(event)
                     || Kind::named(event).is_some_and(|kind| kind != Kind::SnapshotFailed)
