@@ -134,6 +134,11 @@ impl AlertTracker {
         .collect()
     }
 
+    /// Makes the active alerts due again.
+    pub fn send_again(&mut self) {
+        self.active.values_mut().for_each(|alert| alert.notified = None);
+    }
+
     /// Whether the recipient has been notified of an alert, and not yet of its resolution.
     fn has_sent(&self, alert: &Attention) -> bool {
         self.active.get(&identity(alert)).is_some_and(|active| active.is_sent)

@@ -78,6 +78,31 @@ struct Recipient {
     retry_after: Duration,
 }
 
+impl Recipient {
+    fn new(target: AlertTarget, watch: AlertTracker) -> Self {
+        Self {
+            target,
+            watch,
+            recent_events: RecentEvents::default(),
+            waiting: VecDeque::new(),
+            is_being_delivered: false,
+            retry_at: None,
+            retry_after: RETRY[0],
+        }
+    }
+
+    /// Keeps what is queued, because a change is how a failing recipient is repaired.
+    fn change(&mut self, target: AlertTarget) {
+        // An alert below a higher minimum severity would look resolved.
+        if target.least > self.target.least {
+            self.watch = AlertTracker::default();
+        }
+        self.watch.send_again();
+        (self.target, self.recent_events) = (target, RecentEvents::default());
+        (self.retry_at, self.retry_after) = (None, RETRY[0]);
+    }
+}
+
 /// Asks the other node for its own status. `None` if there is none, or if it does not answer.
 pub type OtherStatus = Box<dyn Fn() -> BoxFuture<'static, Option<Status>>>;
 
@@ -176,25 +201,26 @@ impl Alerts {
     ) {
         let mut recipients = recipients.borrow_mut();
         recipients.retain(|name, recipient| {
-            let is_unchanged = targets.get(name) == Some(&recipient.target);
-            if !is_unchanged {
-                self.set_fault(name, None);
+            let target = targets.get(name);
+            if target != Some(&recipient.target) {
+                self.events.faults().set(FaultKind::Unavailable, &fault_subject(name), None);
                 self.set_address_fault(name, None);
-                self.sent.update(|sent| sent.remove(name));
+                self.deliveries.lock().remove(name);
+                match target {
+                    Some(target) => recipient.change(target.clone()),
+                    None => {
+                        self.failing.update(|failing| failing.remove(name));
+                        self.sent.update(|sent| sent.remove(name));
+                    }
+                }
             }
-            is_unchanged
+            target.is_some()
         });
-        let mut deliveries = self.deliveries.lock();
-        deliveries.retain(|name, _| targets.contains_key(name));
+        self.deliveries.lock().retain(|name, _| targets.contains_key(name));
         for (name, target) in targets {
-            recipients.entry(name).or_insert_with_key(|name| Recipient {
-                target,
-                watch: AlertTracker::resume(self.sent.lock().get(name).map_or(&[][..], Vec::as_slice), now),
-                recent_events: RecentEvents::default(),
-                waiting: VecDeque::new(),
-                is_being_delivered: false,
-                retry_at: None,
-                retry_after: RETRY[0],
+            recipients.entry(name).or_insert_with_key(|name| {
+                let sent = self.sent.lock().get(name).cloned().unwrap_or_default();
+                Recipient::new(target, AlertTracker::resume(&sent, now))
             });
         }
     }
@@ -302,7 +328,7 @@ impl Alerts {
             _ => {}
         }
         let mut recipients = recipients.borrow_mut();
-        // The recipient may have been replaced in the meantime; its new entry did not start this delivery.
+        // The recipient may have been removed and added in the meantime; its new entry did not start this delivery.
         let Some(recipient) = recipients.get_mut(name).filter(|recipient| recipient.is_being_delivered)
         else {
             return;
@@ -377,5 +403,25 @@ mod tests {
         // Setting the clock back sends nothing; setting it forward sends one summary.
         assert!(!has_come(7 * 60, (day + DAY_MS / 2, day)));
         assert!(has_come(7 * 60, (day, day + 3 * DAY_MS)));
+    }
+
+    #[test]
+    fn a_repaired_recipient_gets_what_it_has_missed() {
+        use gemel_cluster::state::{alert::Channel, secret::Secret};
+        let target = |url: &str| AlertTarget {
+            channel: Channel::Webhook { url: Secret::new(url.to_owned()), token: None },
+            least: Level::Warning,
+            repeat_hours: 0,
+            summary_minute: None,
+        };
+        let mut recipient = Recipient::new(target("http://old/"), AlertTracker::default());
+        let missed = Sender { cluster: "main".into(), node: "a".into(), console: None, now_ms: 0 }.test();
+        recipient.waiting.push_back(missed.clone());
+        recipient.retry_at = Some(Instant::now() + RETRY[1]);
+        recipient.change(target("http://new/"));
+        assert_eq!(
+            (recipient.target, recipient.waiting, recipient.retry_at),
+            (target("http://new/"), [missed].into(), None)
+        );
     }
 }
