@@ -38,6 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_WAITING: usize = 32;
 /// Initial and maximum delay before a failed delivery is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
+/// How much later than the other node this one may notice the end of a problem.
+const MAX_LAG: Duration = Duration::from_secs(60);
 /// Number of recent events to search for the warnings at the end of a message.
 const EVENTS: usize = 200;
 const MINUTE_MS: u64 = 60_000;
@@ -111,6 +113,27 @@ pub type OtherStatus = Box<dyn Fn() -> BoxFuture<'static, Option<Status>>>;
 struct OtherAlerts {
     active: Vec<Attention>,
     is_current: bool,
+    /// Its recent cluster-wide alerts, each with the time when it last had them.
+    recent: BTreeMap<(String, String), (Attention, Duration)>,
+}
+
+impl OtherAlerts {
+    fn update(&mut self, answer: Option<Status>, now: Duration) {
+        self.is_current = answer.is_some();
+        if let Some(status) = answer {
+            self.active = status.attention;
+        }
+        self.recent.retain(|_, (_, seen)| now.saturating_sub(*seen) < MAX_LAG);
+        for item in self.active.iter().filter(|item| item.node.is_empty()) {
+            self.recent.insert((item.kind.clone(), item.about.clone()), (item.clone(), now));
+        }
+    }
+
+    /// The alerts that it has, or had until a moment ago.
+    fn known(&self) -> Vec<Attention> {
+        let own = self.active.iter().filter(|item| !item.node.is_empty());
+        own.chain(self.recent.values().map(|(item, _)| item)).cloned().collect()
+    }
 }
 
 type Recipients = Rc<RefCell<BTreeMap<AlertName, Recipient>>>;
@@ -152,7 +175,7 @@ impl Alerts {
                 } else if let (theirs, Ok(status)) =
                     (other_status().await, self.control.monitor.status().await)
                 {
-                    other.is_current = theirs.map(|theirs| other.active = theirs.attention).is_some();
+                    other.update(theirs, time);
                     let events = self.log.after(looked_through, usize::MAX);
                     looked_through = events.last().map_or(looked_through, |event| event.sequence);
                     self.look(&recipients, time, (looked_ms, now), &status, &other, &events);
@@ -238,7 +261,8 @@ impl Alerts {
     ) {
         let is_first = self.control.members.is_first_of_the_reachable();
         let own = self.control.core.node().as_str();
-        let theirs = other.active.iter().filter(|item| !item.node.is_empty());
+        let known = other.known();
+        let theirs = known.iter().filter(|item| !item.node.is_empty());
         let seen = Vec::from_iter(status.attention.iter().chain(theirs).cloned());
         for (name, recipient) in recipients.borrow_mut().iter_mut() {
             let target = &recipient.target;
@@ -251,7 +275,7 @@ impl Alerts {
             let stands_in = other.is_current
                 && other.active.iter().any(is_failure)
                 && !self.failing.lock().contains(name);
-            let responsibility = Responsibility { node: own, is_first, theirs: &other.active, stands_in };
+            let responsibility = Responsibility { node: own, is_first, theirs: &known, stands_in };
             let mut notices =
                 recipient.watch.look(now, &seen, least, repeat, |item| responsibility.covers(item));
             if !notices.is_empty() {
@@ -423,5 +447,28 @@ mod tests {
             (recipient.target, recipient.waiting, recipient.retry_at),
             (target("http://new/"), [missed].into(), None)
         );
+    }
+
+    #[test]
+    fn the_other_nodes_alerts_outlast_its_silence_and_a_short_lag() {
+        let status = |nodes: &[&str]| Status {
+            attention: nodes
+                .iter()
+                .map(|node| Attention { node: (*node).to_owned(), ..Attention::default() })
+                .collect(),
+            ..Status::default()
+        };
+        let mut other = OtherAlerts::default();
+        let mut at = |seconds, answer| {
+            other.update(answer, Duration::from_secs(seconds));
+            other.known().len()
+        };
+        let known = [
+            at(0, Some(status(&["a", ""]))),
+            at(100, None),
+            at(105, Some(status(&[]))),
+            at(160, Some(status(&[]))),
+        ];
+        assert_eq!(known, [2, 2, 1, 0]);
     }
 }
