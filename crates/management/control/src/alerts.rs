@@ -202,6 +202,9 @@ impl Alerts {
         let mut tests = Vec::new();
         for (name, target) in targets {
             let tried = deliver::deliver(&target.channel, &self.sender().test()).await;
+            if tried.is_ok() {
+                self.set_address_fault(&name, None);
+            }
             let error = tried.err().map(|error| error.to_message()).unwrap_or_default();
             let (error, error_text) = gemel_rpc::text::encode(&error);
             tests.push(AlertTest { name: name.to_string(), error, error_text });
