@@ -12,6 +12,7 @@ use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 use gemel_node::disks::ScrubProgress;
 use gemel_rpc::management::{Health, PoolState};
 
+use crate::conditions::troubles::Trouble;
 use crate::conditions::{NodeView, Observations, ScrubAge, of_site};
 use crate::facts::{DiskFacts, Facts, PoolFacts, Session, Target};
 use crate::failure::Failure;
@@ -265,6 +266,23 @@ fn an_offline_pool_is_a_loss_of_service_only_without_another_node() {
     assert_eq!(health(&single, PoolState::Offline), Health::Down);
     assert_eq!(health(&pair, PoolState::Offline), Health::Degraded);
     assert_eq!(health(&pair, PoolState::Ok), Health::Ok);
+}
+
+#[test]
+fn an_unfinished_import_is_an_alert_of_the_node_that_alone_knows_of_it() {
+    let trouble = Trouble::ImportUnfinished("data".parse().unwrap(), "closed".into());
+    let view = NodeView {
+        state: &founded(&["a", "b"]),
+        node: &node("b"),
+        now_ms: 1,
+        report: &Default::default(),
+        outlook: &Default::default(),
+        quorum: None,
+        state_dir: "".as_ref(),
+        observed: &Observations { troubles: vec![trouble], ..Observations::default() },
+        explain: &|_, _, _| Vec::new(),
+    };
+    assert_eq!(view.alerts().iter().find(|alert| alert.about == "data").unwrap().node, "b");
 }
 
 #[test]

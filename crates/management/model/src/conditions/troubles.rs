@@ -151,12 +151,9 @@ impl NodeView<'_> {
                 let message = message!("status-import-undo-failed", volume, reason);
                 own(Kind::NotServed, Error, volume.as_str(), &message, message!("action-unblock-import-undo"))
             }
-            Trouble::ImportUnfinished(volume, message) => Some(Kind::NotServed.item(
-                Error,
-                volume.as_str(),
-                message.clone(),
-                message!("action-resume-import"),
-            )),
+            Trouble::ImportUnfinished(volume, message) => {
+                own(Kind::NotServed, Error, volume.as_str(), message, message!("action-resume-import"))
+            }
             Trouble::Migrating(volume, source) => {
                 let action = message!("action-follow-migration", volume);
                 Some(Kind::Migrating.item(Warning, volume.as_str(), migrating(volume, source), action))
