@@ -13,6 +13,7 @@ caller-via-other-node = the other node
 caller-this-machine = this machine
 caller-unauthenticated = the request is not authenticated
 role-insufficient = this requires the { $required } role, but { $name } has the { $role } role
+loss-needs-administrator = nothing was changed, because only an administrator without a scope can accept this loss: { $losses }
 problem-on-node = on node { $node }: { $problem }
 quota-needs-administrator = a lower quota requires the administrator role, because it could delete recovery points of volume { $volume }
 reservation-needs-administrator = a larger reservation requires the administrator role, because it could take the space of deleted volumes or of recovery points, such as those of volume { $volume }

@@ -13,6 +13,7 @@ caller-via-other-node = l’autre nœud
 caller-this-machine = cette machine
 caller-unauthenticated = la requête n’est pas authentifiée
 role-insufficient = cette opération exige le rôle { $required }, mais { $name } a le rôle { $role }
+loss-needs-administrator = rien n’a été modifié, car seul un administrateur qui n’est pas limité à une étiquette peut accepter cette perte : { $losses }
 problem-on-node = sur le nœud { $node } : { $problem }
 quota-needs-administrator = un quota plus bas exige le rôle administrator, car il pourrait supprimer des points de récupération du volume { $volume }
 reservation-needs-administrator = une réservation plus grande exige le rôle administrator, car elle pourrait prendre l’espace de volumes supprimés ou de points de récupération, comme ceux du volume { $volume }

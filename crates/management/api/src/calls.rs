@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream};
+use futures::{FutureExt, Stream, TryFutureExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -37,6 +37,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use self::audit::audited;
 use self::effects::{Authority, Labelling};
 pub use self::impact::plan_of;
+use self::impact::refuse_destruction;
 use self::pending::{PendingVolumes, Reservation};
 use self::refusals::{Refusals, shortened, shortened_message};
 use self::routes::Route;
@@ -289,7 +290,15 @@ impl Calls {
                     if is_own { self.service.control.core.node().as_str() } else { subject },
                 )
             });
-            let running = self.run(&actor, request).boxed();
+            let may_destroy = actor.way == CallSource::Member
+                || actor.role == Role::Administrator && self.check_unscoped(&actor).is_ok();
+            let accepts_loss = intent::current().or(given).is_some_and(|own| own.accepts_loss);
+            let trial = (accepts_loss && !may_destroy && C::PURPOSE.is_some()).then(|| {
+                let mut copy = Request::new(request.get_ref().clone());
+                copy.extensions_mut().insert(actor.clone());
+                self.run(&actor, copy).map_ok(drop).boxed()
+            });
+            let running = refuse_destruction(trial).and_then(|()| self.run(&actor, request)).boxed();
             let answered = match given.filter(|_| C::PURPOSE.is_some() && intent::current().is_none()) {
                 Some(given) => given.carry_out(running).await,
                 None => running.await,

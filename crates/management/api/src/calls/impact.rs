@@ -3,18 +3,20 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use tonic::{Request, Response};
+use tonic::{Code, Request, Response, Status};
 
 use super::{Answer, Call, Calls};
 use crate::management::explain_connection_error;
 use gemel_cluster::state::scope::Scope;
 use gemel_control::control::gate::Gate;
-use gemel_message::Message;
-use gemel_model::impact::{Purpose, Verdict};
-use gemel_rpc::intent::{self, DryRun};
+use gemel_message::{Message, message};
+use gemel_model::impact::{Effect, Purpose, Verdict};
+use gemel_rpc::error;
+use gemel_rpc::intent::{self, DryRun, Intent};
 use gemel_rpc::management::{Impact, Plan};
-use gemel_rpc::text::plan;
+use gemel_rpc::text::{decode, plan};
 
 impl Calls {
     /// Runs a call, and adds `warnings` and the consequences that it was not asked for to the reply. A dry run ends with its plan.
@@ -81,6 +83,25 @@ impl Calls {
     }
 }
 
+/// Makes a dry run of a call whose caller accepts losses, but may not destroy data that way.
+pub(super) async fn refuse_destruction(
+    call: Option<BoxFuture<'_, Result<(), Status>>>,
+) -> Result<(), Status> {
+    let Some(call) = call else { return Ok(()) };
+    let losses = destruction(&plan_of(Intent::default().dry_run(call).await)?);
+    losses.map_or(Ok(()), |losses| {
+        Err(error::status(Code::PermissionDenied, message!("loss-needs-administrator", losses)))
+    })
+}
+
+/// The first loss of data in a plan that stops.
+fn destruction(plan: &Impact) -> Option<Message> {
+    let effects = [Effect::Data, Effect::DeletedVolume, Effect::RecoveryPoints].map(Effect::name);
+    let lost =
+        plan.consequences.iter().find(|own| !own.intended && effects.contains(&own.effect.as_str()))?;
+    (plan.verdict == Verdict::Stops.name()).then(|| decode(&lost.message, &lost.message_text))
+}
+
 /// Adds what the call has said itself to the model's prediction.
 fn completed(
     mut impact: Impact,
@@ -114,4 +135,25 @@ pub fn plan_of<T, E>(DryRun { plans, result }: DryRun<Result<T, E>>) -> Result<I
         unchanged: !plans.is_empty() && plans.iter().all(|own| own.unchanged),
         claims: plans.iter().flat_map(|own| own.claims.clone()).collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_rpc::management::Consequence;
+
+    #[test]
+    fn an_operator_may_accept_a_cut_host_but_no_loss_of_data() {
+        let is_refused = |effect: Effect, verdict: Verdict| {
+            let consequences =
+                vec![Consequence { effect: effect.name().to_owned(), ..Consequence::default() }];
+            let plan = Impact { consequences, verdict: verdict.name().to_owned(), ..Impact::default() };
+            let checked = refuse_destruction(Some(intent::end_with(plan).boxed())).now_or_never().unwrap();
+            checked.is_err_and(|refusal| refusal.code() == Code::PermissionDenied)
+        };
+        assert!(is_refused(Effect::DeletedVolume, Verdict::Stops));
+        assert!(is_refused(Effect::RecoveryPoints, Verdict::Stops));
+        assert!(!is_refused(Effect::HostPath, Verdict::Stops));
+        assert!(!is_refused(Effect::RecoveryPoints, Verdict::Warns));
+    }
 }
