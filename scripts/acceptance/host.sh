@@ -68,6 +68,9 @@ set_up_host() {
     until_true "the host does not boot" host systemctl is-active multi-user.target
     must host "set -e; $(connect_commands)"
     for volume in data wal; do must host "udevadm settle && mkfs.ext4 /dev/disk/by-id/$(disk_of a $volume) && mkdir /srv/$volume"; done
+    on admin env -C /root/ansible ansible-playbook -u root -i inventory.yml site.yml </dev/null 2>&1 \
+        -e '{ansible_become: false, gemel_volumes: {data: {access: {"host:db1": {read_only: true}}}}}' |
+        grep -q 'FAILED.*the writes of host db1' || fail "the role takes a volume from a connected host"
     host "echo /dev/disk/by-id/$(disk_of a data) /srv/data ext4 defaults >/etc/fstab; gemel initiator check" | grep -q _netdev ||
         fail "a wrong line in fstab is not reported"
     write_fstab a

@@ -143,7 +143,9 @@ class Api:
             self.module.warn(f"not checked: {error}")
             return {}
         messages = [own["message"] for own in impact["consequences"]]
-        if impact["verdict"] == "stops":
+        # The array only warns of a host that a change of access cuts off.
+        unintended = [own["effect"] for own in impact["consequences"] if not own["intended"]]
+        if impact["verdict"] == "stops" or "host-path" in unintended:
             raise RefusedError(f"{path}: {'; '.join(messages)}")
         for message in messages if self.module.check_mode else []:
             self.module.warn(message)
@@ -165,11 +167,9 @@ class Run:
         return {volume["name"] for volume in self.api.gemel("volume", "list", "--deleted")}
 
     def change(self, method: str, path: str, body: Fields | None = None) -> Fields:
-        """Makes a changing request, or only its dry run in check mode."""
-        if not self.is_dry:
-            return self.api.send(method, path, body)
+        """Makes the dry run of a changing request, and outside check mode the request itself."""
         self.api.plan(method, path, body, self.pending())
-        return {}
+        return {} if self.is_dry else self.api.send(method, path, body)
 
     def pending(self) -> set[str]:
         """The objects whose changes check mode has left out, in this task or in the one before."""
