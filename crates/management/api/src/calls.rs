@@ -298,7 +298,8 @@ impl Calls {
                 copy.extensions_mut().insert(actor.clone());
                 self.run(&actor, copy).map_ok(drop).boxed()
             });
-            let running = refuse_destruction(trial).and_then(|()| self.run(&actor, request)).boxed();
+            let real = self.run(&actor, request).boxed();
+            let running = refuse_destruction(trial).and_then(|()| real).boxed();
             let answered = match given.filter(|_| C::PURPOSE.is_some() && intent::current().is_none()) {
                 Some(given) => given.carry_out(running).await,
                 None => running.await,
