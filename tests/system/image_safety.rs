@@ -153,6 +153,18 @@ fn an_import_is_resumed_or_given_up_after_the_client_and_the_node_were_killed() 
 }
 
 #[test]
+fn an_export_shows_no_import_that_is_half_undone() {
+    let (service, before) = (Service::serving(), vec![1; 48 * MIB]);
+    service.fill("data", &before);
+    let line = "volume import - data --confirm data --resume";
+    let mut import = command(&service, line).stdin(Stdio::piped()).spawn().unwrap();
+    import.stdin.as_mut().unwrap().write_all(&vec![2; 40 * MIB]).unwrap();
+    import.kill().and_then(|()| import.wait()).unwrap();
+    succeed(&service, "job cancel import:data");
+    assert!(service.contents("data") == before);
+}
+
+#[test]
 fn an_import_from_a_file_outlasts_a_restart() {
     let (mut service, image) = (Service::serving(), vec![7; 96 * MIB]);
     std::fs::write(service.folder.path().join("a.raw"), &image).unwrap();

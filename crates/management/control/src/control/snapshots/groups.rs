@@ -57,6 +57,7 @@ impl Snapshots {
         request: CreateSnapshotGroupRequest,
         reach: impl AsyncFnOnce(NodeName) -> Result<Option<ManagementClient<Channel>>, Status>,
     ) -> Result<Vec<Snapshot>, Refusal> {
+        self.wait_for_imports(&request.volumes).await?;
         self.take_group(request, None, reach).await
     }
 

@@ -19,6 +19,7 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
@@ -76,6 +77,7 @@ impl Snapshots {
         if self.foresees_name_clash(id, &volume, &name).await? {
             return Err(Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name)));
         }
+        self.wait_for_imports(&[&volume]).await?;
         let taking = self.take(id, &volume, &name, (SnapshotKind::Manual, protected_until_unix_ms));
         let taken = match request.crash_consistent {
             true => taking.await?,
@@ -86,6 +88,32 @@ impl Snapshots {
         let taken = self.snapshot_message(&volume, &taken);
         self.record_roster("", [(id, volume)].into(), std::slice::from_ref(&taken)).await;
         Ok(taken)
+    }
+
+    /// A snapshot that is asked for, as for an export or a clone, must not show an import that is half written or half undone.
+    pub(super) fn check_not_importing(&self, volumes: &[impl ToString]) -> Result<(), Refusal> {
+        let state = self.core.state();
+        let mut records = volumes.iter().filter_map(|name| state.volume(&name.to_string().parse().ok()?));
+        match records.find(|record| record.is_being_imported()) {
+            Some(record) => Err(Refusal::Impossible(importing::unfinished(&record.name))),
+            None => Ok(()),
+        }
+    }
+
+    /// The same, but first waits for imports that may end soon. The caller must not hold the change lock, which that needs.
+    async fn wait_for_imports(&self, volumes: &[impl ToString]) -> Result<(), Refusal> {
+        let deadline = Instant::now() + IMPORT_WAIT;
+        for name in volumes.iter().filter_map(|name| name.to_string().parse::<VolumeName>().ok()) {
+            let may_end = |state: &ControlState| {
+                state.volume(&name).is_some_and(|own| {
+                    own.is_being_imported() && importing::check_snapshot(state, own.id, &name, "").is_ok()
+                })
+            };
+            while self.core.look(may_end) && Instant::now() < deadline {
+                tokio::time::sleep(IMPORT_WAIT / 100).await;
+            }
+        }
+        self.check_not_importing(volumes)
     }
 
     /// Whether this is a dry run, and the volume has a snapshot of this name. A real call learns that from the data plane.
@@ -492,6 +520,8 @@ pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Re
 
 /// How long a list waits for the snapshots' space.
 const MEASURING_TIME: Duration = Duration::from_secs(2);
+/// Usually enough to undo an import.
+const IMPORT_WAIT: Duration = Duration::from_secs(10);
 /// Ten years, with their leap days.
 const MAX_PROTECTION_MS: u64 = 3653 * 86_400_000;
 
