@@ -158,7 +158,7 @@ fn a_disk_that_was_failed_by_mistake_gives_its_data_back() {
 
 #[test]
 fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mistake() {
-    let returned = (8..12).map(|seed| (seed, Some(OLD.index())));
+    let returned = (8..28).map(|seed| (seed, Some(OLD.index())));
     for (seed, in_slot) in returned.chain([(8, None), (8, Some(NEW))]) {
         let (mut rig, store) = filled(seed);
         rig.block_on(store.renew_checkpoint()).unwrap();
@@ -166,7 +166,12 @@ fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mi
         rig.block_on(store.array().remove_disk(OLD, "failed by mistake")).unwrap();
         rig.media.extend((in_slot == Some(NEW)).then(|| SimulatedMedium::new("new", DISK_BYTES, 99)));
         in_slot.into_iter().for_each(|disk| rig.join(&store, OLD.0, &rig.media[disk]));
-        rig.wait(Duration::from_millis(20));
+        // Most runs lose power during a write to the old disk that is larger than a superblock, if there is one.
+        for _ in 0..400 {
+            if seed < 12 || rig.media[OLD.index()].unflushed_pages() < 8 {
+                rig.wait(Duration::from_micros(50));
+            }
+        }
         assert!(!store.array().is_whole());
         rig.media[OLD.index()].crash_keeping(0);
         rig.cut_power();
@@ -179,7 +184,11 @@ fn an_accepted_pool_has_all_data_when_a_disk_dies_after_another_was_failed_by_mi
         for segment in (0..store.array().geometry().segment_count).map(SegmentIndex) {
             assert_eq!(rig.block_on(store.scrub_segment(segment)).unwrap().unrecoverable, []);
         }
-        assert!(store.array().status().iter().all(|status| status.read_errors == 0));
+        // Only a page that the power failure has destroyed gives a read error.
+        for status in store.array().status() {
+            let spoiled = || rig.media[status.slot.index()].counters().crash_spoiled_pages;
+            assert!(status.read_errors == 0 || seed >= 12 && spoiled() > 0, "seed {seed}: {status:?}");
+        }
         store.array().former_disks().iter().for_each(|(_, path)| store.array().let_go_of(path));
         check(&rig, &store, 0);
     }
