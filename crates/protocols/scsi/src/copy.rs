@@ -120,8 +120,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         segment: &Segment,
     ) -> Result<SegmentCopy<D>, Failure> {
         let end = |index: u16| -> Result<Rc<Self>, Failure> {
-            let naa = list.targets.get(usize::from(index)).ok_or_else(unreachable_target)?;
-            self.copy_target(initiator, naa).ok_or_else(unreachable_target)
+            let target = list.targets.get(usize::from(index)).ok_or_else(unreachable_target)?;
+            let unit = self.copy_target(initiator, target.naa()).ok_or_else(unreachable_target)?;
+            target.check_block_bytes(unit.block_bytes())?;
+            Ok(unit)
         };
         let (source, destination) = (end(segment.source)?, end(segment.destination)?);
         let counted = if segment.counts_destination { &destination } else { &source };
@@ -460,6 +462,24 @@ mod tests {
         assert_eq!(sense_of(&copy(&bench, 1, &targets, &[(0, 1, 16, 0, 5)])), (0xa, 0x0d02));
         run(other.unit.reset(None).wait());
         assert_eq!(copy(&bench, 1, &targets, &[(0, 1, 16, 0, 5)]).status, Status::Good);
+    }
+
+    #[test]
+    fn a_wrong_block_length_is_refused_and_copies_nothing() {
+        let other = Bench::with_geometry(4096, 4096);
+        let bench = Bench::with_copies(512, Rc::new(Reach(other.unit.clone(), OTHER)));
+        bench.send_data(&[0x0a, 0, 0, 0, 8, 0], &[3; 8 * 512]);
+        let copy = |source: u32, destination: u32| {
+            let mut list = list(1, &[own(&bench), OTHER], &[(0, 1, 8, 0, 5)]);
+            list[44..48].copy_from_slice(&source.to_be_bytes());
+            list[76..80].copy_from_slice(&destination.to_be_bytes());
+            send(&bench, &list)
+        };
+        assert_eq!(sense_of(&copy(4096, 4096)), (5, 0x2600));
+        assert_eq!(sense_of(&copy(512, 512)), (5, 0x2600));
+        assert_eq!(good(&other.send(&[0x08, 0, 0, 5, 1, 0])), [0; 4096]);
+        assert_eq!(copy(512, 4096).status, Status::Good);
+        assert_eq!(good(&other.send(&[0x08, 0, 0, 5, 1, 0])), [3; 4096]);
     }
 
     #[test]

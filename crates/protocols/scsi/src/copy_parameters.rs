@@ -10,9 +10,32 @@ pub(super) struct CopyList {
     pub(super) id: u8,
     /// Whether results are held for RECEIVE COPY RESULTS (LIST ID USAGE).
     pub(super) holds_result: bool,
-    /// NAA designators of the copy targets.
-    pub(super) targets: Vec<[u8; 16]>,
+    pub(super) targets: Vec<Target>,
     pub(super) segments: Vec<Segment>,
+}
+
+/// An identification descriptor (SPC-4 section 6.4.5.2).
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    naa: [u8; 16],
+    /// DISK BLOCK LENGTH, or zero if the initiator leaves it to the copy manager.
+    block_bytes: u32,
+    /// Where it begins in the parameter list.
+    position: usize,
+}
+
+impl Target {
+    pub(super) fn naa(&self) -> &[u8; 16] {
+        &self.naa
+    }
+
+    /// Refuses a block length other than the unit's: the segments would then address other data than the initiator means.
+    pub(super) fn check_block_bytes(&self, block_bytes: u32) -> Result<(), Sense> {
+        if self.block_bytes != 0 && self.block_bytes != block_bytes {
+            return Err(Sense::invalid_parameter(self.position + BLOCK_LENGTH_AT));
+        }
+        Ok(())
+    }
 }
 
 /// A block to block segment descriptor (SPC-4 section 6.4.6.7). The targets are unchecked indexes into the list. An
@@ -62,8 +85,7 @@ impl CopyList {
     }
 }
 
-/// Identification descriptor copy target descriptors (SPC-4 section 6.4.5.2).
-fn parse_targets(list: &[u8]) -> Result<Vec<[u8; 16]>, Sense> {
+fn parse_targets(list: &[u8]) -> Result<Vec<Target>, Sense> {
     if list.len() > TARGET_BYTES * usize::from(limits::COPY_TARGETS) {
         return Err(Sense::parameter(AdditionalSense::TOO_MANY_TARGET_DESCRIPTORS, 2));
     }
@@ -79,7 +101,9 @@ fn parse_targets(list: &[u8]) -> Result<Vec<[u8; 16]>, Sense> {
         // designator, so that only the segments that use it fail.
         let is_naa = descriptor[4] & 0x0f == 1 && descriptor[5] & 0x3f == 3 && descriptor[7] == 16;
         let naa = <[u8; 16]>::try_from(&descriptor[8..24]).expect("sixteen bytes");
-        targets.push(if is_naa { naa } else { [0; 16] });
+        let length = &descriptor[BLOCK_LENGTH_AT..];
+        let block_bytes = u32::from_be_bytes([0, length[0], length[1], length[2]]);
+        targets.push(Target { naa: if is_naa { naa } else { [0; 16] }, block_bytes, position });
     }
     Ok(targets)
 }
@@ -121,6 +145,7 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
 
 const HEADER_BYTES: usize = 16;
 const TARGET_BYTES: usize = 32;
+const BLOCK_LENGTH_AT: usize = 29;
 const SEGMENT_BYTES: usize = 28;
 /// Identification descriptor copy target descriptor.
 const IDENTIFICATION_TARGET: u8 = 0xe4;
