@@ -20,6 +20,7 @@ impl Walk {
     /// `login VOLUME NODE…` replaces the last login.
     pub(super) fn log_in(&mut self, act: &Act) -> Outcome {
         (self.login, self.causes.has_single_path) = (None, false);
+        self.forecast.iter_mut().for_each(|forecast| forecast.had_path = None);
         let Some(volume) = self.usable(act) else { return Outcome::Inapplicable };
         let Ok(entry) =
             self.site.get(self.gateway, &format!("/volumes/{}/access/host:{HOST}", volume.name()))

@@ -14,8 +14,14 @@ use crate::oracles::prediction::{Prediction, check_dry_run};
 use crate::oracles::{Answer, Step, Violation, progress};
 use crate::view::{Cluster, View};
 
-/// The impact of the accident that is going on, and the WWIDs of the volumes that no command has named since.
-pub(super) struct Forecast(Prediction, BTreeSet<String>);
+/// The impact of the accident that is going on.
+pub(super) struct Forecast {
+    prediction: Prediction,
+    /// The WWIDs of the volumes that no command has named since.
+    volumes: BTreeSet<String>,
+    /// Whether the lasting host had a path to lose. `None` once its login has changed.
+    pub(super) had_path: Option<bool>,
+}
 
 impl Walk {
     /// The dry run of a command as root. `None` during a fault, when the answer may be outdated at once.
@@ -40,8 +46,10 @@ impl Walk {
     /// Repeats a dry run that has not foreseen a refusal, in case its cause is new.
     pub(super) fn check_outcome(&mut self, act: &Act, prediction: &Prediction, answer: &Answer) {
         let is_quiet = progress::pending_work(&self.view, &self.causes).is_empty();
-        // A dry run cannot know the result of a hook, a message, a rehearsal, or a step after the first change (operation.md).
-        let results = ["the pre-snapshot command failed", "the rehearsal has failed"];
+        // A dry run cannot know the result of a hook, a message, a rehearsal, a pairing, or a step after the first change
+        // (operation.md).
+        let results =
+            ["the pre-snapshot command failed", "the rehearsal has failed", "the token has been used"];
         let has_steps = self.view.live().filter(|own| own.is_named_by(act)).count() > 1;
         let is_result = results.iter().any(|text| answer.text.contains(text))
             || has_steps && answer.text.contains("some volumes were left out")
@@ -70,17 +78,18 @@ impl Walk {
     /// Notes the impact of a failure, such as `node:a`, that is about to happen to a site with all its redundancy.
     pub(super) fn forecast(&mut self, failure: &str) -> Checked {
         if self.predicts {
-            self.has_path();
+            let had_path = Some(self.has_path());
             let impact = self.site.get(self.gateway, &format!("/impact?failures={failure}"));
             let impact = impact.map_err(|error| Violation::new("progress/no-answer", error))?;
             let volumes = self
                 .view
                 .of(Cluster::Pair)
                 .filter(|own| own.facts["state"] == "in-sync" && !own.is_auxiliary());
-            self.forecast = Some(Forecast(
-                Prediction::of(&[impact], false),
-                volumes.map(|own| own.wwid().to_owned()).collect(),
-            ));
+            self.forecast = Some(Forecast {
+                prediction: Prediction::of(&[impact], false),
+                volumes: volumes.map(|own| own.wwid().to_owned()).collect(),
+                had_path,
+            });
         }
         Ok(())
     }
@@ -88,14 +97,15 @@ impl Walk {
     /// A command may change what the accident does to its volumes, and maintenance what it does to all.
     pub(super) fn narrow_forecast(&mut self, act: &Act) {
         self.forecast.take_if(|_| act.has("maintenance") || act.has("rotate-ca") || act.has("--mirror"));
-        if let Some(Forecast(_, volumes)) = &mut self.forecast {
+        if let Some(Forecast { volumes, had_path, .. }) = &mut self.forecast {
+            had_path.take_if(|_| act.verb() == "host remove" && act.has(HOST));
             volumes.retain(|wwid| self.view.volumes.get(wwid).is_some_and(|own| !own.is_named_by(act)));
         }
     }
 
     /// Waits until the accident has had its predicted effect.
     pub(super) fn check_forecast(&mut self) -> Checked {
-        let Some(Forecast(prediction, volumes)) = self.forecast.take() else { return Ok(()) };
+        let Some(Forecast { prediction, volumes, had_path }) = self.forecast.take() else { return Ok(()) };
         self.eventually(|walk, _| {
             walk.refresh()?;
             let name = walk
@@ -103,8 +113,9 @@ impl Walk {
                 .filter(|own| volumes.contains(own.wwid()))
                 .map(|own| own.name().to_owned());
             let found = prediction.check_accident(&walk.view, &volumes).or_else(|| {
-                let name = name.filter(|name| prediction.cuts(HOST, name) == walk.has_path())?;
-                Some(Violation::new("prediction/host-path", name))
+                let (name, had_path) = name.zip(had_path)?;
+                let is_cut = had_path && !walk.has_path();
+                (prediction.cuts(HOST, &name) != is_cut).then(|| Violation::new("prediction/host-path", name))
             });
             Ok(found.map_or(Ok(()), Err))
         })?;
