@@ -7,6 +7,8 @@ summary=$(mktemp target/tmp/summary.XXXXXX)
 export GEMEL_SKIP_LOG="$PWD/$summary.skipped" GEMEL_TEST_TIMES="$PWD/$summary.times"
 mkdir "$GEMEL_TEST_TIMES"
 began=$(date +%s)
+# With huge pages in its allocator, rustc takes about 5 % less processor time.
+export MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}"
 
 # Puts what prerequisites.sh has unpacked before the system's programs.
 find_tools() {
