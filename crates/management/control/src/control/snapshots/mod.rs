@@ -81,8 +81,8 @@ impl Snapshots {
             return Err(Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name)));
         }
         self.wait_for_imports(&[&volume]).await;
-        // Before the hosts are quiesced.
-        importing::check_snapshot(&self.core.state(), id, "").map_err(Refusal::Impossible)?;
+        // Before the hosts are quiesced, which also ends a dry run.
+        self.check_may_take(id, &volume, "")?;
         let taking = self.take(id, &volume, &name, (SnapshotKind::Manual, protected_until_unix_ms));
         let taken = match request.crash_consistent {
             true => taking.await?,
@@ -302,9 +302,8 @@ impl Snapshots {
         volume: &VolumeName,
         record: SnapshotRecord,
     ) -> Result<VolumeSnapshot, Refusal> {
-        self.core.check_not_replica(volume)?;
         let _taking = self.taking.read().await;
-        importing::check_snapshot(&self.core.state(), id, &record.name).map_err(Refusal::Impossible)?;
+        self.check_may_take(id, volume, &record.name)?;
         let name = record.name.clone();
         let taken =
             self.data_plane.ask(|reply| Request::TakeSnapshots(vec![(id, record)], None, reply)).await;
@@ -312,6 +311,12 @@ impl Snapshots {
         taken.ok_or_else(|| {
             Refusal::Broken(message!("snapshot-missing-after-creation", volume, snapshot = name))
         })
+    }
+
+    /// Refuses a snapshot of a replica, or of a volume that an import is changing.
+    fn check_may_take(&self, id: VolumeId, volume: &VolumeName, name: &str) -> Result<(), Refusal> {
+        self.core.check_not_replica(volume)?;
+        importing::check_snapshot(&self.core.state(), id, name).map_err(Refusal::Impossible)
     }
 
     pub(super) fn record(
