@@ -97,7 +97,11 @@ pub fn check_delivered(view: &View, items: &[Value]) -> Vec<Violation> {
     let is_known = |alert: &Value| {
         let is_same =
             |item: &&Value| item["kind"] == alert["kind"] && item.text("about") == alert.text("about");
-        let of_node = |item: &&Value| item.text("of_node") == alert.text("node");
+        // A node that alone cannot reach the witness is named only in the other node's status.
+        let is_relayed = alert["kind"] == "member-unreachable";
+        let of_node = |item: &&Value| {
+            item.text("of_node") == alert.text("node") || is_relayed && item.text("of_node").is_empty()
+        };
         items.iter().filter(is_same).rfind(of_node).is_some_and(|item| item["news"] != "over")
     };
     let alerts = view.alerts(Cluster::Pair).iter();
