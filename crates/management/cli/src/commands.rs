@@ -165,6 +165,7 @@ async fn run_cluster(endpoints: Endpoints<'_>, output: Output, verb: ClusterVerb
             return output.one(client().await?.create_join_token(request).await?.get_ref(), show::join_token);
         }
         ClusterVerb::Administrator(AdministratorVerb::Add { name, file }) => {
+            cluster::backup::check_new(&file)?;
             let made = client().await?.create_administrator(CreateAdministratorRequest { name }).await?;
             return output.save(&file, &made.get_ref().identity);
         }

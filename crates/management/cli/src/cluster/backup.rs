@@ -34,6 +34,17 @@ pub fn keep(path: &Path, backup: &str) -> Result<(), CliError> {
     write().map_err(|error| failed("write", path, &error))
 }
 
+/// Refuses a file that [`keep`] would not replace, before there is anything to write.
+///
+/// # Errors
+/// [`CliError::Local`] if the file exists.
+pub fn check_new(path: &Path) -> Result<(), CliError> {
+    if path != Path::new("-") && path.symlink_metadata().is_ok() {
+        return Err(failed("write", path, &rustix::io::Errno::EXIST.into()));
+    }
+    Ok(())
+}
+
 /// Recreates a cluster from a backup, on the first node.
 ///
 /// # Errors

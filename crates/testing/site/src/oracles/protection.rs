@@ -179,7 +179,7 @@ pub const VOLUME_SETTINGS: &[(&str, &str)] = &[
     ("iops_limit", "--iops"),
     ("compress", "--compress"),
     ("tier", "--tier"),
-    ("home", "home move"),
+    ("home", "home move --mirror"),
 ];
 const POLICY_SETTINGS: &[(&str, &str)] = &[
     ("retention_seconds", "--window"),

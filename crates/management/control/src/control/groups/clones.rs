@@ -83,6 +83,9 @@ impl Groups {
             }
             members.push((origin.clone(), clone));
         }
+        if moment == Moment::Now {
+            self.snapshots.check_group(&origin_names(&members))?;
+        }
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
         let has_roster = moment == Moment::Named
             && members.iter().any(|(origin, _)| state.rosters_of(origin.id).next().is_some());
@@ -138,8 +141,7 @@ impl Groups {
         let taken = format!("clone-group-{hold:016x}");
         let wanted = self.wanted_sources(members, moment, &taken)?;
         if moment == Moment::Now {
-            let live = members.iter().map(|(origin, _)| origin.name.to_string()).collect();
-            self.take_snapshots(live, taken, others.as_ref()).await?;
+            self.take_snapshots(origin_names(members), taken, others.as_ref()).await?;
         }
         let sources = self.sources(&wanted, others.as_ref()).await?;
         let (state, mut commands) = (self.core.state(), vec![GroupCommand::Release(hold).into_command()]);
@@ -189,4 +191,8 @@ impl Groups {
             CreateSnapshotGroupRequest { volumes, name, crash_consistent: true, ..Default::default() };
         self.snapshots.take_group(request, Some(MARK), async move |_| Ok(client)).await.map(drop)
     }
+}
+
+fn origin_names(members: &[(VolumeRecord, NewClone)]) -> Vec<String> {
+    members.iter().map(|(origin, _)| origin.name.to_string()).collect()
 }

@@ -312,6 +312,11 @@ impl Snapshots {
             .collect())
     }
 
+    /// Refuses volumes that can have no group snapshot now.
+    pub(crate) fn check_group(&self, volumes: &[String]) -> Result<(), Refusal> {
+        self.members(volumes).map(drop)
+    }
+
     /// The volumes of a group, sorted by name.
     fn members(&self, volumes: &[String]) -> Result<Vec<GroupVolume>, Refusal> {
         let volumes = volumes.iter().map(|volume| volume.parse());

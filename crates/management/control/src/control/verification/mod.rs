@@ -66,6 +66,9 @@ impl Verifications {
     /// Starts or cancels a verification. Only one in the background may have to wait from the start.
     pub async fn control(&self, request: &messages::VerifyVolumeRequest) -> Result<(), Refusal> {
         let record = self.core.record_of(&request.name.parse()?)?;
+        if !request.cancel && !request.background {
+            self.check_comparable(&record)?;
+        }
         gemel_rpc::intent::before_change().await;
         if request.cancel {
             let mut records = self.records.lock();
@@ -79,7 +82,6 @@ impl Verifications {
             self.start(record.id, true);
             return Ok(()); // it is saved later, with the many that follow
         } else {
-            self.check_comparable(&record)?;
             self.start(record.id, false);
         }
         self.records.save().await;
