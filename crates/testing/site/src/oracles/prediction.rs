@@ -17,6 +17,8 @@ pub struct Prediction {
     paths: BTreeSet<(String, String)>,
     /// Whether the command is refused, or stops.
     pub is_refused: bool,
+    /// Whether it warns that an image may not fit. That is an estimate.
+    pub may_not_fit: bool,
     /// A command that has a plan of its own lists no consequences.
     pub has_consequences: bool,
 }
@@ -37,6 +39,7 @@ impl Prediction {
         };
         let mut prediction = Self {
             is_refused: plans.iter().any(|plan| plan["verdict"] == "stops" || lacks_disks(plan)),
+            may_not_fit: plans.iter().any(|plan| plan.text("act").starts_with("storing ")),
             has_consequences: plans.iter().any(|plan| plan["consequences"].is_array()),
             ..Self::default()
         };

@@ -52,6 +52,7 @@ impl Walk {
             ["the pre-snapshot command failed", "the rehearsal has failed", "the token has been used"];
         let has_steps = self.view.live().filter(|own| own.is_named_by(act)).count() > 1;
         let is_result = results.iter().any(|text| answer.text.contains(text))
+            || prediction.may_not_fit && answer.text.contains("the import has stopped")
             || has_steps && answer.text.contains("some volumes were left out")
             || act.verb() == "alert test" && self.causes.has_dead_recipient;
         let kind = match answer.outcome {
