@@ -12,6 +12,7 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_cluster::state::volume::Redundancy;
 use gemel_store_api::space::Headroom;
 use gemel_store_api::{BlockStore, BlockWrite, Extent, StoreError};
 
@@ -37,7 +38,9 @@ impl DataPlane {
                 ..room
             }));
             for (volume, lun) in &*self.luns.borrow() {
-                self.store.set_on_both(*volume, lun.record.in_sync.len() == 2);
+                if lun.record.redundancy == Redundancy::Mirrored {
+                    self.store.set_on_both(*volume, lun.record.in_sync.len() == 2);
+                }
             }
         }
     }

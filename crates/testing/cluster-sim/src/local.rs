@@ -107,7 +107,7 @@ impl DataPlane {
         self.present(&record);
         self.update(incarnation.index, &record);
         self.suspend_units();
-        self.store.set_on_both(id, false);
+        self.store.set_local(id);
         self.local.borrow_mut().insert(id, LocalService::Open);
         self.host_access().attach(&record, volume.clone()).await?;
         volume.go_on_with_rollback();

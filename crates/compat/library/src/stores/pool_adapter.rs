@@ -170,6 +170,10 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
         self.pool.set_on_both(volume, is_on_both);
     }
 
+    fn set_local(&self, volume: VolumeId) {
+        self.pool.set_on_both(volume, false);
+    }
+
     fn room(&self) -> Option<Headroom> {
         self.pool.room()
     }

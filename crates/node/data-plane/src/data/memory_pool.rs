@@ -179,6 +179,8 @@ impl Pool for MemoryPool {
 
     fn set_on_both(&self, _: VolumeId, _: bool) {}
 
+    fn set_local(&self, _: VolumeId) {}
+
     fn room(&self) -> Option<Headroom> {
         None
     }

@@ -154,8 +154,10 @@ pub trait Pool: 'static {
     }
     /// Sets whether space limits are enforced for a volume. They are while this node serves it.
     fn bind_space(&self, volume: VolumeId, is_bound: bool);
-    /// Sets whether a volume is in sync on the other node, whose pool then also limits its space.
+    /// Marks a volume as mirrored, so that the other node's pool also limits its space, and sets whether it is in sync there.
     fn set_on_both(&self, volume: VolumeId, is_on_both: bool);
+    /// Marks a volume as no longer mirrored.
+    fn set_local(&self, volume: VolumeId);
     /// The space available for the other node's writes to such volumes; `None` while unknown.
     fn room(&self) -> Option<Headroom>;
     /// Sets the space that the other node reports for its pool.

@@ -106,6 +106,11 @@ impl Store {
         self.space().peer.set_mirrored(volume, is_on_both);
     }
 
+    /// Marks a volume as no longer mirrored, so that the peer's pool does not limit it.
+    pub fn set_local(&self, volume: VolumeId) {
+        self.space().forget(volume);
+    }
+
     /// Sets the cluster's deleted volumes: those that are kept, and those that some node has yet to free.
     pub fn set_deleted(&self, volumes: BTreeSet<VolumeId>) {
         self.space().reclaim.set_deleted(volumes);

@@ -51,8 +51,9 @@ impl Walk {
         let results =
             ["the pre-snapshot command failed", "the rehearsal has failed", "the token has been used"];
         let has_steps = self.view.live().filter(|own| own.is_named_by(act)).count() > 1;
+        let error = answer.text.rsplit("gemel: ").next().unwrap_or_default();
         let is_result = results.iter().any(|text| answer.text.contains(text))
-            || prediction.may_not_fit && answer.text.contains("the import has stopped")
+            || prediction.may_not_fit && error.contains("space")
             || has_steps && answer.text.contains("some volumes were left out")
             || act.verb() == "alert test" && self.causes.has_dead_recipient;
         let kind = match answer.outcome {

@@ -223,6 +223,10 @@ impl Pool for DiskPool {
         self.store.set_on_both(volume, is_on_both);
     }
 
+    fn set_local(&self, volume: VolumeId) {
+        self.store.set_local(volume);
+    }
+
     fn room(&self) -> Option<Headroom> {
         self.store.room()
     }

@@ -49,7 +49,7 @@ impl<P: Pool> Mirrored<P> {
                 self.luns.front.remove(id);
                 self.luns.service.stop(id);
                 self.luns.known.borrow_mut().remove(&id);
-                self.pool.set_on_both(id, false);
+                self.pool.set_local(id);
                 self.volumes.end_mirrored_service(id);
             }
         }

@@ -105,6 +105,18 @@ fn volumes_that_are_out_of_sync_stay_within_the_peers_capacity() {
 }
 
 #[test]
+fn a_volume_that_has_become_local_leaves_the_resync_reserve() {
+    let pool = with_third();
+    pool.store.set_peer_capacity(Some(bytes(640)), true);
+    pool.store.set_on_both(THIRD, false);
+    pool.write(BOTH, 0..600).unwrap();
+    assert_eq!(pool.write(THIRD, 0..100), Err(StoreError::OutOfSpace));
+    pool.store.set_local(BOTH);
+    assert_eq!((pool.write(BOTH, 600..1000), pool.write(THIRD, 0..100)), (Ok(()), Ok(())));
+    assert_eq!(pool.store.space_outlook().mirrored_bytes, bytes(100));
+}
+
+#[test]
 fn a_write_waits_for_the_space_of_deleted_volumes() {
     // What it lacks: space in the pool, space beside a reservation, and space within the resync reserve.
     for (reserved, peer_capacity, lacks) in [(0, None, (30, 0)), (20, None, (50, 0)), (0, Some(640), (0, 70))]
