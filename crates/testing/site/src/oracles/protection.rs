@@ -153,7 +153,7 @@ fn check_schedules(step: &Step, owner: &str, key: &str, old: &Value, new: &Value
 }
 
 fn omitted(step: &Step, owner: &str, settings: &[(&str, &str)], old: &Value, new: &Value) -> Vec<Violation> {
-    let is_asked = |words: &str| words.split(' ').any(|word| step.act.has(word));
+    let is_asked = |words: &str| words.split(' ').any(|all| all.split('+').all(|word| step.act.has(word)));
     let changed = settings.iter().filter(|(field, words)| old[field] != new[field] && !is_asked(words));
     let violation = |(field, _): &(&str, &str)| {
         let detail = format!("{}: {field} was {}, and is {}", old.text("name"), old[field], new[field]);
@@ -166,7 +166,7 @@ fn namesakes<'a>(old: &'a [Value], new: &'a [Value]) -> impl Iterator<Item = (&'
     old.iter().filter_map(|old| Some((old, new.iter().find(|new| new["name"] == old["name"])?)))
 }
 
-/// Each field, with the words of the commands that may change it.
+/// Each field, with the words of the commands that may change it. `+` joins words that must come together.
 pub const VOLUME_SETTINGS: &[(&str, &str)] = &[
     ("name", "rename"),
     ("size_bytes", "resize import replication"),
@@ -179,7 +179,7 @@ pub const VOLUME_SETTINGS: &[(&str, &str)] = &[
     ("iops_limit", "--iops"),
     ("compress", "--compress"),
     ("tier", "--tier"),
-    ("home", "home move --mirror"),
+    ("home", "home move --mirror+off"),
 ];
 const POLICY_SETTINGS: &[(&str, &str)] = &[
     ("retention_seconds", "--window"),

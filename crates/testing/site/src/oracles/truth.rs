@@ -98,7 +98,7 @@ pub fn check_delivered(view: &View, items: &[Value]) -> Vec<Violation> {
         let is_same =
             |item: &&Value| item["kind"] == alert["kind"] && item.text("about") == alert.text("about");
         // A node that alone cannot reach the witness is named only in the other node's status.
-        let is_relayed = alert["kind"] == "member-unreachable";
+        let is_relayed = alert["kind"] == "member-unreachable" && alert["about"] == "w";
         let of_node = |item: &&Value| {
             item.text("of_node") == alert.text("node") || is_relayed && item.text("of_node").is_empty()
         };
