@@ -5,6 +5,8 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support::service::{Service, errors, wait_until};
 use gemel_base::checksum::Crc32;
+use gemel_cluster::state::{Command as Change, ControlState};
+use gemel_node::state_directory::StateDirectory;
 
 const MIB: usize = 1 << 20;
 
@@ -98,6 +100,29 @@ fn an_increment_does_not_replace_its_backing_file() {
     assert!(errors(&output).contains("its own backing file"), "{output:?}");
     succeed(&service, "volume import full.qcow2 back");
     assert!(service.contents("back") == pages(1));
+}
+
+#[test]
+fn a_shrink_is_completed_after_a_crash() {
+    let mut service = Service::serving();
+    service.fill("data", &pages(1).repeat(2));
+    service.end("-KILL");
+    // The node had recorded the new size, and freed nothing yet.
+    let directory = StateDirectory::open(&service.state_dir()).unwrap();
+    let mut state = ControlState::decode(&directory.control().unwrap().unwrap()).unwrap();
+    let shrink =
+        Change::ResizeVolume { name: "data".parse().unwrap(), size_bytes: 1 << 20, may_shrink: true };
+    state.apply(state.applied_index() + 1, shrink).unwrap();
+    directory.save_control(&state.encode()).unwrap();
+    drop(directory);
+    service.start();
+    wait_until("the space is free", || service.json(&["volume", "show", "data"])[0]["used_bytes"] == MIB);
+    for line in
+        ["snapshot create data@small", "volume resize data 2M", "snapshot rollback data@small --confirm data"]
+    {
+        succeed(&service, line);
+    }
+    assert!(service.contents("data") == [pages(1), vec![0; MIB]].concat());
 }
 
 #[test]

@@ -61,10 +61,15 @@ macro_rules! counterparts {
         $crate::convert::counterparts!(@struct $Released => $Product, $members, Default::default());
         $crate::convert::counterparts!(@struct $Product => $Released, $members);
     };
-    (@struct $From:ty => $To:ty, { $($field:ident),* $(,)? } $(, $rest:expr)?) => {
+    // The same, if only these fields have defaults.
+    (struct $Released:ty = $Product:ty, $members:tt, + $added:tt) => {
+        $crate::convert::counterparts!(@struct $Released => $Product, $members + $added);
+        $crate::convert::counterparts!(@struct $Product => $Released, $members);
+    };
+    (@struct $From:ty => $To:ty, { $($field:ident),* $(,)? } $(+ { $($added:ident),* })? $(, $rest:expr)?) => {
         $crate::convert::adapt!(|value: $From| -> $To {
             type To = $To;
-            To { $($field: $crate::convert::convert(value.$field),)* $(..$rest)? }
+            To { $($field: $crate::convert::convert(value.$field),)* $($($added: Default::default(),)*)? $(..$rest)? }
         });
     };
     (@enum $From:ty => $To:ty, { $($Variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?),* $(,)? }) => {

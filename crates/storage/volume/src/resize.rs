@@ -5,7 +5,8 @@
 //!
 //! A caller that stores the size elsewhere must grow a volume in this order: prepare the growth, record the size,
 //! resize. Hosts then never write beyond the recorded size, and a node that opens the volume with the new size in
-//! between reads zeros there. A shrink is recorded first, and repeating it frees what an interrupted one has left.
+//! between reads zeros there. A shrink is recorded first. A volume that is opened after that does not know its former
+//! size, so the caller completes the shrink by preparing a growth.
 
 use std::rc::Rc;
 
@@ -83,12 +84,8 @@ impl<S: BlockStore + 'static> Volume<S> {
             shared.size_bytes.set(size_bytes);
         }
         let kept_blocks = size_bytes.min(from_bytes) / BLOCK_BYTES;
-        let mut end_block = shared.stale_end_block.get().max(size_bytes / BLOCK_BYTES);
+        let end_block = shared.stale_end_block.get().max(size_bytes / BLOCK_BYTES);
         shared.stale_end_block.set(end_block);
-        // A volume that was opened between the record of a shrink and this call does not know its former size.
-        if size_bytes == from_bytes && shrinking == Shrinking::DiscardBeyond && !shared.is_restoring.get() {
-            end_block = end_block.max(MAX_BLOCKS);
-        }
         if kept_blocks < end_block {
             let alone = shared.locks.acquire(kept_blocks..end_block, LockMode::Exclusive).await;
             self.discard_mapped(kept_blocks, end_block, Rc::new(alone)).await?;
@@ -188,7 +185,5 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 
 /// Runs per query.
 const RUNS_AT_A_TIME: usize = 256;
-/// The blocks of the largest volume, 64 TiB.
-const MAX_BLOCKS: u64 = 1 << 34;
 /// 4 TiB.
 const MAX_HOLE_BLOCKS: u64 = 1 << 30;

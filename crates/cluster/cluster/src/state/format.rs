@@ -50,7 +50,7 @@ pub const SITE_FORMAT: u32 = 21;
 pub const INTEGRITY_FORMAT: u32 = 22;
 
 /// The first format in which jobs can be paused and limited, a migration can end without its source, and the key for remotes can be
-/// replaced. It also has switches, the settings in catalogues, and the rosters of group snapshots.
+/// replaced. It also has switches, the settings in catalogues, the rosters of group snapshots, and the mark of a shrunk volume.
 pub const JOBS_FORMAT: u32 = 23;
 
 /// The oldest format that this release writes. Fields missing from older formats are filled in on reading.

@@ -132,6 +132,9 @@ pub struct VolumeRecord {
     /// When it was deleted, if it is only kept so that this can be undone. Since format 18.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted_unix_ms: Option<u64>,
+    /// Whether it has ever been shrunk. Only then may data beyond its end be freed unasked. Since format 23.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub was_shrunk: bool,
 }
 
 /// A version that is known to be acknowledged, together with all earlier ones.
@@ -332,6 +335,7 @@ impl ControlState {
             is_snapshot_export: false,
             detach: None,
             deleted_unix_ms: None,
+            was_shrunk: false,
         })
     }
 
@@ -354,6 +358,7 @@ impl ControlState {
                 to_bytes: size_bytes,
             });
         }
+        record.was_shrunk |= size_bytes < record.size_bytes && format >= super::format::JOBS_FORMAT;
         record.size_bytes = size_bytes;
         record.revision = record.revision.saturating_add(u32::from(has_labels));
         Ok(Outcome::Changed)

@@ -65,7 +65,7 @@ counterparts!(struct VolumeRecord = Product, {
     access, reservations, began_by, reason, home, watermark, forks, started_in, snapshot_schedules,
     proposer_life, origin, limits, retention_seconds, uuid, revision, recovery, import, tier, target,
     description, labels, read_only, is_snapshot_export, detach, deleted_unix_ms,
-});
+}, + { was_shrunk });
 
 stored_as!(VolumeRecord, Product);
 

@@ -74,17 +74,6 @@ fn growth_clears_what_an_unrecorded_shrink_left_beyond_the_end() {
 }
 
 #[test]
-fn a_repeated_shrink_frees_what_the_volume_was_opened_with() {
-    let rig = Rig::new(5, 4096, 20);
-    rig.run(async {
-        rig.volume.write(0, vec![ones(20 * 4096)]).await.unwrap();
-        rig.volume.close().await;
-        rig.reopen(10).resize(10 * 4096, Shrinking::DiscardBeyond).await.unwrap();
-        assert_eq!(rig.store.mapped_block_count(), 10);
-    });
-}
-
-#[test]
 fn growth_that_is_prepared_shows_zeros_to_whoever_opens_the_volume_next() {
     let rig = Rig::new(4, 4096, 20);
     rig.run(async {

@@ -11,6 +11,7 @@ mod placement;
 pub(super) mod properties;
 pub(crate) mod rebalance;
 mod reclaim;
+mod resize;
 pub(super) mod retained;
 mod snapshot_exports;
 pub(super) mod status;
@@ -249,63 +250,6 @@ impl Volumes {
         let nodes = nodes.map(|(name, _)| name);
         let moves = |node: &NodeName| self.has_floating && is_moved_by_new_volume(state, node);
         nodes.min_by_key(|name| (moves(name), load(name))).cloned().unwrap_or_else(|| self.core.node.clone())
-    }
-
-    /// Changes a volume's size.
-    pub async fn resize_volume(
-        &self,
-        request: messages::ResizeVolumeRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        self.core.check_writable(&request.name.parse()?)?;
-        self.resize(request).await
-    }
-
-    /// Changes the size of any volume, including a replica.
-    pub async fn resize(&self, request: messages::ResizeVolumeRequest) -> Result<messages::Volume, Refusal> {
-        let name: VolumeName = request.name.parse()?;
-        let _change_lock = self.core.change_lock().await;
-        let (id, before_bytes) = self.core.find(&name)?;
-        let size_bytes = match (request.size_bytes, request.add_bytes) {
-            (size_bytes, 0) => size_bytes,
-            (0, add_bytes) => before_bytes.saturating_add(add_bytes),
-            _ => {
-                return Err(Refusal::Invalid(message!(
-                    "request-fields-conflict",
-                    one = "size_bytes",
-                    other = "add_bytes"
-                )));
-            }
-        };
-        let may_shrink = request.shrink;
-        let resize = Command::ResizeVolume { name: name.clone(), size_bytes, may_shrink };
-        self.core.check(resize.clone())?;
-        self.core.approve(Change::Commands(vec![resize.clone()])).await?;
-        let refusal = |error| match error {
-            // The volume is being opened, or closed for a move: the caller should look up its primary again.
-            EngineError::NoSuchVolume(_) => {
-                Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = name))
-            }
-            error => error.into(),
-        };
-        if size_bytes >= before_bytes {
-            // An earlier shrink may have left data beyond the old end.
-            let prepared = self.data_plane.ask(|reply| Request::PrepareGrowth(id, size_bytes, reply)).await;
-            prepared.map_err(refusal)?;
-        }
-        // Record the size before hosts see it. Writes beyond the recorded size would be lost when the volume is
-        // reopened, and after a crash during a shrink the data beyond the new end may be partly gone.
-        self.core.apply(vec![resize]).await.map_err(|error| match error {
-            Refusal::Unknown(error) => {
-                Refusal::Unknown(message!("resize-outcome-unknown", error, volume = name))
-            }
-            error => error,
-        })?;
-        self.data_plane.store_labels(vec![id]).await?;
-        let resized = self.data_plane.ask(|reply| Request::ResizeVolume(id, size_bytes, reply)).await;
-        resized.map_err(refusal)?;
-        let (from, to) = (show_size(before_bytes), show_size(size_bytes));
-        self.core.events.log_info("volume-resized", message!("volume-resized", volume = name, from, to), &[]);
-        self.volume(name.as_str()).await
     }
 
     /// Renames a volume that this node serves.
