@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::sources::peer_refusal;
+use super::sources::{Source, peer_refusal};
 use super::{Groups, abridged, new_number};
 use crate::control::snapshots::for_clones::MARK;
 pub use crate::control::volumes::batch::Prelude;
@@ -86,12 +86,21 @@ impl Groups {
         if moment == Moment::Now {
             self.snapshots.check_group(&origin_names(&members))?;
         }
+        if gemel_rpc::intent::is_dry_run() {
+            // No check of these commands depends on the snapshot.
+            let stand_in = |(origin, clone): &(VolumeRecord, NewClone)| {
+                let source = Source { name: "any".to_owned(), epoch: origin.epoch, ..Source::default() };
+                commands_for(&state, origin, clone, source)
+            };
+            self.volumes.check_new_names(&clone_names(&members))?;
+            self.core
+                .check_all(prelude(&state)?.into_iter().chain(members.iter().flat_map(stand_in)).collect())?;
+        }
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
         let has_roster = moment == Moment::Named
             && members.iter().any(|(origin, _)| state.rosters_of(origin.id).next().is_some());
         if has_roster || gemel_rpc::intent::is_dry_run() && moment != Moment::Now {
-            let wanted =
-                GetGroupSourcesRequest { for_clones: false, ..self.wanted_sources(&members, moment, "")? };
+            let wanted = self.wanted_sources(&members, moment, "")?;
             self.warn_of_absent(&wanted.volume_ids, &self.sources(&wanted, others.as_ref()).await?);
         }
         gemel_rpc::intent::before_change().await;
@@ -146,21 +155,9 @@ impl Groups {
         let sources = self.sources(&wanted, others.as_ref()).await?;
         let (state, mut commands) = (self.core.state(), vec![GroupCommand::Release(hold).into_command()]);
         for ((origin, clone), source) in members.iter().zip(sources) {
-            let NewClone { name, labels, description, .. } = clone.clone();
-            commands.push(Command::CloneVolume {
-                name: name.clone(),
-                origin: origin.id,
-                expected_epoch: source.epoch,
-                snapshot: source.point.version.into(),
-                snapshot_name: source.name,
-                created_unix_ms: now_ms(),
-            });
-            if state.ancestor_count(origin) >= MAX_SHARED_DEPTH {
-                commands.push(Command::SetDetaching { volume: name.clone(), is_on: true });
-            }
-            commands.push(Command::DescribeVolume { volume: name, description: Some(description), labels });
+            commands.extend(commands_for(&state, origin, clone, source));
         }
-        let names = Vec::from_iter(members.iter().map(|(_, clone)| clone.name.clone()));
+        let names = clone_names(members);
         self.volumes.create_together(&names, prelude, commands).await?;
         let volumes = abridged(members.iter().map(|(origin, _)| &origin.name));
         self.core.events.log_info(
@@ -195,4 +192,30 @@ impl Groups {
 
 fn origin_names(members: &[(VolumeRecord, NewClone)]) -> Vec<String> {
     members.iter().map(|(origin, _)| origin.name.to_string()).collect()
+}
+
+fn clone_names(members: &[(VolumeRecord, NewClone)]) -> Vec<VolumeName> {
+    members.iter().map(|(_, clone)| clone.name.clone()).collect()
+}
+
+fn commands_for(
+    state: &ControlState,
+    origin: &VolumeRecord,
+    clone: &NewClone,
+    source: Source,
+) -> Vec<Command> {
+    let NewClone { name, labels, description, .. } = clone.clone();
+    let mut commands = vec![Command::CloneVolume {
+        name: name.clone(),
+        origin: origin.id,
+        expected_epoch: source.epoch,
+        snapshot: source.point.version.into(),
+        snapshot_name: source.name,
+        created_unix_ms: now_ms(),
+    }];
+    if state.ancestor_count(origin) >= MAX_SHARED_DEPTH {
+        commands.push(Command::SetDetaching { volume: name.clone(), is_on: true });
+    }
+    commands.push(Command::DescribeVolume { volume: name, description: Some(description), labels });
+    commands
 }

@@ -20,6 +20,7 @@ use gemel_rpc::time::{show as show_time, show_seconds};
 use gemel_volume::recovery_line::{Candidate, recovery_line};
 
 /// The snapshot or recovery point of one volume.
+#[derive(Default)]
 pub(super) struct Source {
     pub point: Candidate,
     pub name: String,

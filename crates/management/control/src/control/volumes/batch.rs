@@ -2,6 +2,7 @@
 
 use super::Volumes;
 use crate::control::{Refusal, now_ms};
+use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::ControlState;
@@ -19,9 +20,7 @@ impl Volumes {
         commands: Vec<Command>,
     ) -> Result<(), Refusal> {
         let change_lock = self.core.change_lock().await;
-        self.check_volume_limit(names.len())?;
-        let namesakes =
-            names.iter().map(|name| self.deleted_namesake(name)).collect::<Result<Vec<_>, _>>()?;
+        let namesakes = self.check_new_names(names)?;
         let holders = self
             .core
             .look(|state| Vec::from_iter(names.iter().filter_map(|name| Some(state.volume(name)?.id))));
@@ -51,6 +50,12 @@ impl Volumes {
             }
         }
         Ok(())
+    }
+
+    /// Returns the deleted volume that has each name, if any.
+    pub(crate) fn check_new_names(&self, names: &[VolumeName]) -> Result<Vec<Option<VolumeId>>, Refusal> {
+        self.check_volume_limit(names.len())?;
+        names.iter().map(|name| self.deleted_namesake(name)).collect()
     }
 
     async fn open_together(&self, names: &[VolumeName]) -> Result<(), Refusal> {

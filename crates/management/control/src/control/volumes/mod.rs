@@ -34,7 +34,6 @@ use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{argument, message};
 use gemel_model::conditions::quotas::QuotaUse;
-use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, EngineReport, Request, VolumeSpec};
 use gemel_node::floating::is_moved_by_new_volume;
 use gemel_node::volume_spec::volume_spec;
