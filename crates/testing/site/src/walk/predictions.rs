@@ -12,7 +12,7 @@ use crate::act::Act;
 use crate::model::Outcome;
 use crate::oracles::prediction::{Prediction, check_dry_run};
 use crate::oracles::{Answer, Step, Violation, progress};
-use crate::view::{Cluster, View};
+use crate::view::{Cluster, View, Volume};
 
 /// The impact of the accident that is going on.
 pub(super) struct Forecast {
@@ -50,7 +50,11 @@ impl Walk {
         // (operation.md).
         let results =
             ["the pre-snapshot command failed", "the rehearsal has failed", "the token has been used"];
-        let has_steps = self.view.live().filter(|own| own.is_named_by(act)).count() > 1;
+        let is_selected = |own: &&Volume| {
+            let has_label = act.option("--label").is_some_and(|label| own.has_label(label));
+            own.is_named_by(act) || own.cluster == act.cluster() && has_label
+        };
+        let has_steps = self.view.live().filter(is_selected).count() > 1;
         let error = answer.text.rsplit("gemel: ").next().unwrap_or_default();
         let is_result = results.iter().any(|text| answer.text.contains(text))
             || prediction.may_not_fit && error.contains("space")
