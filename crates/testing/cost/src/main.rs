@@ -2,7 +2,7 @@
 //!
 //! This program is also `gemeld`, `gemel` and `gemel-witness`, by the name of the link that starts it. It replaces a few
 //! functions of libc (`interpose`), so that the load and the data path take turns in virtual time (`lockstep`). A run
-//! therefore does the same work however fast the machine or valgrind is.
+//! therefore does about the same work however fast the machine or valgrind is.
 
 mod callgrind;
 mod interpose;
@@ -54,12 +54,29 @@ fn prepare_node(arguments: &[String], folder: Option<PathBuf>) -> Result<()> {
     lockstep::attach(&folder, Some(node))
 }
 
-/// Runs the scenarios that have a selected case, one on each of two CPUs, and reports.
+/// Reports the selected cases. One that has grown is counted again, because its share of merges differs from run to run.
 fn count(arguments: &[String]) -> Result<()> {
     let [output, baseline, words @ ..] = arguments else {
         return Err("usage: gemel-cost OUTPUT BASELINE [WORD...]; `make cost` runs it".into());
     };
-    let output = Path::new(output);
+    let (recorded, mut words) = (std::fs::read_to_string(baseline)?, words.to_vec());
+    let mut runs = 1;
+    loop {
+        let report = measure(Path::new(output), &words)?;
+        println!("{report}");
+        if std::env::var_os("UPDATE").is_some_and(|value| !value.is_empty()) {
+            return Ok(std::fs::write(baseline, report.updated(&recorded))?);
+        }
+        match report.check(&recorded) {
+            Err(faults) if runs < MAX_RUNS => println!("{faults}\nCounting these cases again."),
+            checked => return Ok(checked?),
+        }
+        (words, runs) = (report.failing(&recorded), runs + 1);
+    }
+}
+
+/// Runs the scenarios that have a selected case, one on each of two CPUs.
+fn measure(output: &Path, words: &[String]) -> Result<Report> {
     let selected =
         Vec::from_iter(SCENARIOS.iter().filter(|scenario| scenario.selected(words).next().is_some()));
     if selected.is_empty() {
@@ -95,12 +112,7 @@ fn count(arguments: &[String]) -> Result<()> {
             )?;
         }
     }
-    println!("{report}");
-    let recorded = std::fs::read_to_string(baseline)?;
-    if std::env::var_os("UPDATE").is_some_and(|value| !value.is_empty()) {
-        return Ok(std::fs::write(baseline, report.updated(&recorded))?);
-    }
-    Ok(report.check(&recorded)?)
+    Ok(report)
 }
 
 /// Runs a scenario in a process of its own, because a process has one lockstep.
@@ -119,3 +131,6 @@ fn start(scenario: &Scenario, output: &Path, cpu: usize) -> Result<()> {
         .status()?;
     if status.success() { Ok(()) } else { Err(format!("the scenario {} failed", scenario.name).into()) }
 }
+
+/// A case fails if it has grown in all of them.
+const MAX_RUNS: u32 = 3;

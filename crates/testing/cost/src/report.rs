@@ -77,6 +77,13 @@ impl Report {
         }
     }
 
+    /// The names of the cases that [`Self::check`] refuses.
+    #[must_use]
+    pub fn failing(self, recorded: &str) -> Vec<String> {
+        let alone = self.0.into_iter().map(|case| (case.name.clone(), Self(vec![case])));
+        alone.filter(|(_, report)| report.check(recorded).is_err()).map(|(name, _)| name).collect()
+    }
+
     /// The recorded counts, with these in the place of their cases' earlier ones.
     #[must_use]
     pub fn updated(&self, recorded: &str) -> String {
@@ -162,6 +169,15 @@ mod tests {
         let fault = report("a/read", 107.0).unwrap().check(&recorded).unwrap_err();
         assert!(fault.ends_with("a/read: allocations grew from 10 to 10.7"), "{fault}");
         assert!(report("a/write", 1.0).unwrap().check(&recorded).unwrap_err().ends_with("is not recorded"));
+    }
+
+    #[test]
+    fn only_the_cases_that_have_grown_are_counted_again() {
+        let both = |read, write| {
+            let cases = [report("a/read", read), report("a/write", write)];
+            Report(cases.into_iter().flat_map(|own| own.unwrap().0).collect())
+        };
+        assert_eq!(both(104.0, 107.0).failing(&both(100.0, 100.0).updated("")), ["a/write"]);
     }
 
     #[test]
