@@ -65,11 +65,18 @@ impl Volumes {
             error => error,
         })?;
         self.data_plane.store_labels(vec![id]).await?;
+        let unfinished = |error| match refusal(error) {
+            // The caller would retry, and add the amount to the new size.
+            Refusal::Elsewhere(error) if request.add_bytes > 0 => {
+                Refusal::Unknown(message!("resize-incomplete", error))
+            }
+            refusal => refusal,
+        };
         let resized = self.data_plane.ask(|reply| Request::ResizeVolume(id, size_bytes, reply)).await;
-        resized.map_err(refusal)?;
+        resized.map_err(unfinished)?;
         if may_shrink {
             // The volume may have been opened with its new size.
-            self.free_beyond_end(id).await.map_err(refusal)?;
+            self.free_beyond_end(id).await.map_err(unfinished)?;
         }
         let (from, to) = (show_size(before_bytes), show_size(size_bytes));
         self.core.events.log_info("volume-resized", message!("volume-resized", volume = name, from, to), &[]);
