@@ -339,6 +339,22 @@ fn stored_pools_of_each_format_open_and_grow() {
     }
 }
 
+/// Release 0.1.0 stored no sizes in the pool.
+#[test]
+fn a_volume_that_is_adopted_with_too_small_a_size_keeps_its_data() {
+    let mut service = Service::new(4);
+    let archive = format!("{}/tests/system/fixtures/pool-3.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let mut tar = Command::new("tar");
+    tar.args(["-xzf", &archive, "--exclude=state", "-C"]).arg(service.folder.path());
+    assert!(tar.status().unwrap().success());
+    service.start();
+    service.succeed(&["volume", "adopt", "volume-1", "--size", "4K", "--as", "data"]);
+    let adopted = service.contents("data");
+    service.succeed(&["volume", "resize", "data", "--size", "64M"]);
+    assert!(service.contents("data").starts_with(&blocks("second")), "the growth has discarded data");
+    assert!(adopted == blocks("second"));
+}
+
 pub(crate) fn new_disk(folder: &Path, name: &str, bytes: u64) -> String {
     create_disk(&folder.join(name), bytes);
     folder.join(name).display().to_string()

@@ -243,6 +243,8 @@ pub enum Request {
     Mark(VolumeId, Reply<()>),
     /// Report the settings that the pool has stored for a volume.
     StoredSettings(VolumeId, Reply<VolumeSettings>),
+    /// The smallest size in bytes that holds all data of a volume in the pool, served or not.
+    DataEnd(VolumeId, Reply<u64>),
     /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
     /// whether the resync has started.
     RepairMap(VolumeId, Reply<bool>),
@@ -278,6 +280,7 @@ impl Request {
             Self::ListRecoveryPoints(..)
             | Self::ListSnapshots(..)
             | Self::SnapshotRecords(..)
+            | Self::DataEnd(..)
             | Self::SetAside(..) => true,
             Self::LookAtRanges(..) | Self::IsCutOff(..) | Self::ReadSnapshot(..) | Self::ReadUnpinned(..) => {
                 true

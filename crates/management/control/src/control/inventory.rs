@@ -215,6 +215,11 @@ impl PoolInventory {
         Ok(adoptions)
     }
 
+    /// Whether the pool recorded the name and size of a volume that was found in it.
+    pub(super) fn has_label(&self, id: VolumeId) -> bool {
+        self.found.lock().iter().flatten().any(|(found, stored)| *found == id && stored.label.is_some())
+    }
+
     /// The volumes in the pool that have no record.
     pub(super) fn trouble(&self, state: &ControlState) -> Option<Trouble> {
         let found = self.unadopted(state);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::DataThread;
 use super::pool::Pool;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{BlockRun, BlockStore, SnapshotStore};
@@ -33,6 +34,26 @@ impl<P: Pool> DataThread<P> {
         self.device(id)?;
         let store = self.pool.disk_store().ok_or(EngineError::NoSuchVolume(id))?;
         Ok(store.readable_runs(id, at, blocks).await.map_err(SnapshotError::Store)?)
+    }
+
+    /// Finds the end of a volume's data by bisection, because listing its runs takes as long as the volume is large.
+    pub(super) async fn data_end(&self, id: VolumeId) -> Result<u64, SnapshotError> {
+        let (store, max_blocks) = (self.pool.store(), MAX_VOLUME_BYTES / BLOCK_SIZE as u64);
+        let is_hole = async |first: u64, count: u64| {
+            let runs = store.allocation(id, BlockAddress(first), count, 1).await;
+            runs.map(|runs| runs.iter().all(|run| !run.mapped && run.count == count))
+        };
+        let (mut low, mut high) = (0, max_blocks);
+        while low < high {
+            let middle = low.midpoint(high);
+            // Check one block first: mapped runs are scanned block by block and may be long.
+            if is_hole(middle, 1).await? && is_hole(middle, high - middle).await? {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        Ok(high * BLOCK_SIZE as u64)
     }
 
     /// The snapshot's data in the blocks that have changed since.

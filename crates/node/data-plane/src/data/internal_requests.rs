@@ -113,6 +113,9 @@ impl<P: Pool> DataThread<P> {
                 self.spawn_on(reply, async move |thread| thread.free_replica(id).await)
             }
             Request::StoredSettings(id, reply) => answer(reply, Ok(self.pool.settings(id))),
+            Request::DataEnd(id, reply) => {
+                self.spawn_on(reply, async move |thread| Ok(thread.data_end(id).await?))
+            }
             Request::Compress(reply) => {
                 self.pool.begin_compressing();
                 answer(reply, Ok(()));

@@ -21,7 +21,12 @@ impl Volumes {
         let adoptions = self.core.look(|state| self.inventory.plan_adoption(state, &request))?;
         let names: Vec<VolumeName> = adoptions.iter().map(|(_, label)| label.name.clone()).collect();
         let mut commands = Vec::new();
-        for (volume, label) in adoptions {
+        for (volume, mut label) in adoptions {
+            if !self.inventory.has_label(volume) {
+                // The size is the administrator's guess. Growing the volume later would discard any data beyond it.
+                let data_end = self.data_plane.ask(|reply| Request::DataEnd(volume, reply)).await?;
+                label.size_bytes = label.size_bytes.max(data_end);
+            }
             commands.push(self.adoption_commands(volume, label).await?);
         }
         self.core.check_all(commands.concat())?;
