@@ -8,11 +8,13 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
-use gemel_message::message;
+use gemel_message::{ToMessage, message};
 use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, Request};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
+use gemel_volume::ResizeError;
+use gemel_volume::device::DeviceError;
 
 impl Volumes {
     /// Changes a volume's size.
@@ -67,8 +69,8 @@ impl Volumes {
         self.data_plane.store_labels(vec![id]).await?;
         let unfinished = |error| match refusal(error) {
             // The caller would retry, and add the amount to the new size.
-            Refusal::Elsewhere(error) if request.add_bytes > 0 => {
-                Refusal::Unknown(message!("resize-incomplete", error))
+            Refusal::Elsewhere(_) if request.add_bytes > 0 => {
+                Refusal::Unknown(ResizeError::Device(DeviceError::Gone).to_message())
             }
             refusal => refusal,
         };
