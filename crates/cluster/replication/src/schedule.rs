@@ -3,7 +3,7 @@
 //! The primary of a group's first volume takes the cuts. Each volume's primary sends that volume. A new cut is taken only
 //! when the last one has arrived or was abandoned, so a source needs at most two.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::admission::refused;
@@ -117,6 +117,7 @@ impl<S: Site> Replicator<S> {
             self.activities.retain(is_served);
             self.verifications.retain(is_served);
             let (mut due, mut groups) = (Vec::new(), Summaries::new());
+            let wanted = wanted_groups(state, now_ms);
             for (record, own) in
                 state.replications().filter(|(record, _)| record.primary == *self.site.node())
             {
@@ -147,8 +148,9 @@ impl<S: Site> Replicator<S> {
                 let is_asked = worker.attempted.is_some_and(|(_, known)| known != requests)
                     && own.source().is_some_and(|source| source.is_sent);
                 let check = own.source().filter(|_| now >= worker.check_at || is_asked).map(|_| Work::Check);
-                let attempt =
-                    next_work(state, record, own, now_ms, &mut groups).or(check).map(|work| (work, requests));
+                let attempt = next_work(state, record, own, &wanted, &mut groups)
+                    .or(check)
+                    .map(|work| (work, requests));
                 if let Some(attempt) =
                     attempt.filter(|_| now >= worker.retry_at || attempt != worker.attempted)
                 {
@@ -397,6 +399,26 @@ impl<S: Site> Replicator<S> {
     }
 }
 
+/// A remote, and the number of a group that replicates to it.
+type GroupKey<'s> = (&'s RemoteName, u64);
+
+/// The groups in which any volume needs a cut or has one pending. A volume that has just joined the cuts may be the only one.
+fn wanted_groups(state: &ControlState, now_ms: u64) -> BTreeSet<GroupKey<'_>> {
+    let is_wanted = |record: &VolumeRecord, own: &Replication| {
+        let is_due = |last: Cut| {
+            !state.is_closed_by_switch(record.id)
+                && !(last.unix_ms..last.unix_ms + own.every_seconds * 1000).contains(&now_ms)
+        };
+        own.source().is_some_and(|source| {
+            source.is_requested
+                || !source.is_paused && (source.pending.is_some() || source.last.is_none_or(is_due))
+        })
+    };
+    let wanted =
+        state.replications().filter(|(record, own)| is_wanted(record, own) && state.joins_cuts(record));
+    wanted.map(|(_, own)| (&own.remote, own.group)).collect()
+}
+
 /// The first volume of each group of sources, and whether its cut has to be settled. Computed once for all its volumes.
 type Summaries = BTreeMap<(RemoteName, u64), (Option<VolumeId>, bool)>;
 
@@ -405,7 +427,7 @@ fn next_work(
     state: &ControlState,
     record: &VolumeRecord,
     own: &Replication,
-    now_ms: u64,
+    wanted: &BTreeSet<GroupKey>,
     groups: &mut Summaries,
 ) -> Option<Work> {
     let source = match &own.role {
@@ -417,13 +439,7 @@ fn next_work(
         }
         ReplicationRole::Promoted => return None,
     };
-    let is_due = |last: Cut| {
-        !state.is_closed_by_switch(record.id)
-            && !(last.unix_ms..last.unix_ms + own.every_seconds * 1000).contains(&now_ms)
-    };
-    let is_wanted = source.is_requested
-        || !source.is_paused && (source.pending.is_some() || source.last.is_none_or(is_due));
-    if !is_wanted {
+    if source.is_paused && !source.is_requested || !wanted.contains(&(&own.remote, own.group)) {
         return None;
     }
     let (first, is_unsettled) = *groups.entry((own.remote.clone(), own.group)).or_insert_with(|| {
