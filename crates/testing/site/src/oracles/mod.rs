@@ -61,6 +61,8 @@ pub struct Causes {
     pub is_one_node_encrypted: bool,
     /// The WWIDs of local volumes whose node was replaced.
     pub lost: BTreeSet<String>,
+    /// The WWIDs of volumes whose migration may not have ended. Deleting one stops its copy, where one node may be ahead.
+    pub migrating: BTreeSet<String>,
     /// The WWIDs of volumes that someone has asked to purge.
     pub purged: BTreeSet<String>,
     /// The WWID, name and time of snapshots that someone has asked to delete.

@@ -12,6 +12,7 @@ use crate::act::Act;
 use crate::model::Outcome;
 use crate::oracles::{Violation, progress, truth};
 use crate::site::damage;
+use crate::view::Volume;
 use crate::view::{Cluster, Fields};
 
 impl Walk {
@@ -48,7 +49,10 @@ impl Walk {
             }
         }
         let destroys_copy = verb == "lose-disks" || act.has("rows") || act.has("map");
-        if destroys_copy && self.view.volumes.values().any(|volume| volume.is_only_on(name)) {
+        let may_lack_mirror = |volume: &Volume| {
+            volume.is_only_on(name) || volume.is_deleted() && self.causes.migrating.contains(volume.wwid())
+        };
+        if destroys_copy && self.view.volumes.values().any(may_lack_mirror) {
             return Ok(Outcome::Inapplicable);
         }
         self.is_disturbed = true;

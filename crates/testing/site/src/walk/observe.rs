@@ -24,6 +24,10 @@ impl Walk {
         let before = std::mem::replace(&mut self.view, after);
         self.expect_growth(0);
         self.model.follow(act, answer.outcome, ended_ms, &before, &self.view);
+        if act.verb() == "volume migrate" {
+            let created = self.view.volumes.keys().filter(|wwid| !before.volumes.contains_key(*wwid));
+            self.causes.migrating.extend(created.cloned());
+        }
         let step = Step { act, answer, before: &before, after: &self.view, causes: &self.causes };
         for (wwid, new) in &self.view.volumes {
             let (Some(old), point) = (before.volumes.get(wwid), &mut self.model.of(new).point) else {

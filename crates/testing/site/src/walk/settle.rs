@@ -71,6 +71,7 @@ impl Walk {
             found
         })?;
         self.causes.was_short_of_space = CLUSTERS.map(|cluster| self.view.is_short_of_space(cluster, 0));
+        self.causes.migrating.retain(|wwid| self.view.volumes.get(wwid).is_some_and(|own| own.is_deleted()));
         self.report.counts.add_check("settled states");
         Ok(())
     }
