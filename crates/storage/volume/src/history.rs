@@ -18,7 +18,7 @@ use super::device::DeviceError;
 use super::gate::Operation;
 use super::mutant::{self, Mutant};
 use super::range_lock::{LockMode, RangeGuard};
-use super::snapshot::SnapshotRecord;
+use super::snapshot::{SnapshotKind, SnapshotRecord};
 use super::{Volume, VolumeControl};
 use gemel_base::units::{BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
@@ -257,10 +257,14 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         };
         let known = self.shared.services.store.snapshots(self.shared.id)?;
         let deleted = self.shared.deleted_snapshots.borrow();
+        // A rollback's marker has the name of its target, which may be deleted.
+        let holds_name = |known: &SnapshotRecord| {
+            !matches!(known.kind, SnapshotKind::Rollback { .. }) && !deleted.contains(&known.id)
+        };
         let has_name = |entry: &SnapshotEntry| {
             recovery_point_of(&entry.record).is_none()
                 && SnapshotRecord::decode(&entry.record)
-                    .is_ok_and(|known| known.name == record.name && !deleted.contains(&known.id))
+                    .is_ok_and(|known| known.name == record.name && holds_name(&known))
         };
         match known.iter().any(has_name) {
             true => Err(SnapshotError::NameTaken(record.name.clone())),

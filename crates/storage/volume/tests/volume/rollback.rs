@@ -91,6 +91,28 @@ fn a_rollback_that_lacked_space_resumes_where_it_was() {
 }
 
 #[test]
+fn the_name_of_a_deleted_target_is_free_during_its_rollback() {
+    let executor = Executor::new(1);
+    let world = executor.world("node");
+    let work = async {
+        let store = Rc::new(store(&world, StoreOptions::default().map_memory_bytes).await);
+        let volume = open_on(&store, &world, 1);
+        VolumeControl(&volume).allow_snapshots_during_rollback();
+        volume.write(0, vec![Bytes::from(vec![1; 4096 * 4096])]).await.unwrap();
+        let to = volume.take_snapshot(&record("good", 1)).await.unwrap();
+        volume.unmap(0, 4096).await.unwrap();
+        set_quota(&store, 4096 + 3072);
+        volume.roll_back(to, &record("before", 2)).await.unwrap();
+        let again = record("good", 3);
+        assert_eq!(volume.take_snapshot(&again).await, Err(SnapshotError::NameTaken("good".to_owned())));
+        VolumeControl(&volume).set_deleted_snapshots([1].into());
+        volume.take_snapshot(&again).await.unwrap();
+        assert!(volume.rollback().unwrap().is_some());
+    };
+    executor.block_on(work).unwrap();
+}
+
+#[test]
 fn a_rollback_that_discards_the_old_state_needs_little_more_than_its_result() {
     let in_memory = StoreOptions::default().map_memory_bytes;
     for (map_bytes, interval) in [(0, 512), (in_memory, 512), (in_memory, u64::MAX)] {
