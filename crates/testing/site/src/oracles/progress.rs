@@ -6,14 +6,18 @@
 use serde_json::Value;
 
 use super::{Causes, Violation};
-use crate::view::{Cluster, Fields, View};
+use crate::view::{Cluster, Fields, View, Volume};
 
 /// What the site lacks to survive the next fault.
 pub fn missing_redundancy(view: &View, causes: &Causes) -> Vec<Violation> {
     let mut found = missing_members(view);
-    for volume in view
-        .live()
-        .filter(|volume| volume.facts["state"] != "in-sync" && !causes.lost.contains(volume.wwid()))
+    // A deleted volume is kept, and resynced like any other.
+    let is_behind = |volume: &Volume| match volume.facts.text("state") {
+        "offline" => !volume.is_deleted(),
+        state => state != "in-sync",
+    };
+    for volume in
+        view.volumes.values().filter(|volume| is_behind(volume) && !causes.lost.contains(volume.wwid()))
     {
         let detail =
             format!("{} is {} {}", volume.name(), volume.facts["state"], volume.facts.text("trouble"));
