@@ -14,8 +14,8 @@ pub fn check(step: &Step) -> Vec<Violation> {
     // A replica follows its source, and a deleted volume gives up its name.
     let is_bystander = |own: &Volume| {
         // disaster-recovery.md, Rehearse.
-        let is_withdrawn =
-            own.rehearsed_label().is_some() && (step.act.has("promote") || step.act.has("--end"));
+        let is_withdrawn = own.rehearsed_label().is_some()
+            && (step.act.has("promote") || step.act.has("--end") || has_switch_promoted(step, own.cluster));
         !(is_withdrawn
             || own.is_named_by(step.act)
             || own.is_replica()
@@ -42,6 +42,12 @@ pub fn check(step: &Step) -> Vec<Violation> {
         found.push(Violation::new("isolation/old-replica-blocks-policy", replica.name()));
     }
     found
+}
+
+/// A switch promotes its replicas in the background, during any later act.
+fn has_switch_promoted(step: &Step, cluster: Cluster) -> bool {
+    let mut replicas = step.survivors().filter(|(old, _)| old.cluster == cluster && old.role() == "replica");
+    step.causes.has_switched && replicas.any(|(_, new)| new.role() != "replica")
 }
 
 /// The volume at the third site whose name keeps a policy from replicating.
