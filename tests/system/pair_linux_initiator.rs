@@ -72,7 +72,7 @@ fn attach_grow_and_detach(is_nvme: bool) {
     let _ = (rename("gone", "guest"), rename("old", "gone"));
 
     pair.kill("a");
-    pair.list("b", &["volume", "delete", "gone", "--force"]);
+    pair.delete("b", "gone");
     assert!(run("gemel initiator attach guest").contains("node a is down"));
     run("gemel api POST volumes/data/resize '{\"size_bytes\": 33554432}' --repeat >/dev/null; gemel initiator grow data
          resize2fs /dev/gemel/data; dd if=/dev/zero of=/mnt/large bs=1M count=18 conv=fsync");

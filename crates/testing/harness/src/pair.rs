@@ -94,17 +94,31 @@ impl Pair {
     }
 
     pub fn create(&self, node: &str, volume: &str) {
+        self.change(node, &["volume", "create", volume, "--size", "16M", "--local"], || {
+            self.has_volume(node, volume)
+        });
+    }
+
+    pub fn delete(&self, node: &str, volume: &str) {
+        self.change(node, &["volume", "delete", volume, "--force"], || !self.has_volume(node, volume));
+    }
+
+    /// Runs a command that may meet the loss of the leader. Its outcome is then unknown: check before trying again.
+    fn change(&self, node: &str, arguments: &[&str], is_made: impl Fn() -> bool) {
         loop {
-            let output = self.gemel(node, &["volume", "create", volume, "--size", "16M", "--local"]);
+            let output = self.gemel(node, arguments);
             if output.status.success() {
                 return;
             }
-            // The leader is gone, so the outcome is unknown: check before trying again.
             assert!(errors(&output).contains("may or may not have been made"), "{}", errors(&output));
-            if self.gemel(node, &["volume", "show", volume]).status.success() {
+            if is_made() {
                 return;
             }
         }
+    }
+
+    fn has_volume(&self, node: &str, volume: &str) -> bool {
+        self.gemel(node, &["volume", "show", volume]).status.success()
     }
 
     pub fn volumes(&self, node: &str) -> usize {
