@@ -118,7 +118,7 @@ impl Pair {
     }
 
     fn has_volume(&self, node: &str, volume: &str) -> bool {
-        self.gemel(node, &["volume", "show", volume]).status.success()
+        self.list(node, &["volume", "list"]).iter().any(|listed| listed["name"] == volume)
     }
 
     pub fn volumes(&self, node: &str) -> usize {
