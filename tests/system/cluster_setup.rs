@@ -407,6 +407,35 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
 }
 
 #[test]
+fn a_forced_restore_keeps_what_a_volume_has_grown_since_the_backup() {
+    let mut site = Site::complete();
+    let path = |name: &str| site.folder.path().join(name).display().to_string();
+    let (backup, image, contents) = (path("backup"), path("image"), vec![7; 2 << 20]);
+    let is_in_sync = || succeed(site.gemel("a", &["volume", "show", "data", "--json"])).contains("in-sync");
+    succeed(site.gemel("a", &["volume", "create", "data", "--size", "1M"]));
+    wait_until("it is in sync", is_in_sync);
+    succeed(site.administer("a", &["cluster", "backup", &backup]));
+    succeed(site.gemel("a", &["volume", "resize", "data", "--size", "2M"]));
+    std::fs::write(&image, &contents).unwrap();
+    succeed(site.gemel("a", &["volume", "import", &image, "data", "--confirm", "data"]));
+    for machine in ["a", "b", "w"] {
+        site.kill(machine);
+        std::fs::remove_dir_all(site.dir(machine)).unwrap();
+    }
+
+    let mut arguments = vec!["cluster", "restore", &backup, "--name", "a", "--json"];
+    let local = site.local_options("a");
+    arguments.extend(local.iter().map(String::as_str));
+    succeed(gemel(&arguments));
+    site.start("a");
+    site.wait_for("a");
+    let force = ["force", "primary", "data", "--on", "a", "--confirm", "data"];
+    wait_until("the pool is reported", || site.gemel("a", &force).status.success());
+    let exported = site.gemel("a", &["volume", "export", "data", "-"]);
+    assert!(exported.stdout == contents, "{} bytes: {}", exported.stdout.len(), errors(&exported));
+}
+
+#[test]
 fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
     let mut site = Site::complete();
     succeed(site.administer("a", &["volume", "create", "data", "--size", "16M", "--primary", "b"]));

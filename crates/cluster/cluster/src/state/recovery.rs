@@ -63,7 +63,7 @@ pub struct StoredCopy {
     pub newest: Watermark,
     /// Whether it was the target of a resync that did not finish.
     pub is_partial: bool,
-    /// The size on its label; zero without a label.
+    /// The size on its label. Without a label, the end of its data, or zero if that is not known.
     pub size_bytes: u64,
     /// The revision on its label.
     pub revision: u32,

@@ -50,11 +50,14 @@ impl PoolInventory {
                 .any(|record| record.awaits_report_of(&self.core.node));
             state.format() >= IDENTITY_FORMAT && (is_first || is_awaited)
         });
-        if is_due && let Some(inventory) = self.data_plane.ask(Request::Inventory).await? {
+        if is_due && let Some(mut inventory) = self.data_plane.ask(Request::Inventory).await? {
+            self.measure_unlabelled(&mut inventory).await;
             self.report_pool(inventory).await?;
-            let labels = self
-                .core
-                .look(|state| state.volumes().map(|record| (record.id, state.label(record))).collect());
+            let labels = self.core.look(|state| {
+                // A copy that is yet to be reported must not take the record's size.
+                let reported = state.volumes().filter(|record| !record.awaits_report_of(&self.core.node));
+                reported.map(|record| (record.id, state.label(record))).collect()
+            });
             self.data_plane.ask(|reply| Request::SetLabels(labels, reply)).await?;
             self.list_compressed().await?;
         }
@@ -63,6 +66,19 @@ impl PoolInventory {
             self.found.lock().iter_mut().for_each(|found| found.retain(|id, _| !state.knows_volume(*id)))
         });
         Ok(())
+    }
+
+    /// Gives each copy without a label the size of its data, so that a recovery hides none of that.
+    async fn measure_unlabelled(&self, inventory: &mut Inventory) {
+        for (id, stored) in inventory.volumes.iter_mut().filter(|(_, stored)| stored.label.is_none()) {
+            match self.data_plane.ask(|reply| Request::DataEnd(*id, reply)).await {
+                Ok(data_end) => stored.copy.size_bytes = data_end,
+                // One damaged map must not keep all other volumes offline.
+                Err(error) => {
+                    tracing::warn!(volume = id.0, %error, "cannot find the end of the volume's data")
+                }
+            }
+        }
     }
 
     /// Lists the volumes that have compressed blocks as turned off, if older records do not know of those. Their copies would

@@ -10,10 +10,11 @@ use super::data_plane::REPORT_TIMEOUT;
 use super::*;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::PolicyName;
-use gemel_cluster::state::Command;
 use gemel_cluster::state::policy::{DAY_SECONDS, PolicyCommand, PolicyRules, PolicySchedule};
+use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, VolumeLabel};
 use gemel_cluster::state::schedule::SnapshotSchedule;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
+use gemel_cluster::state::{ClusterUuid, Command};
 use gemel_node::engine::{
     DiskReport, DiskState, EngineReport, ExpansionPlan, PoolReport, Request, VolumeSnapshot,
 };
@@ -250,6 +251,42 @@ fn a_new_volume_is_opened_although_its_caller_has_left() {
     assert!(control.core.primary_of("data").is_some());
     let mut queued = std::iter::from_fn(|| requests.try_recv().ok());
     assert!(queued.any(|request| matches!(request, Request::OpenVolume(..))));
+}
+
+/// The other node may have adopted it, from an older copy with less data.
+#[test]
+fn a_copy_without_a_label_is_recovered_with_all_of_its_data() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, mut requests, _writer, runtime) = node(place.path());
+    let volume = VolumeId(2);
+    runtime.block_on(control.core.apply(vec![create_data()])).unwrap();
+    let label = control.core.look(|state| state.label(state.volume_by_id(VolumeId(1)).unwrap()));
+    let label = VolumeLabel { name: "old".parse().unwrap(), ..label };
+    let adopt = Command::AdoptVolume { volume, label, primary: "a".parse().unwrap() };
+    runtime.block_on(control.core.apply(vec![adopt])).unwrap();
+    let stored = StoredVolume { label: None, is_replica: false, copy: StoredCopy::default() };
+    let volumes = [(volume, stored)].into();
+    let inventory =
+        Inventory { pool: ClusterUuid([1; 16]), last_volume_id: 2, is_rolled_back: false, volumes };
+    let data_plane = async {
+        while let Some(request) = requests.recv().await {
+            match request {
+                Request::Inventory(reply) => drop(reply.send(Ok(Some(inventory.clone())))),
+                Request::DataEnd(_, reply) => drop(reply.send(Ok(1 << 30))),
+                Request::SetLabels(_, reply) => drop(reply.send(Ok(()))),
+                Request::Outlook(reply) => drop(reply.send(Ok(PoolOutlook::default()))),
+                _ => {}
+            }
+        }
+    };
+    runtime.block_on(async {
+        tokio::select! {
+            reported = control.inventory.reconcile() => reported.unwrap(),
+            () = data_plane => panic!("the request queue was closed"),
+        }
+    });
+    let record = control.core.state().volume_by_id(volume).unwrap().clone();
+    assert_eq!((record.size_bytes, record.recovery), (1 << 30, None));
 }
 
 #[test]

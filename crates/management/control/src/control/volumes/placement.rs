@@ -53,8 +53,13 @@ impl Volumes {
             return Err(Rejection::NotMirrored(name).into());
         }
         self.core.announce_discard(record.id, message!("impact-writes-discarded", volume = name, node));
-        if record.recovery.is_some() {
-            self.core.change(Command::ForceRecovery { volume: record.id, node }).await?;
+        if let Some(copies) = &record.recovery {
+            // The record may be older than a growth. Its size would hide data, and the next growth would discard that.
+            let size =
+                copies.values().map(|copy| copy.size_bytes).max().filter(|size| *size > record.size_bytes);
+            let growth = size.map(|size_bytes| Command::ResizeVolume { name, size_bytes, may_shrink: false });
+            let force = Command::ForceRecovery { volume: record.id, node };
+            self.core.apply_together(growth.into_iter().chain([force]).collect()).await?;
             self.core.wait_for_record(record.id, |now| now.proposer_life != 0).await;
             return self.volume_by_id(record.id).await;
         }
