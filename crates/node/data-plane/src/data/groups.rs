@@ -99,6 +99,9 @@ impl<P: Pool> DataThread<P> {
     ) -> Result<u32, EngineError> {
         let served = self.volumes.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         let volume = self.device(id)?;
+        if phase == Phase::Preparing {
+            self.finish_shrink(id).await?;
+        }
         self.follower.prepare_snapshot(&volume);
         let step = served.unit.while_suspended(async {
             // A sanitize operation goes on after its command has ended.

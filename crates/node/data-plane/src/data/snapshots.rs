@@ -9,6 +9,7 @@ use super::DataThread;
 use super::pool::Pool;
 use super::replica_records::recorded_coverage;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_mirror::Coverage;
 use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot};
 use gemel_pair::ServedStore;
@@ -27,12 +28,28 @@ impl<P: Pool> DataThread<P> {
         let _lock = self.snapshot_lock.lock().await;
         let member = |(id, record): (VolumeId, SnapshotRecord)| Ok((self.unsuspended(id)?, record));
         let members: Vec<_> = wanted.into_iter().map(member).collect::<Result<_, EngineError>>()?;
-        members.iter().for_each(|(volume, _)| self.follower.prepare_snapshot(volume));
+        for (volume, _) in &members {
+            self.finish_shrink(volume.id()).await?;
+            self.follower.prepare_snapshot(volume);
+        }
         let versions = take_group_snapshot(&members, in_step, &self.runtime, SNAPSHOT_TIMEOUT).await?;
         let taken = members.into_iter().zip(versions);
         Ok(taken
             .map(|((volume, record), version)| VolumeSnapshot { volume: volume.id(), version, record })
             .collect())
+    }
+
+    /// Frees what an interrupted shrink has left beyond a volume's end, so that the next snapshot does not keep it.
+    pub(super) async fn finish_shrink(&self, id: VolumeId) -> Result<(), EngineError> {
+        if !self
+            .follower
+            .state()
+            .is_some_and(|state| state.volume_by_id(id).is_some_and(|own| own.was_shrunk))
+        {
+            return Ok(());
+        }
+        let freed = tokio::time::timeout(SNAPSHOT_TIMEOUT, self.volumes.prepare_growth(id, MAX_VOLUME_BYTES));
+        freed.await.map_err(|_| SnapshotError::TimedOut)?
     }
 
     /// Drops a snapshot, unless it is protected.
@@ -68,6 +85,7 @@ impl<P: Pool> DataThread<P> {
         }
         gemel_volume::VolumeControl(&volume).outlast_clones(cloned);
         if let Some(now_unix_ms) = due_unix_ms {
+            self.finish_shrink(id).await?;
             with_snapshot_timeout(volume.take_recovery_point(now_unix_ms, cloned)).await?;
         }
         Ok(false)
@@ -111,6 +129,7 @@ impl<P: Pool> DataThread<P> {
     ) -> Result<VolumeSnapshot, EngineError> {
         let _lock = self.snapshot_lock.lock().await;
         let volume = self.unsuspended(id)?;
+        self.finish_shrink(id).await?;
         self.follower.prepare_snapshot(&volume);
         let rolled_back = with_snapshot_timeout(volume.roll_back(to, &before)).await;
         // The rollback may have taken effect despite an error.
