@@ -32,6 +32,8 @@ pub enum GroupRequest {
 pub enum MigrationRequest {
     /// Set the disk from which a volume's uncopied blocks are read.
     Attach(VolumeId, Option<Box<dyn ForeignDisk + Send + Sync>>, Reply<()>),
+    /// Set the volumes whose migration the cluster knows, also if their source is closed.
+    SetKnown(BTreeSet<VolumeId>, Reply<()>),
     /// Take a step with this source. `None` if the replica is not ready for it.
     Step(VolumeId, Box<dyn ForeignDisk + Send + Sync>, Step, Reply<Option<Result<Stepped, StepError>>>),
     /// Remove a volume's link to its source. False if the replica is not ready for that.

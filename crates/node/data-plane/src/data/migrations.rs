@@ -21,6 +21,9 @@ impl<P: Pool> DataThread<P> {
                 let source = source.map(|source| Rc::from(source as Box<dyn ForeignDisk>));
                 answer(reply, self.disk_store().map(|store| store.attach_source(id, source)));
             }
+            MigrationRequest::SetKnown(volumes, reply) => {
+                answer(reply, self.disk_store().map(|store| store.set_known_migrations(volumes)));
+            }
             MigrationRequest::Step(volume, source, step, reply) => {
                 self.spawn_on(reply, async move |thread| {
                     let store = thread.disk_store()?;

@@ -6,6 +6,7 @@
 //!
 //! The control state decides when replicas may remove their links (`gemel_cluster::state::detach`).
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -95,6 +96,12 @@ impl Store {
         sources.borrow_mut().remove(&volume);
         sources.borrow_mut().extend(source.map(|source| (volume, source)));
         self.parts().env.progress.notify();
+    }
+
+    /// Sets the volumes whose migration the cluster knows. Other linked volumes do not list their changes, because nobody
+    /// could complete a copy that is made from those.
+    pub fn set_known_migrations(&self, volumes: BTreeSet<VolumeId>) {
+        self.parts().reader.known_migrations.replace(volumes);
     }
 
     /// Durably removes a volume's link to its source. Blocks that were not copied read as zeros afterwards.

@@ -85,8 +85,10 @@ impl SnapshotStore for Store {
         since: Version,
         blocks: std::ops::Range<u64>,
     ) -> Result<(), StoreError> {
-        // Nobody else could complete a copy that is made from the changes.
-        if self.source_link(volume).is_some() && self.parts().reader.source_of(volume).is_none() {
+        let reader = &self.parts().reader;
+        let is_known =
+            || reader.source_of(volume).is_some() || reader.known_migrations.borrow().contains(&volume);
+        if self.source_link(volume).is_some() && !is_known() {
             return Err(StoreError::Offline);
         }
         self.parts().map_repair.check_changes(volume, since, blocks)

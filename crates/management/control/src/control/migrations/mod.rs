@@ -4,7 +4,7 @@ mod decisions;
 mod report;
 mod sources;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -42,6 +42,8 @@ pub struct Migrations {
     verifications: Arc<Verifications>,
     own_paths: Vec<PathBuf>,
     sources: Mutex<BTreeMap<VolumeId, sources::Attached>>,
+    /// The migrations of which the pool has been told.
+    known: Mutex<BTreeSet<VolumeId>>,
     relay: sources::Relay,
     /// Volumes that the pool has linked to a source of which the control state knows nothing.
     orphans: Mutex<Vec<VolumeId>>,
@@ -77,7 +79,7 @@ impl Migrations {
         verifications: Arc<Verifications>,
         config: &Config,
     ) -> Self {
-        let (own_paths, (sources, relay, orphans)) = (own_paths(config), Default::default());
+        let (own_paths, (sources, known, relay, orphans)) = (own_paths(config), Default::default());
         Self {
             core,
             data_plane,
@@ -87,6 +89,7 @@ impl Migrations {
             verifications,
             own_paths,
             sources,
+            known,
             relay,
             orphans,
         }

@@ -1,6 +1,6 @@
 //! Keeps the sources of migrations attached to the pool. What this node cannot read itself, it gets from the other node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +87,19 @@ impl Migrations {
                     .insert(volume, Attached { settings: settings.clone(), source, is_relayed: false });
                 self.attach(volume).await?;
             }
+        }
+        self.set_known(&state).await
+    }
+
+    /// Lets the pool resync the volumes whose source is closed, because they are deleted or it cannot be opened.
+    async fn set_known(&self, state: &ControlState) -> Result<(), Refusal> {
+        let active = state.migrations().iter().filter(|(_, own)| own.is_active());
+        let known = BTreeSet::from_iter(active.map(|(id, _)| *id));
+        if known != *self.known.lock() {
+            self.data_plane
+                .ask(|reply| Request::Migration(MigrationRequest::SetKnown(known.clone(), reply)))
+                .await?;
+            *self.known.lock() = known;
         }
         Ok(())
     }

@@ -48,6 +48,8 @@ part! {
         read_ahead: ReadAhead,
         /// The disks that volumes are migrated from.
         pub(crate) sources: RefCell<BTreeMap<VolumeId, Rc<dyn ForeignDisk>>>,
+        /// The volumes whose migration the cluster knows, also if their disk is not attached.
+        pub(crate) known_migrations: RefCell<BTreeSet<VolumeId>>,
         /// The emptied lists of earlier reads.
         spare_runs: Cell<Vec<Run>>,
         spare_parts: RefCell<Vec<Vec<Part>>>,
