@@ -308,6 +308,10 @@ impl ControlState {
         record.epoch_starts = BTreeMap::from([(epoch, 0)]);
         record.forks = BTreeMap::from([(epoch, Version::default().into())]);
         record.reason = reason::FORCED_RECOVERY.to_owned();
+        if self.format >= super::format::JOBS_FORMAT {
+            // A newer label would start another recovery.
+            record.revision = copies.values().map(|copy| copy.revision).fold(record.revision, u32::max);
+        }
         self.continue_from(&mut record, (&node, &copies[&node]), (epoch, Transition::Force));
         self.volumes.insert(id, Arc::new(record));
         Ok(Outcome::EpochBegun { epoch })

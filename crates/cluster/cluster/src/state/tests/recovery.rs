@@ -90,6 +90,15 @@ fn a_partial_copy_alone_and_a_node_that_stays_away_need_a_force() {
 }
 
 #[test]
+fn a_forced_copy_with_a_newer_label_is_not_recovered_again() {
+    let mut machine = restored(Redundancy::Mirrored);
+    let found = inventory(Some(StoredCopy { revision: 3, ..copy(2, 5) }));
+    report(&mut machine, "a", &found);
+    machine.must(Command::ForceRecovery { volume: ID, node: "a".parse().unwrap() });
+    assert_eq!(report(&mut machine, "a", &found).recovery, None);
+}
+
+#[test]
 fn an_older_state_takes_epoch_size_and_numbers_from_the_pool() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
