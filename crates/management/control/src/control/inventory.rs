@@ -14,7 +14,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredVolume, VolumeLabel};
-use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
+use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_model::conditions::troubles::{Trouble, volumes_found};
@@ -71,13 +71,12 @@ impl PoolInventory {
     /// Gives each copy without a label the size of its data, so that a recovery hides none of that.
     async fn measure_unlabelled(&self, inventory: &mut Inventory) {
         for (id, stored) in inventory.volumes.iter_mut().filter(|(_, stored)| stored.label.is_none()) {
-            match self.data_plane.ask(|reply| Request::DataEnd(*id, reply)).await {
-                Ok(data_end) => stored.copy.size_bytes = data_end,
-                // One damaged map must not keep all other volumes offline.
-                Err(error) => {
-                    tracing::warn!(volume = id.0, %error, "cannot find the end of the volume's data")
-                }
-            }
+            let data_end = self.data_plane.ask(|reply| Request::DataEnd(*id, reply)).await;
+            // One damaged map must not keep all other volumes offline.
+            stored.copy.size_bytes = data_end.unwrap_or_else(|error| {
+                tracing::warn!(volume = id.0, %error, "cannot find the end of the volume's data; a recovery gives it the largest size");
+                MAX_VOLUME_BYTES
+            });
         }
     }
 

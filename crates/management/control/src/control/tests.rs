@@ -13,10 +13,10 @@ use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::policy::{DAY_SECONDS, PolicyCommand, PolicyRules, PolicySchedule};
 use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, VolumeLabel};
 use gemel_cluster::state::schedule::SnapshotSchedule;
-use gemel_cluster::state::volume::{Redundancy, SectorSize};
+use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, Redundancy, SectorSize};
 use gemel_cluster::state::{ClusterUuid, Command};
 use gemel_node::engine::{
-    DiskReport, DiskState, EngineReport, ExpansionPlan, PoolReport, Request, VolumeSnapshot,
+    DiskReport, DiskState, EngineError, EngineReport, ExpansionPlan, PoolReport, Request, VolumeSnapshot,
 };
 use gemel_node::event_log::{self, EventWriter};
 use gemel_node::internal_requests::PoolOutlook;
@@ -256,6 +256,11 @@ fn a_new_volume_is_opened_although_its_caller_has_left() {
 /// The other node may have adopted it, from an older copy with less data.
 #[test]
 fn a_copy_without_a_label_is_recovered_with_all_of_its_data() {
+    assert_eq!(recovered_size(Some(1 << 30)), 1 << 30);
+    assert_eq!(recovered_size(None), MAX_VOLUME_BYTES, "its map is unreadable");
+}
+
+fn recovered_size(data_end: Option<u64>) -> u64 {
     let place = tempfile::tempdir().unwrap();
     let (control, mut requests, _writer, runtime) = node(place.path());
     let volume = VolumeId(2);
@@ -272,7 +277,9 @@ fn a_copy_without_a_label_is_recovered_with_all_of_its_data() {
         while let Some(request) = requests.recv().await {
             match request {
                 Request::Inventory(reply) => drop(reply.send(Ok(Some(inventory.clone())))),
-                Request::DataEnd(_, reply) => drop(reply.send(Ok(1 << 30))),
+                Request::DataEnd(_, reply) => drop(
+                    reply.send(data_end.ok_or(EngineError::Failed(gemel_message::Message::plain("damaged")))),
+                ),
                 Request::SetLabels(_, reply) => drop(reply.send(Ok(()))),
                 Request::Outlook(reply) => drop(reply.send(Ok(PoolOutlook::default()))),
                 _ => {}
@@ -286,7 +293,8 @@ fn a_copy_without_a_label_is_recovered_with_all_of_its_data() {
         }
     });
     let record = control.core.state().volume_by_id(volume).unwrap().clone();
-    assert_eq!((record.size_bytes, record.recovery), (1 << 30, None));
+    assert_eq!(record.recovery, None);
+    record.size_bytes
 }
 
 #[test]
