@@ -61,7 +61,7 @@ name-not-iscsi = "{ $name }" is not an iSCSI name: use iqn.YYYY-MM.REVERSED-DOMA
 ## Quorum and the Raft log
 
 proposal-no-quorum = timed out waiting for quorum: nothing was changed
-proposal-outcome-unknown = quorum was lost during the request, so the change may or may not have been made: check before trying again
+proposal-outcome-unknown = quorum or its leader was lost during the request, so the change may or may not have been made: check before trying again
 proposal-too-large = the command is too large for the Raft log: nothing was changed
 proposal-member-failed = this machine has dropped out of the quorum: { $reason }
 raft-entry-unreadable = a Raft log entry cannot be read ({ $error }): use the newer program

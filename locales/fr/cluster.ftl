@@ -61,7 +61,7 @@ name-not-iscsi = « { $name } » n’est pas un nom iSCSI : utiliser iqn.AAAA-MM
 ## Quorum and the Raft log
 
 proposal-no-quorum = délai dépassé dans l’attente du quorum : rien n’a été modifié
-proposal-outcome-unknown = le quorum a été perdu pendant la demande, la modification a donc pu être faite ou non : vérifier avant de réessayer
+proposal-outcome-unknown = le quorum ou son leader a été perdu pendant la demande, la modification a donc pu être faite ou non : vérifier avant de réessayer
 proposal-too-large = la commande est trop grande pour le journal Raft : rien n’a été modifié
 proposal-member-failed = cette machine ne participe plus au quorum : { $reason }
 raft-entry-unreadable = une entrée du journal Raft est illisible ({ $error }) : utiliser le programme plus récent

@@ -62,7 +62,7 @@ impl Volumes {
         // reopened, and after a crash during a shrink the data beyond the new end may be partly gone.
         self.core.apply(vec![resize]).await.map_err(|error| match error {
             Refusal::Unknown(error) => {
-                Refusal::Unknown(message!("resize-outcome-unknown", error, volume = name))
+                Refusal::Unknown(message!("resize-outcome-unknown", error, volume = name, bytes = size_bytes))
             }
             error => error,
         })?;
