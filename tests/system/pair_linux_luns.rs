@@ -106,7 +106,8 @@ fn a_linux_host_uses_a_hundred_luns_through_a_failover() {
         "(while [ ! -e /tmp/enough ]; do
              n=$((n + 1))
              for device in $(cat /tmp/devices); do
-                 echo $n $device | dd of=$device bs=4k conv=sync,fsync oflag=direct 2>/dev/null || echo $device >>/tmp/failed
+                 echo $n $device | dd of=$device bs=4k conv=sync,fsync oflag=direct 2>/tmp/error ||
+                     { cat /proc/uptime /tmp/error; ls -l $device; dmesg | tail -n 40; } >>/tmp/failed
              done
              echo $n >/tmp/round
          done; touch /tmp/ended) >/dev/null 2>&1 &",
