@@ -59,18 +59,17 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
             let work = [
                 ("rollback", !volume.facts["rollback_percent"].is_null()),
                 ("detach", !volume.facts["detach"].is_null()),
-                (
-                    "migration",
-                    view.alerts(volume.cluster)
-                        .iter()
-                        .any(|own| own["kind"] == "migrating" && own["about"] == volume.name()),
-                ),
+                ("migration", is_migrating(view, volume)),
                 ("promotion", volume.role() == "promoting"),
                 ("transfer", is_sending && matches!(replication.text("state"), "waiting" | "transferring")),
             ];
             unfinished(&work, volume.name())
         })
         .collect()
+}
+
+pub fn is_migrating(view: &View, volume: &Volume) -> bool {
+    view.alerts(volume.cluster).iter().any(|own| own["kind"] == "migrating" && own["about"] == volume.name())
 }
 
 /// The commands that an alert advises, without its last resorts.

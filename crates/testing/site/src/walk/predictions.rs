@@ -57,9 +57,13 @@ impl Walk {
         let has_steps = self.view.live().filter(is_selected).count() > 1;
         let error = answer.text.rsplit("gemel: ").next().unwrap_or_default();
         // While both nodes copy a source, each is ahead whenever it has just recorded its position.
-        let is_copying = !is_quiet && self.causes.paused_jobs.is_empty();
+        let is_overtaken = self.view.live().filter(is_selected).any(|own| {
+            progress::is_migrating(&self.view, own)
+                && !self.causes.paused_jobs.contains(&format!("migration:{}", own.name()))
+                && error.contains("has copied more of the migration's source")
+        });
         let is_result = results.iter().any(|text| answer.text.contains(text))
-            || is_copying && error.contains("has copied more of the migration's source")
+            || is_overtaken
             || prediction.may_not_fit && error.contains("space")
             || has_steps && answer.text.contains("some volumes were left out")
             || act.verb() == "alert test" && self.causes.has_dead_recipient;
