@@ -41,14 +41,22 @@ was_not_interrupted() {
     host '! dmesg | grep -E "EXT4-fs (error|warning)|Buffer I/O error"' || fail "the host has seen errors"
 }
 
-# Stops the database when the job says so, and starts it at the other site. The host stays logged in to both.
-switch_database() { # switch_database OLD-NODE NEW-NODE --to REMOTE
-    must on "$1" gemel replication switch --label app=epr "$3" "$4"
-    until_true "the switch does not ask for the stop" eval "on $1 gemel job show switch:app=epr | grep 'stop the machines'"
+# Keeps the host from logging in to a node, or allows it again.
+block_host() { # block_host NODE add|delete
+    must nsenter -t "$(cat "$place/$1.pid")" -n ip route "$2" blackhole 192.0.2.6
+}
+
+begin_switch() { # begin_switch OLD-NODE REMOTE
+    must on "$1" gemel replication switch --label app=epr --to "$2"
+    until_true "the switch does not ask for the stop" eval "on $1 gemel job show switch:app=epr | tee /dev/stderr | grep 'stop the machines'"
+}
+
+# Stops the database, and starts it at the other site. The host stays logged in to both.
+finish_switch() { # finish_switch OLD-NODE NEW-NODE REMOTE
     commits_go_on
     stop_clients
     must host 'systemctl stop "postgresql@*" srv-data.mount srv-wal.mount'
-    must on "$1" gemel replication switch --label app=epr "$3" "$4" --force --wait
+    must on "$1" gemel replication switch --label app=epr --to "$3" --force --wait
     must on "$2" gemel job wait switch:app=epr
     write_fstab "$2"
     reboot_host
@@ -164,15 +172,21 @@ has_commits "$place/commits"
 is_consistent
 
 stage "the database switches back"
-boot w 3
+# The host still looks for its outdated disks, and the switch would wait for it to log out of them.
 boot a 1
+block_host a add
 boot b 2
+block_host b add
+boot w 3
 until_true "the pair does not take the switch" gemel replication switch --label app=epr --from dr
-switch_database dr a --to main
+begin_switch dr main
+for node in a b; do block_host $node delete; done
+finish_switch dr a main
 
 stage "the database switches to the third site"
 must on dr gemel replication switch --label app=epr --from main
-switch_database a dr --to dr
+begin_switch a dr
+finish_switch a dr dr
 until_true "the pair has an alert" gemel status
 until_true "the third site has an alert" on dr gemel status
 stage "passed, with $(wc -l <"$place/commits") recorded commits and $(sql 'SELECT count(*) FROM pgbench_history') of pgbench"
