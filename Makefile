@@ -12,7 +12,6 @@ SYSTEM_TEST = cargo test --locked --workspace --test system --
 .PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench cost bench-map failovers clones soak upgrade deb try-deb acceptance release
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
-demo: export RUSTFLAGS += --cfg programs_only
 demo:
 	scripts/prerequisites.sh demo
 	cargo build --locked --profile demo --bins
@@ -44,7 +43,7 @@ site: MINUTES = $(if $(SEED),0,10)
 site:
 	scripts/prerequisites.sh site
 	$(foreach name,SEED MINUTES ACTS WALK REPLAYS SIGNATURE DEADLINE BINARIES RELEASED OUTPUT,SITE_$(name)='$($(name))') \
-		cargo test --locked $(if $(BINARIES),-p gemel-site,--workspace --test library) --test walks -- \
+		cargo test --locked $(if $(BINARIES),-p gemel-site,--workspace --test programs) --test walks -- \
 		--ignored --nocapture --exact search
 
 # The whole of libiscsi's iscsi-test-cu with both sector sizes; ends with a table.

@@ -43,7 +43,7 @@ def crates(product: str) -> tuple[list[dict[str, Any]], dict[str, set[str]]]:
         "--prefix=depth",
         "--format={p}|{l}|",
     ]
-    command += ["--prune=gemel-library", *(f"--package={program}" for program in PROGRAMS)]
+    command += [f"--package={program}" for program in PROGRAMS]
     linked: dict[str, dict[str, Any]] = {}
     graph: dict[str, set[str]] = {}
     parents = [product]

@@ -4,7 +4,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-export RUSTFLAGS="${RUSTFLAGS:-} -C embed-bitcode=yes --cfg programs_only"
+export RUSTFLAGS="${RUSTFLAGS:-} -C embed-bitcode=yes"
 [ $# = 0 ] || exec cargo build --release --locked --package "$1"
 cargo build --release --locked --bin gemel --bin gemel-witness
 cargo rustc --release --locked --bin gemeld -- -C lto=thin

@@ -52,27 +52,24 @@ try_release() {
 lint_python() {
     PATH=$PWD/target/tools/python-lint/bin:$PATH
     python3 -B scripts/bill_of_materials.py --validate >/dev/null || return
-    others="scripts/bill_of_materials.py deploy/ansible/roles/gemel/library"
-    ruff="--no-cache --config scripts/shapes/pyproject.toml"
+    python="scripts/bill_of_materials.py deploy/ansible/roles/gemel/library"
+    ruff="--no-cache --config scripts/ruff.toml"
     # shellcheck disable=SC2086 # lists of arguments
-    ruff format --check $ruff $others && ruff check $ruff $others &&
-        mypy --strict --ignore-missing-imports --cache-dir target/tmp/mypy $others &&
+    ruff format --check $ruff $python && ruff check $ruff $python &&
+        mypy --strict --ignore-missing-imports --cache-dir target/tmp/mypy $python &&
         rm -rf target/tmp/ansible && cp -R deploy/ansible target/tmp &&
-        (cd target/tmp/ansible && ansible-lint --offline --project-dir . site.yml roles) &&
-        cd scripts/shapes && ruff format --check --no-cache && ruff check --no-cache && mypy --cache-dir ../../target/tmp/mypy .
+        (cd target/tmp/ansible && ansible-lint --offline --project-dir . site.yml roles)
 }
 
 steps() {
     check deny deny "deny.toml Cargo.lock *Cargo.toml" "cargo deny --log-level error --workspace check licenses bans sources"
     # New advisories appear for the same sources.
     check advisories deny "deny.toml Cargo.lock scripts/advisories.sh" "scripts/advisories.sh # $(date +%F)"
-    check python python "Cargo.lock scripts/bill_of_materials.py scripts/shapes scripts/full-steps.sh scripts/prerequisites.sh deploy/ansible" \
+    check python python "Cargo.lock scripts/bill_of_materials.py scripts/ruff.toml scripts/full-steps.sh scripts/prerequisites.sh deploy/ansible" \
         lint_python
     # Two crates are empty outside their tests.
     check rustdoc "" "$rust" "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --locked --workspace --lib \
         --no-deps --document-private-items --keep-going --exclude gemel-cluster-sim --exclude gemel-protocol-model"
-    check compat "" "$rust scripts/compat.sh scripts/release.sh" scripts/compat.sh
-    check shapes "" "$rust scripts/shapes scripts/release.sh" "python3 -B scripts/shapes exceptions && python3 -B scripts/shapes additions"
 
     # Each search goes on until it has reached every rare path and pair of features. A seed of a cluster takes several times as
     # long as one of a store.

@@ -30,7 +30,7 @@ run_tests() {
 
 step format cargo fmt --all --check
 step build build_tests
-# Clippy takes the processor time that waiting tests leave. It also checks the library's released shapes.
+# Clippy takes the processor time that waiting tests leave.
 step clippy idle env CARGO_INCREMENTAL=0 cargo clippy --quiet --locked --workspace --all-targets --all-features -- -D warnings &
 step tests run_tests || true
 wait

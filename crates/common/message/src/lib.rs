@@ -8,8 +8,6 @@ mod catalog;
 pub mod macros;
 #[cfg(test)]
 mod tests;
-#[cfg(not(clippy))]
-mod text;
 
 use std::fmt;
 use std::ops::Deref;
@@ -130,7 +128,6 @@ impl fmt::Display for Message {
 impl std::error::Error for Message {}
 
 /// The one conversion of `text.rs` that the workspace may use: a literal has no identifier to lose.
-#[cfg(clippy)]
 impl From<&'static str> for Message {
     fn from(text: &'static str) -> Self {
         Self::plain(text)

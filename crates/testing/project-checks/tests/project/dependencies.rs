@@ -9,7 +9,7 @@ use toml::{Table, Value};
 
 /// The folders of `crates/`. A crate may depend only on its own folder and earlier ones.
 const FOLDERS: &[&str] =
-    &["common", "storage", "protocols", "cluster", "node", "platforms", "management", "testing", "compat"];
+    &["common", "storage", "protocols", "cluster", "node", "platforms", "management", "testing"];
 
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
@@ -33,7 +33,6 @@ const LAYERS: &[&[&str]] = &[
     &["api"],
     &["console", "rescue"],
     &["daemon", "setup", "rescue-sim", "project-checks"],
-    &["library"],
     &["gemel", "benchmarks", "e2e-bench", "cost"],
 ];
 

@@ -35,7 +35,6 @@ const RESERVED: &[(&str, &[&str])] = &[
 ];
 const EDGE: &str = "an edge";
 const EDGES: &[&str] = &[
-    "library",
     "rpc",
     "peer",
     "mirror-stream",
@@ -59,7 +58,6 @@ const EDGES: &[&str] = &[
     "client",
     "initiator",
     "csi",
-    "library",
     "gemel",
 ];
 /// Crates for tests, which use what they need.

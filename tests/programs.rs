@@ -1,5 +1,7 @@
 //! What stays out of the programs.
 
+#![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
+
 use std::process::Command;
 
 /// Symbol names contain the names of their crates.
