@@ -6,16 +6,18 @@ SEEDS ?= 1000
 FAILOVERS ?= 300
 CLONES ?= 2000
 
-# `--workspace` selects the features that `make test` builds with, so that nothing is compiled twice.
-SYSTEM_TEST = cargo test --locked --workspace --test system --
+# These settings and `--workspace` select what `make test` builds, so that nothing is compiled twice.
+TUNING = --config .ci/cargo.toml
+CARGO_TEST = cargo test --locked $(TUNING)
+SYSTEM_TEST = $(CARGO_TEST) --workspace --test system --
 
 .PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench cost bench-map failovers clones soak upgrade deb try-deb acceptance release
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
 demo:
 	scripts/prerequisites.sh demo
-	cargo build --locked --profile demo --bins
-	cargo run --quiet --locked --profile demo --bin gemel -- demo $(ARGS)
+	cargo build --locked --config scripts/demo-profile.toml --profile demo --bins
+	cargo run --quiet --locked --config scripts/demo-profile.toml --profile demo --bin gemel -- demo $(ARGS)
 
 # What CI checks, after installing the packages and tools that are missing. Ends with the costliest tests and the
 # time of each step.
@@ -34,7 +36,7 @@ verify:
 
 # The tests on real processes (tests/system) whose names contain one of the words in ONLY.
 system:
-	@. scripts/steps.sh && timed system cargo nextest run --locked --workspace --test system --test csi_program --no-fail-fast $(ONLY)
+	@. scripts/steps.sh && timed system cargo nextest run --locked $(TUNING) --workspace --test system --test csi_program --no-fail-fast $(ONLY)
 
 # Random walks over a pair, a witness and a third site for MINUTES. SEED=n runs one seed, or starts there if MINUTES is
 # given too. WALK=file replays a saved walk. docs/internals/site-test.md has the other variables.
@@ -43,7 +45,7 @@ site: MINUTES = $(if $(SEED),0,10)
 site:
 	scripts/prerequisites.sh site
 	$(foreach name,SEED MINUTES ACTS WALK REPLAYS SIGNATURE DEADLINE BINARIES RELEASED OUTPUT,SITE_$(name)='$($(name))') \
-		cargo test --locked $(if $(BINARIES),-p gemel-site,--workspace --test programs) --test walks -- \
+		$(CARGO_TEST) $(if $(BINARIES),-p gemel-site,--workspace --test programs) --test walks -- \
 		--ignored --nocapture --exact search
 
 # The whole of libiscsi's iscsi-test-cu with both sector sizes; ends with a table.
@@ -53,7 +55,7 @@ conformance:
 
 # Model-checks the mirror and quorum protocol in its large scopes, and shows the harm that each broken rule would do.
 model:
-	cargo test --locked -p gemel-protocol-model -- large_scopes does_harm --ignored --nocapture --test-threads 1
+	$(CARGO_TEST) -p gemel-protocol-model -- large_scopes does_harm --ignored --nocapture --test-threads 1
 
 # Random simulator runs of the store, the cluster and replication, with crashes and faults. SEED=n replays one seed.
 # WORLD=store, cluster or replication selects one simulator. COVERAGE=1 goes on until every rare path and every pair of
@@ -64,7 +66,7 @@ sim:
 # Every seeded bug, and the seed that finds it. SEEDS is the maximum number tried for each; MUTANT=Name selects one.
 mutants: SEEDS = 5000
 mutants:
-	SEEDS=$(SEEDS) cargo test --locked --workspace --lib --test store --no-fail-fast -- --include-ignored --nocapture --test-threads 1 \
+	SEEDS=$(SEEDS) $(CARGO_TEST) --workspace --lib --test store --no-fail-fast -- --include-ignored --nocapture --test-threads 1 \
 		every_mutant_is_found every_seeded_bug_is_found every_broken_rule_is_caught
 
 # Runs each fuzz target for SECONDS, with the nightly toolchain and cargo-fuzz. New inputs go to fuzz/found, separate
@@ -85,7 +87,7 @@ bench:
 	$(BENCH) e2e -- $(CASES)
 ifneq ($(FULL),)
 	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity large cleaning copy scrub background unmapped stream replication migration
-	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
+	$(CARGO_TEST) -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
 	cargo bench -p gemel-benchmarks --bench parts -- parity
 	for part in 64 16 8; do cargo bench -p gemel-benchmarks --bench map -- $$part || exit 1; done
 endif

@@ -5,7 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # With this feature rustix reads clocks through libc, where the program replaces them.
-cargo build --locked --profile cost -p gemel-cost --features rustix/use-libc
+cargo build --locked --config scripts/cost-profile.toml --profile cost -p gemel-cost --features rustix/use-libc
 [ "${1:-}" != --build ] || exit 0
 
 # The test harness looks for the programs one folder above its own.

@@ -11,7 +11,7 @@
 prepare_deny() { scripts/prerequisites.sh deny; }
 prepare_python() { scripts/prerequisites.sh python; }
 prepare_tools() { scripts/prerequisites.sh full && scripts/prerequisites.sh api && scripts/platform-tools.sh; }
-prepare_tests() { scripts/prerequisites.sh test && cargo test --locked --workspace --no-run; }
+prepare_tests() { scripts/prerequisites.sh test && cargo test --locked --config .ci/cargo.toml --workspace --no-run; }
 prepare_simulators() { scripts/sim.sh --build; }
 prepare_cost() { scripts/prerequisites.sh cost && scripts/cost.sh --build; }
 prepare_programs() { scripts/build-release.sh; }
@@ -26,10 +26,10 @@ unset MAKEFLAGS MINUTES MUTANT PACED_MINUTES POOL PROFILE_DIR REPLAYS RESCUE_SEE
 unset GEMEL_TEST_SETUP GEMEL_TRUST_OLD_CRCS
 
 make="make --no-print-directory"
-nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
+nextest="cargo nextest run --locked --config .ci/cargo.toml --workspace --profile full --no-fail-fast"
 ignored="$nextest --run-ignored only -E"
 
-build="Makefile Cargo.toml Cargo.lock .cargo .config scripts/rustc.sh scripts/run-test.sh locales proto"
+build="Makefile Cargo.toml Cargo.lock .ci .config scripts/run-test.sh locales proto"
 rust="$build crates src tests benches"
 store_sim="$build $(crates store-sim)" || return
 cluster_sim="$build $(crates cluster-sim)" || return
@@ -88,7 +88,7 @@ steps() {
     # The last exclusion is the child process of another test.
     check long-tests tests "$parts $store_sim $cluster_sim" \
         "$ignored 'not (binary(system) | binary(walks) | package(gemel-protocol-model) | $mutants | test(holds_a_disk_for_another_test))'"
-    check cost cost "$programs scripts/cost.sh $(crates cost)" "$make cost"
+    check cost cost "$programs scripts/cost.sh scripts/cost-profile.toml $(crates cost)" "$make cost"
 
     # The steps `soak` and `upgrade` run these. Each group adds its own, and the last one takes the rest.
     taken='test(/is_only_slow|^pair_soak::|older_release/)'
@@ -105,7 +105,7 @@ steps() {
     check failovers tests "$system" "$make failovers FAILOVERS=30"
     check soak tests "$system" "$make soak MINUTES=$soak_minutes"
     for previous in $releases; do
-        check "upgrade-$(echo "$previous" | cut -c 1-7)" tests "$system scripts/upgrade.sh scripts/previous-profile.toml" \
+        check "upgrade-$(echo "$previous" | cut -c 1-7)" tests "$system scripts/upgrade.sh scripts/demo-profile.toml" \
             "$make upgrade PREVIOUS=$previous"
     done
 

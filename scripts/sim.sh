@@ -6,7 +6,7 @@
 set -u
 cd "$(dirname "$0")/.."
 
-cargo="cargo test --locked --config scripts/sim-profile.toml"
+cargo="cargo test --locked --config .ci/cargo.toml --config scripts/sim-profile.toml"
 store="-p gemel-store-sim --test store"
 cluster="-p gemel-cluster-sim --lib"
 if [ "${1:-}" = --build ]; then

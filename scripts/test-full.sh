@@ -8,7 +8,7 @@ set -u
 cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/steps.sh
 . scripts/steps.sh
-# See rustc.sh.
+# See .ci/rustc.sh.
 export GEMEL_BUILD_ONCE=1
 # The records are found by content, so they hold for every clone and outlast `cargo clean`.
 records=${XDG_CACHE_HOME:-$HOME/.cache}/gemel/test-full

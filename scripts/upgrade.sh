@@ -13,11 +13,11 @@ build_programs() {
     # Cargo cannot tell two revisions of a package apart, so the sources must be newer than the last build.
     find "$release" -type f -exec touch {} +
     cargo build --locked --manifest-path "$release/Cargo.toml" --bins --target-dir "$previous/build" \
-        --config scripts/previous-profile.toml --profile previous
+        --config scripts/demo-profile.toml --profile demo
     rm -rf "$programs.new"
     mkdir -p "$programs.new"
     for program in gemel gemeld gemel-witness; do
-        cp "$previous/build/previous/$program" "$programs.new"
+        cp "$previous/build/demo/$program" "$programs.new"
     done
     mv "$programs.new" "$programs"
 }
@@ -30,5 +30,5 @@ for revision in ${1:-$releases}; do
     format=$(git grep -h 'const NEWEST_FORMAT: ' "$revision" -- '*/state/format.rs' | sed 's/.* = \([0-9]*\);/\1/')
     echo "upgrade: from $revision"
     PREVIOUS=$programs PREVIOUS_FORMAT=$format \
-        cargo test --locked --workspace --test system -- --nocapture --ignored older_release
+        cargo test --config .ci/cargo.toml --locked --workspace --test system -- --nocapture --ignored older_release
 done

@@ -10,7 +10,7 @@ if [ "${1:-}" = --install ]; then
     timed prerequisites scripts/prerequisites.sh test
     find_tools
 fi
-# See rustc.sh.
+# See .ci/rustc.sh.
 export GEMEL_BUILD_ONCE=1
 
 # Each change under crates/ tries new simulator seeds, and the same ones on every run. They stay below the seeds' flag bits.
@@ -21,7 +21,7 @@ echo "simulator seeds: SEED_OFFSET=$SEED_OFFSET"
 
 binaries=target/tmp/test-binaries.json
 build_tests() {
-    cargo nextest list --locked --workspace --list-type binaries-only --message-format json >"$binaries"
+    cargo nextest list --locked --config .ci/cargo.toml --workspace --list-type binaries-only --message-format json >"$binaries"
 }
 # From the list, without cargo: that would wait for clippy's lock on target/.
 run_tests() {
@@ -31,6 +31,7 @@ run_tests() {
 step format cargo fmt --all --check
 step build build_tests
 # Clippy takes the processor time that waiting tests leave.
-step clippy idle env CARGO_INCREMENTAL=0 cargo clippy --quiet --locked --workspace --all-targets --all-features -- -D warnings &
+step clippy idle env CARGO_INCREMENTAL=0 cargo clippy --config .ci/cargo.toml --quiet --locked --workspace \
+    --all-targets --all-features -- -D warnings &
 step tests run_tests || true
 wait

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Cargo compiles the workspace's crates through this script (.cargo/config.toml). In the `dev` profile it sets what a profile
+# With cargo.toml, the workspace's crates are compiled through this script. In the `dev` profile it sets what a profile
 # cannot: flags for single targets, and for single runs of cargo. CONTRIBUTING.md has the reasons.
 # It needs bash, because dash drops variables such as CARGO_BIN_EXE_gemel-witness.
 case "$*" in *"/debug/deps"*) ;; *) exec "$@" ;; esac
