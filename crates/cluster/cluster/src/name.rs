@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 /// Maximum length of an iSCSI name, in bytes (RFC 7143 section 4.2.7.2).
 pub const MAX_ISCSI_NAME_BYTES: usize = 223;
 
-/// The prefix of all target names.
 pub const TARGET_NAME_PREFIX: &str = "iqn.2026-11.io.gemel:";
 
 /// Why a name is invalid. The message describes a valid one.
@@ -81,7 +80,6 @@ macro_rules! checked_name {
 
         impl $name {
             /// The name as text.
-            #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -177,7 +175,6 @@ checked_name!(
 );
 
 /// The iSCSI target name of a volume.
-#[must_use]
 pub fn target_name(cluster: &ClusterName, volume: &VolumeName) -> String {
     format!("{TARGET_NAME_PREFIX}{cluster}:{volume}")
 }

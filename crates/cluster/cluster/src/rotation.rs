@@ -17,7 +17,6 @@ use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 pub type ListedSnapshot = (Version, SnapshotRecord);
 
 /// The schedules that are due now. `taken` lists the volume's snapshots, oldest first.
-#[must_use]
 pub fn due(
     schedules: &SnapshotSchedules,
     taken: &[ListedSnapshot],

@@ -16,7 +16,6 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 
 use super::state::secret::{Secret, SecretContext};
 
-/// The key.
 pub struct SealingKey(LessSafeKey);
 
 /// A secret cannot be opened: it is damaged, belongs to another context, or was sealed with another key.
@@ -32,7 +31,6 @@ impl ToMessage for UnsealError {
 
 impl SealingKey {
     /// Derives the key from the private key of the cluster's certificate authority.
-    #[must_use]
     pub fn derive(authority_key: &[u8; 32]) -> Self {
         let extracted = Salt::new(HKDF_SHA256, &[]).extract(authority_key);
         let expanded = extracted.expand(&[PURPOSE], &AES_256_GCM);

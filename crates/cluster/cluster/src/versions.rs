@@ -24,11 +24,8 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// All protocols.
     pub const ALL: [Self; 3] = [Self::Control, Self::Mirror, Self::Forward];
 
-    /// Its name.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Control => "control",
@@ -53,7 +50,6 @@ pub struct Versions {
 
 impl Versions {
     /// The range from `oldest` through `newest`; `None` if it is empty or starts at zero.
-    #[must_use]
     pub const fn new(oldest: u32, newest: u32) -> Option<Self> {
         if oldest == 0 || oldest > newest { None } else { Some(Self { oldest, newest }) }
     }
@@ -62,20 +58,15 @@ impl Versions {
         Self { oldest: version, newest: version }
     }
 
-    /// The oldest version.
-    #[must_use]
     pub const fn oldest(self) -> u32 {
         self.oldest
     }
 
-    /// The newest version.
-    #[must_use]
     pub const fn newest(self) -> u32 {
         self.newest
     }
 
     /// The newest version in both ranges, if any.
-    #[must_use]
     pub fn agree(self, other: Self) -> Option<u32> {
         let newest = self.newest.min(other.newest);
         (newest >= self.oldest.max(other.oldest)).then_some(newest)
@@ -127,7 +118,6 @@ impl Default for SupportedVersions {
 
 impl SupportedVersions {
     /// The supported versions of a protocol.
-    #[must_use]
     pub fn of(&self, protocol: Protocol) -> Versions {
         match protocol {
             Protocol::Control => self.control,

@@ -56,20 +56,17 @@ impl Board {
         }
     }
 
-    /// The jobs.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.0.values().map(|(job, _)| job)
     }
 
     /// A job's recent rate, in bytes per second.
-    #[must_use]
     pub fn rate(&self, id: JobId) -> u64 {
         let [(began, from), _, (ended, to)] = self.0.get(&id).map(|(_, own)| own.samples).unwrap_or_default();
         (to.saturating_sub(from) as f64 / ended.since(began).as_secs_f64().max(1.0)) as u64
     }
 
     /// For how long a job has made no progress and why, if that is too long.
-    #[must_use]
     pub fn stall(&self, id: JobId, now: Instant) -> Option<(Duration, &Wait)> {
         let (job, own) = self.0.get(&id)?;
         let ((limit, likely), lasted) = (job.timeout.as_ref()?, now.since(own.advanced_at));

@@ -10,11 +10,9 @@ use gemel_base::units::VolumeId;
 /// Data of a volume that a node cannot read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeDamage {
-    /// The volume.
     pub volume: VolumeId,
     /// Whether the damage is in the block map. Its last range may then reach beyond the volume.
     pub is_in_map: bool,
-    /// The data.
     pub data: AffectedData,
 }
 

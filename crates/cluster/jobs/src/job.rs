@@ -99,26 +99,22 @@ impl Job {
     }
 
     /// The name by which commands know it.
-    #[must_use]
     pub fn name(&self) -> String {
         name_of(self.id.kind, &self.subject)
     }
 
     /// How much of its phase is done. It is below 100, because the job has not ended.
-    #[must_use]
     pub fn percent(&self) -> u32 {
         (self.done_bytes / self.total_bytes.div_ceil(100).max(1)).min(99) as u32
     }
 
     /// Why it does not advance; empty if it does.
-    #[must_use]
     pub fn waiting(&self, state: &gemel_cluster::state::ControlState) -> Message {
         let paused = state.pace(self.id).is_paused.then(|| message!("job-is-paused", job = self.name()));
         paused.or_else(|| Some(self.wait.clone()?.reason)).unwrap_or_default()
     }
 
     /// Why an action is not safe, or not possible.
-    #[must_use]
     pub fn refusal(&self, action: Action) -> Option<Message> {
         use JobKind::*;
         Some(match (self.id.kind, action) {
@@ -151,7 +147,6 @@ impl Job {
     }
 
     /// What to do about a wait.
-    #[must_use]
     pub fn advice(&self, remedy: Remedy) -> Message {
         let (volume, job) = (&self.subject, self.name());
         let advice = match remedy {
@@ -184,7 +179,6 @@ impl Remedy {
 
 impl Wait {
     /// The wait for a volume's second copy.
-    #[must_use]
     pub fn for_mirror() -> Self {
         Remedy::RestoreMirror.because(message!("detach-waits-for-resync"))
     }
@@ -197,14 +191,12 @@ impl From<Message> for Wait {
 }
 
 /// `KIND:SUBJECT`, or the kind alone.
-#[must_use]
 pub fn name_of(kind: JobKind, subject: &str) -> String {
     let (_, word) = KINDS[kind as usize];
     if subject.is_empty() { word.to_owned() } else { format!("{word}:{subject}") }
 }
 
 /// The kind and the subject in a job's name.
-#[must_use]
 pub fn parse_name(name: &str) -> Option<(JobKind, &str)> {
     let (word, subject) = name.trim().split_once(':').unwrap_or((name.trim(), ""));
     KINDS.iter().find(|(_, own)| own.eq_ignore_ascii_case(word)).map(|(kind, _)| (*kind, subject))

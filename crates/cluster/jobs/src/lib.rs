@@ -31,7 +31,6 @@ gemel_message::catalog!("jobs");
 
 /// What all jobs need of their node. Each kind has a trait for the rest.
 pub trait Node {
-    /// Its name.
     fn name(&self) -> &NodeName;
     /// Its copy of the control state.
     fn state(&self) -> Arc<ControlState>;

@@ -196,7 +196,6 @@ pub fn job(
 }
 
 /// What ends a migration without its source, given the primary's copy.
-#[must_use]
 pub fn finish(survey: &Survey, fills_with_zeros: bool) -> Decision {
     match survey.missing_blocks {
         0 => Decision::SkipComparison,

@@ -52,7 +52,6 @@ pub fn act(keys: &dyn KeyDirectory, member: &NodeName, state: &ControlState) -> 
 }
 
 /// The rotation that runs.
-#[must_use]
 pub fn job(state: &ControlState) -> Option<Job> {
     let own = state.authority().rotation.as_ref()?;
     let late = own.members.iter().filter(|(_, member)| member.step == own.step());

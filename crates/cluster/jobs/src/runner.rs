@@ -19,7 +19,6 @@ use gemel_message::Message;
 
 /// The runner of one node.
 pub struct Runner<'a> {
-    /// The node.
     pub node: &'a dyn Node,
     /// Its clock.
     pub runtime: &'a dyn Runtime,
@@ -53,7 +52,6 @@ pub trait Steps {
 
 /// A job that has a step to take.
 pub struct Due<P> {
-    /// The job.
     pub id: JobId,
     /// What it works on.
     pub pass: P,
@@ -66,7 +64,6 @@ pub struct Due<P> {
 /// The parameters of one step.
 #[derive(Clone, Copy)]
 pub struct Turn {
-    /// The job.
     pub id: JobId,
     /// Its cursor.
     pub from: Position,

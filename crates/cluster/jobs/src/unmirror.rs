@@ -11,7 +11,6 @@ use gemel_cluster::state::{Command, ControlState};
 pub trait Unmirrorer: Node {
     /// Checks that the copy has nothing that must stay.
     async fn check_dispensable(&self, volume: VolumeId) -> Result<(), Wait>;
-    /// Frees it.
     async fn free_copy(&self, volume: VolumeId) -> Result<(), Wait>;
 }
 

@@ -106,7 +106,6 @@ impl Verification {
     }
 
     /// Where the copies are known to differ.
-    #[must_use]
     pub fn differences(&self) -> Option<&AffectedData> {
         [&self.done.different, &self.different].into_iter().find(|data| !data.ranges.is_empty())
     }
@@ -158,7 +157,6 @@ impl Verification {
 }
 
 /// Why the copies of a volume cannot be compared now.
-#[must_use]
 pub fn obstacle(state: &ControlState, record: &VolumeRecord) -> Option<Wait> {
     let migration = gemel_cluster::state::migration::waits_for_migration(state, record);
     let is_alone = record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2;
@@ -168,7 +166,6 @@ pub fn obstacle(state: &ControlState, record: &VolumeRecord) -> Option<Wait> {
 }
 
 /// The message that a volume lacks a copy to compare.
-#[must_use]
 pub fn not_in_sync(record: &VolumeRecord) -> Message {
     message!("verify-not-in-sync", volume = record.name)
 }

@@ -241,7 +241,6 @@ pub struct MirrorStatus {
     pub from_peer: DirectionStatus,
 }
 
-/// The status of one direction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectionStatus {
     /// The remote address, while connected.
@@ -310,14 +309,11 @@ impl MirrorConnections {
         Ok(Self { services, tasks })
     }
 
-    /// The status of the mirror connections.
-    #[must_use]
     pub fn status(&self) -> MirrorStatus {
         self.status_of(Service::Mirrors)
     }
 
     /// The status of the connections for forwarded commands.
-    #[must_use]
     pub fn forward_status(&self) -> MirrorStatus {
         self.status_of(Service::Forwards)
     }

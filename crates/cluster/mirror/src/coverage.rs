@@ -18,14 +18,12 @@ pub struct StoredVersions {
 
 impl StoredVersions {
     /// For a store that is known to have all of `latest`, for example because it was appended since the node started.
-    #[must_use]
     pub fn all_through(latest: Version) -> Self {
         Self { latest, whole_through: latest }
     }
 
     /// For a store that recovered from an unclean shutdown and has had no append since. The newest append may be torn,
     /// because a multi-block append can span several batches of the log.
-    #[must_use]
     pub fn recovered(newest: Version) -> Self {
         let is_whole = mutant::is(Mutant::TornAppendWhole);
         Self { latest: newest, whole_through: if is_whole { newest } else { newest.before() } }
@@ -52,13 +50,11 @@ pub struct CoverageStep {
 
 impl Coverage {
     /// The same version everywhere.
-    #[must_use]
     pub fn through(version: Version) -> Self {
         Self::Partial(vec![CoverageStep { end: VOLUME_END, through: version }])
     }
 
     /// Returns a partial coverage, or `None` if the steps are invalid.
-    #[must_use]
     pub fn of_steps(steps: Vec<CoverageStep>) -> Option<Self> {
         let ascends = steps.is_sorted_by(|one, next| one.end < next.end);
         let reaches_the_end = steps.last().is_some_and(|last| last.end == VOLUME_END);
@@ -67,7 +63,6 @@ impl Coverage {
     }
 
     /// The steps, given that the store's latest version is `latest`.
-    #[must_use]
     pub fn steps(&self, latest: Version) -> Vec<CoverageStep> {
         match self {
             Self::Whole => vec![CoverageStep { end: VOLUME_END, through: latest }],
@@ -77,20 +72,17 @@ impl Coverage {
 
     /// The newest version through which every range has all writes. This is the history that survives if the replica is
     /// forced to become primary.
-    #[must_use]
     pub fn complete_through(&self, latest: Version) -> Version {
         self.steps(latest).iter().fold(latest, |common, step| common.common_with(step.through))
     }
 
     /// The former name of [`Self::complete_through`].
     #[deprecated(note = "renamed to `complete_through`")]
-    #[must_use]
     pub fn least(&self, latest: Version) -> Version {
         self.complete_through(latest)
     }
 
     /// Returns this coverage with the blocks before `end` complete through `through`.
-    #[must_use]
     pub fn raised(&self, end: BlockAddress, through: Version) -> Self {
         let Self::Partial(steps) = self else { return Self::Whole };
         if end.0 == 0 {
@@ -127,7 +119,6 @@ impl Coverage {
 
 impl Coverage {
     /// Encodes the coverage for the replica's metadata, in format version 1.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RECORD_VERSION];
         if let Self::Partial(steps) = self {
@@ -141,7 +132,6 @@ impl Coverage {
     }
 
     /// Reverses [`Self::encode`]. `None` if the bytes are invalid or come from a newer release.
-    #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
         if reader.u8().ok()? != RECORD_VERSION {

@@ -28,26 +28,14 @@ pub struct StreamId {
 #[derive(Clone, Debug)]
 pub enum ToReplica {
     /// The first message of a stream. It ends all older streams of the volume.
-    Begin {
-        /// The volume.
-        volume: VolumeId,
-        /// The new stream.
-        stream: StreamId,
-    },
+    Begin { volume: VolumeId, stream: StreamId },
     /// The chain starts after a gap, which a resync will fill. From here on the replica is incomplete: it lacks data
     /// older than its latest version.
-    Join {
-        /// The volume.
-        volume: VolumeId,
-        /// The stream.
-        stream: StreamId,
-    },
+    Join { volume: VolumeId, stream: StreamId },
     /// The snapshots that the replica must have in a range of versions, whether they are older or newer than its data.
     /// Sent after `Join` and before the first write.
     Snapshots {
-        /// The volume.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Start of the range (exclusive): the newest snapshot in an earlier part of the list. `None` is unbounded.
         after: Option<Version>,
@@ -60,7 +48,6 @@ pub enum ToReplica {
     Write {
         /// Volume that is written.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Version of all its blocks.
         version: Version,
@@ -73,33 +60,27 @@ pub enum ToReplica {
     Copy {
         /// Volume that is copied.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Number of the copy in the stream.
         number: u64,
         /// Version of the chain's latest write, which is of the stream's epoch.
         version: Version,
-        /// The blocks.
         writes: Vec<BlockWrite>,
     },
     /// Resync data: the content of blocks in a snapshot. It overwrites whatever the replica has in that view.
     History {
         /// Volume that is copied.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Number of the copy in the stream.
         number: u64,
         /// Version of the snapshot.
         version: Version,
-        /// The blocks.
         writes: Vec<BlockWrite>,
     },
     /// Asks for the replica's changes that a version does not cover.
     Report {
-        /// The volume.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Changes that this version covers are left out.
         since: Version,
@@ -112,7 +93,6 @@ pub enum ToReplica {
     Passed {
         /// Volume that is copied.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// The first block that is not known to match.
         cursor: BlockAddress,
@@ -121,27 +101,17 @@ pub enum ToReplica {
     Finish {
         /// Volume that was copied.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
     },
     /// Both nodes permanently have everything through this version.
-    Settled {
-        /// The volume.
-        volume: VolumeId,
-        /// The stream.
-        stream: StreamId,
-        /// The version.
-        version: Version,
-    },
+    Settled { volume: VolumeId, stream: StreamId, version: Version },
     /// Requests a block that the primary cannot read.
     Fetch {
         /// Volume of the block.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Request number, echoed in the reply.
         number: u64,
-        /// The block.
         address: BlockAddress,
     },
     /// Requests a snapshot's block that the primary cannot read. Sent only if the peer supports it:
@@ -149,35 +119,29 @@ pub enum ToReplica {
     FetchAt {
         /// Volume of the block.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Request number, echoed in the reply.
         number: u64,
         /// Version of the snapshot.
         at: Version,
-        /// The block.
         address: BlockAddress,
     },
     /// Repairs a block that the replica reported as damaged. It is appended as a copy.
     Repair {
         /// Volume of the block.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Version of the latest write of the chain.
         version: Version,
-        /// The block.
         writes: Vec<BlockWrite>,
     },
     /// Repairs a snapshot's block that the replica reported as damaged.
     RepairAt {
         /// Volume of the block.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Version of the snapshot.
         at: Version,
-        /// The block.
         writes: Vec<BlockWrite>,
     },
     /// A request of a verification.
@@ -195,7 +159,6 @@ pub struct HashRequest {
 
 impl ToReplica {
     /// The volume and stream of the message.
-    #[must_use]
     pub fn belongs_to(&self) -> (VolumeId, StreamId) {
         match self {
             Self::Begin { volume, stream }
@@ -217,7 +180,6 @@ impl ToReplica {
     }
 
     /// The volume whose blocks the message shares. The message must keep its order among that volume's messages too.
-    #[must_use]
     pub fn shares_from(&self) -> Option<VolumeId> {
         match self.newest_writes() {
             [BlockWrite::Shared { blocks, .. }] => Some(blocks.source),
@@ -226,7 +188,6 @@ impl ToReplica {
     }
 
     /// Approximate size of the message, in bytes ([`size_of_writes`]).
-    #[must_use]
     pub fn size_bytes(&self) -> u64 {
         match self {
             Self::History { writes, .. } | Self::RepairAt { writes, .. } => size_of_writes(writes),
@@ -235,7 +196,6 @@ impl ToReplica {
     }
 
     /// The writes that the message makes to the volume's current view.
-    #[must_use]
     pub(super) fn newest_writes(&self) -> &[BlockWrite] {
         match self {
             Self::Write { writes, .. } | Self::Copy { writes, .. } | Self::Repair { writes, .. } => writes,
@@ -251,18 +211,15 @@ pub enum FromReplica {
     Ready {
         /// Volume of the `Begin`.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// The replica's latest durable version, after which the chain resumes.
         durable: Version,
-        /// The replica's coverage.
         coverage: Coverage,
     },
     /// This write of the chain, and every one before it, is on stable media.
     Durable {
         /// Volume of the writes.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Version of the latest of them.
         version: Version,
@@ -271,25 +228,19 @@ pub enum FromReplica {
     Copied {
         /// Volume of the copy.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
-        /// Its number.
         number: u64,
     },
     /// The replica's snapshot list matches the source's. This is the reply to the last part of the list.
     Reconciled {
-        /// The volume.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// The replica's coverage, which includes the content of the snapshots that it covers.
         coverage: Coverage,
     },
     /// The reply to `Report`: the replica's changes that the given version does not cover.
     Reported {
-        /// The volume.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// First block of the request.
         from: BlockAddress,
@@ -300,7 +251,6 @@ pub enum FromReplica {
     Whole {
         /// Volume that was copied.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
     },
     /// The replica rejects the stream's epoch because it has promised a newer one.
@@ -325,7 +275,6 @@ pub enum FromReplica {
     Fetched {
         /// Volume of the block.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Number of the request.
         number: u64,
@@ -336,27 +285,22 @@ pub enum FromReplica {
     Damaged {
         /// Volume of the block.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
-        /// The block.
         address: BlockAddress,
     },
     /// The replica cannot read a snapshot's block. Sent only if the peer supports it.
     DamagedAt {
         /// Volume of the block.
         volume: VolumeId,
-        /// The stream.
         stream: StreamId,
         /// Version of the snapshot.
         at: Version,
-        /// The block.
         address: BlockAddress,
     },
 }
 
 impl FromReplica {
     /// The volume and stream of the message.
-    #[must_use]
     pub fn belongs_to(&self) -> (VolumeId, StreamId) {
         match self {
             Self::Ready { volume, stream, .. }
@@ -409,7 +353,6 @@ impl ToMessage for ReplicaFailure {
 }
 
 /// Approximate size of an append in memory and on the wire, in bytes.
-#[must_use]
 pub fn size_of_writes(writes: &[BlockWrite]) -> u64 {
     let size = |write: &BlockWrite| match write {
         BlockWrite::Data(extent) => {

@@ -70,7 +70,6 @@ pub struct Resync<S: BlockStore + 'static, V: BlockStore + 'static = Mirror<S>> 
     is_unfinished: Cell<bool>,
 }
 
-/// The progress of a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ResyncProgress {
     /// Estimated number of blocks to copy when the current run started.
@@ -149,7 +148,6 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
     }
 
     /// The current progress.
-    #[must_use]
     pub fn progress(&self) -> ResyncProgress {
         self.progress.get()
     }

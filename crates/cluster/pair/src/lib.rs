@@ -131,7 +131,6 @@ impl Timeouts {
     };
 
     /// How long a primary without a lease holds its hosts' commands. Longer than an election takes.
-    #[must_use]
     pub fn isolation(&self) -> Duration {
         self.replica + self.primary
     }

@@ -31,7 +31,6 @@ impl LostReplicas {
     }
 
     /// Whether the peer of node `own` is in sync for one of them.
-    #[must_use]
     pub fn awaits_peer(&self, state: &ControlState, own: &NodeName) -> bool {
         let lost = self.0.borrow();
         let mut in_sync =

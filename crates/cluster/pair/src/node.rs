@@ -27,9 +27,7 @@ use gemel_store_api::{LocalStore, Restore};
 
 /// Services shared by the replicas of a node.
 pub struct NodeServices<S: Restore + 'static> {
-    /// Name of the node.
     pub own: NodeName,
-    /// Name of the peer node.
     pub peer: NodeName,
     /// The incarnation: a random number of this process, which identifies its proposals.
     pub life: u64,
@@ -43,11 +41,9 @@ pub struct NodeServices<S: Restore + 'static> {
     pub runtime: RuntimeHandle,
     /// Buffers for volume I/O.
     pub buffers: BufferPool,
-    /// The cluster context.
     pub surroundings: Rc<dyn ClusterContext>,
     /// Exports volumes to hosts.
     pub hosts: Rc<dyn Hosts<S>>,
-    /// The timeouts.
     pub patience: Timeouts,
 }
 
@@ -121,7 +117,6 @@ impl<S: Restore + 'static> Clone for Node<S> {
 
 impl<S: LocalStore + 'static> Node<S> {
     /// A node that has just started: it has no control state and serves nothing.
-    #[must_use]
     pub fn new(services: NodeServices<S>) -> Self {
         let shared = Rc::new_cyclic(|shared: &Weak<Shared<S>>| {
             let fence = Rc::new(Promises { shared: shared.clone() });
@@ -195,7 +190,6 @@ impl<S: LocalStore + 'static> Node<S> {
     }
 
     /// Whether the node takes part in mirroring a volume, or still has I/O of that in flight.
-    #[must_use]
     pub fn has_replica(&self, volume: VolumeId) -> bool {
         self.shared.local_replicas.borrow().contains_key(&volume)
             || self.shared.ending.borrow().contains(&volume)
@@ -275,13 +269,11 @@ impl<S: LocalStore + 'static> Node<S> {
 
     /// Moves a volume that this node serves to the peer, for the given reason. The control state shows whether the move
     /// succeeded. Returns false if the volume cannot be moved now.
-    #[must_use]
     pub fn hand_over(&self, volume: VolumeId, reason: Message) -> bool {
         self.shared.local_replicas.borrow().get(&volume).is_some_and(|replica| replica.hand_over(reason))
     }
 
     /// Starts or advances the resync that repairs this node's map of a volume. Returns false unless the other node serves it.
-    #[must_use]
     pub fn resync_damaged_map(&self, volume: VolumeId) -> bool {
         match self.report(volume).map(|own| own.state) {
             Some(ReplicaState::InSync) => self.shared.replicas.resync_damaged_map(volume),
@@ -314,20 +306,17 @@ impl<S: LocalStore + 'static> Node<S> {
     }
 
     /// The acknowledged versions of the volumes that this node serves, where they are newer than the recorded ones.
-    #[must_use]
     pub fn watermarks(&self) -> BTreeMap<VolumeId, Watermark> {
         let local_replicas = self.shared.all_replicas();
         local_replicas.iter().filter_map(|replica| Some((replica.id, replica.watermark()?))).collect()
     }
 
     /// Whether hosts may use a volume on this node now.
-    #[must_use]
     pub fn may_serve(&self, volume: VolumeId) -> bool {
         self.shared.local_replicas.borrow().get(&volume).is_some_and(|replica| replica.may_serve())
     }
 
     /// Whether this node serves a volume and the peer has all of its writes.
-    #[must_use]
     pub fn is_level(&self, volume: VolumeId) -> bool {
         self.shared.local_replicas.borrow().get(&volume).is_some_and(|replica| replica.is_level())
     }
@@ -358,20 +347,17 @@ impl<S: LocalStore + 'static> Node<S> {
 
     /// For each volume, the number of repair blocks received from and sent to the peer since this node started serving
     /// it.
-    #[must_use]
     pub fn healed(&self) -> BTreeMap<VolumeId, (u64, u64)> {
         let local_replicas = self.shared.all_replicas();
         local_replicas.iter().filter_map(|replica| Some((replica.id, replica.mirror()?.healed()))).collect()
     }
 
     /// Nanoseconds from sending a mirrored write to the peer's acknowledgement, over all volumes.
-    #[must_use]
     pub fn mirror_latency(&self) -> Histogram {
         self.shared.mirror_latency.borrow().clone()
     }
 
     /// The status of a volume on this node.
-    #[must_use]
     pub fn report(&self, volume: VolumeId) -> Option<ReplicaReport> {
         self.shared.local_replicas.borrow().get(&volume).map(|replica| replica.report())
     }

@@ -11,7 +11,6 @@ use gemel_cluster::state::volume::Redundancy;
 
 /// Whether a node whose writes make no progress should report its store as stuck, while its peer is well. That lets the peer take
 /// over, but also ends the reads of the volumes that the peer lacks.
-#[must_use]
 pub fn should_give_way(state: &ControlState, own: &NodeName) -> bool {
     let served = || {
         state

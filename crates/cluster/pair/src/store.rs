@@ -47,7 +47,6 @@ impl Permit {
     }
 
     /// Whether the permit is valid now.
-    #[must_use]
     pub fn is_given(&self) -> bool {
         !self.has_ended.get() && (self.is_given)()
     }

@@ -41,9 +41,7 @@ pub struct Authority {
 /// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// A node.
     Node(NodeName),
-    /// The witness.
     Witness(NodeName),
     /// An administrator of the cluster.
     Administrator(NodeName),
@@ -151,7 +149,6 @@ impl Authority {
         }
     }
 
-    /// Whether the key matches the certificate.
     fn key_matches_certificate(&self) -> bool {
         let certificate = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).ok();
         let anchor = certificate.as_ref().and_then(|der| webpki::anchor_from_trusted_cert(der).ok());
@@ -181,13 +178,11 @@ impl Authority {
     }
 
     /// The CA certificate.
-    #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
     /// The private key.
-    #[must_use]
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
@@ -298,7 +293,6 @@ impl MemberKey {
     }
 
     /// The wire encoding.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -343,8 +337,6 @@ impl MemberKeyPair {
         }
     }
 
-    /// The public key.
-    #[must_use]
     pub fn public_key(&self) -> MemberKey {
         MemberKey(self.0.public_key_raw().to_vec())
     }

@@ -30,13 +30,10 @@ use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Backup {
     format: u32,
-    /// Name of the cluster.
     pub cluster: ClusterName,
-    /// The cluster's UUID.
     pub uuid: ClusterUuid,
     authority_certificate: String,
     authority_key: String,
-    /// All members.
     pub members: Vec<PeerAddress>,
     commands: Vec<Command>,
 }

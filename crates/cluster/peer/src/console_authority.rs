@@ -62,7 +62,6 @@ impl Authority {
 
 impl ConsoleAuthority {
     /// The CA certificate.
-    #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }

@@ -16,7 +16,6 @@ use gemel_message::message;
 /// The identity that this member presents to the others.
 #[derive(Clone, Debug)]
 pub struct LocalIdentity {
-    /// The cluster.
     pub cluster: ClusterUuid,
     /// The member's name.
     pub name: NodeName,
@@ -49,7 +48,6 @@ pub struct PeerIdentity {
 
 impl LocalIdentity {
     /// The hello to send.
-    #[must_use]
     pub fn hello(&self, protocol: Protocol) -> Hello {
         let versions = self.speaks.of(protocol);
         let kind = match self.kind {

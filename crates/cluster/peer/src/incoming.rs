@@ -79,7 +79,6 @@ pub struct Incoming {
 
 impl Incoming {
     /// Accepts connections from `listener`. The limit is shared by all listeners with the same `limiter`.
-    #[must_use]
     pub fn new(listener: TcpListener, limiter: ConnectionLimiter) -> Self {
         Self { listener, limiter }
     }

@@ -15,7 +15,6 @@ use crate::authority::{AuthorityError, read, write_public, write_secret};
 use crate::tls::{CA_KEY_NAME, CA_NAME, CERTIFICATE_NAME, KEY_NAME};
 
 /// Counts the changes that this process has made. Whatever caches a key loads it again after one.
-#[must_use]
 pub fn changes() -> watch::Receiver<u64> {
     CHANGES.subscribe()
 }

@@ -34,7 +34,6 @@ pub mod tls;
 gemel_message::catalog!("peer");
 
 /// The gRPC services between members.
-#[allow(missing_docs)] // documented in proto/peer.proto
 #[allow(clippy::all, clippy::unwrap_used)] // generated
 pub mod messages {
     tonic::include_proto!("gemel.peer.v1");

@@ -126,7 +126,6 @@ impl From<Status> for LinkFailure {
 
 /// A frame received over a link.
 pub enum InboundMessage {
-    /// A message.
     Message(Message),
     /// A keepalive.
     Ping {
@@ -202,7 +201,6 @@ pub struct Links {
 
 impl Links {
     /// Creates the state for the member that `introduction` identifies.
-    #[must_use]
     pub fn new(
         introduction: LocalIdentity,
         keys: Keys,
@@ -225,7 +223,6 @@ impl Links {
     }
 
     /// The service that accepts connections.
-    #[must_use]
     pub fn service(self: &Arc<Self>) -> PeerServer<ControlService> {
         PeerServer::new(ControlService { links: self.clone() })
             .max_decoding_message_size(MAX_FRAME_BYTES)

@@ -12,19 +12,16 @@ pub struct MirrorMessage {
 
 impl MirrorMessage {
     /// A message whose encoding is the concatenation of `pieces`.
-    #[must_use]
     pub fn new(pieces: Vec<Bytes>) -> Self {
         Self { encoded: pieces.concat().into() }
     }
 
     /// The encoded message.
-    #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.encoded
     }
 
     /// The length of the encoded message.
-    #[must_use]
     pub fn byte_count(&self) -> usize {
         self.encoded.len()
     }

@@ -69,7 +69,6 @@ pub enum QuorumError {
     File(#[from] LogFileError),
     /// The log's contents are unusable.
     Log {
-        /// Its directory.
         directory: std::path::PathBuf,
         /// The underlying error.
         source: LogError,
@@ -176,14 +175,12 @@ struct SharedLease {
 
 impl LeaseView {
     /// When the lease expires, on the clock of [`clock_ms`]; zero without a lease.
-    #[must_use]
     pub fn held_until_ms(&self) -> u64 {
         self.shared.held_until_ms.load(Ordering::Acquire)
     }
 
     /// Whether a caller that has seen the control state through `seen_index` ([`ControlState::applied_index`]) may
     /// serve now.
-    #[must_use]
     pub fn is_held(&self, now_ms: u64, seen_index: u64) -> bool {
         // The order matters: a lease is written after the index that it depends on.
         now_ms < self.held_until_ms() && seen_index >= self.shared.from_index.load(Ordering::Acquire)
@@ -265,7 +262,6 @@ impl LeaseView {
 
 impl QuorumHandle {
     /// The random ID of this incarnation, which tags its proposals in the log.
-    #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
@@ -281,7 +277,6 @@ impl QuorumHandle {
     }
 
     /// Why a volume's epoch began. The control state has only the English text, so only the proposer can translate it.
-    #[must_use]
     pub fn epoch_reason(&self, record: &VolumeRecord) -> Message {
         let reasons = self.epoch_reasons.lock();
         let own = reasons.get(&record.id).filter(|own| own.as_str() == record.reason);
@@ -305,38 +300,32 @@ impl QuorumHandle {
     }
 
     /// Watches the locally applied control state.
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
         self.state.clone()
     }
 
     /// The current control state.
-    #[must_use]
     pub fn state(&self) -> Arc<ControlState> {
         self.state.borrow().clone()
     }
 
     /// The current status.
-    #[must_use]
     pub fn status(&self) -> Arc<QuorumStatus> {
         self.status.borrow().clone()
     }
 
     /// Watches the status.
-    #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<QuorumStatus>> {
         self.status.clone()
     }
 
     /// Watches the free space that the other node reports several times a second; `None` while it reports nothing.
     /// Every report marks the value as changed, even if it is the same.
-    #[must_use]
     pub fn watch_peer_room(&self) -> watch::Receiver<Option<Headroom>> {
         self.peer_room.clone()
     }
 
     /// The figures that came with the other node's last report of its free space.
-    #[must_use]
     pub fn peer_unmirrored_usage(&self) -> UnmirroredUsage {
         let usage = *self.peer_usage.borrow();
         UnmirroredUsage { local_bytes: usage.local_bytes & !SHORT_OF_SPACE, ..usage }
@@ -344,7 +333,6 @@ impl QuorumHandle {
 
     /// Whether the other node's pool needs the space of this node's recovery points.
     #[doc(hidden)]
-    #[must_use]
     pub fn is_peer_short_of_space(&self) -> bool {
         self.peer_room.borrow().is_some() && self.peer_usage.borrow().local_bytes & SHORT_OF_SPACE != 0
     }
@@ -360,7 +348,6 @@ impl QuorumHandle {
     }
 
     /// The lease of this node.
-    #[must_use]
     pub fn lease(&self) -> LeaseView {
         self.lease.clone()
     }
@@ -505,7 +492,6 @@ pub fn start(setup: QuorumSetup) -> Result<(QuorumHandle, std::thread::JoinHandl
 }
 
 /// The lease clock, in milliseconds. It keeps running during suspend.
-#[must_use]
 pub fn clock_ms() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let milliseconds = time.tv_sec.saturating_mul(1000).saturating_add(time.tv_nsec / 1_000_000);

@@ -16,7 +16,6 @@ impl Authority {
 }
 
 /// The keys that open secrets: the one that seals them, and another while the CA is replaced.
-#[must_use]
 pub fn keys(directory: &std::path::Path, cluster: gemel_cluster::state::ClusterUuid) -> Vec<SealingKey> {
     let load =
         |directory: std::path::PathBuf| Authority::load_from(&directory, cluster).ok()?.sealing_key().ok();
@@ -24,7 +23,6 @@ pub fn keys(directory: &std::path::Path, cluster: gemel_cluster::state::ClusterU
 }
 
 /// The secret of the keyed checksums in both nodes' pools.
-#[must_use]
 pub fn block_secret(authority: &Authority) -> Option<[u8; 32]> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, private_key(&authority.key_der())?);
     hmac::sign(&key, b"gemel block checksums 1").as_ref().try_into().ok()

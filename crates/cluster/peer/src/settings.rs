@@ -51,20 +51,17 @@ pub struct PeerAddress {
     /// Its mirroring addresses, in the same form. Default: the hosts of `addresses` with [`MIRROR_PORT`].
     #[serde(default)]
     pub mirror: Vec<String>,
-    /// Whether it is the witness.
     #[serde(default)]
     pub witness: bool,
 }
 
 impl PeerAddress {
     /// Node or witness.
-    #[must_use]
     pub fn kind(&self) -> SeatKind {
         if self.witness { SeatKind::Witness } else { SeatKind::Node }
     }
 
     /// Its mirroring addresses, each with a port.
-    #[must_use]
     pub fn mirror_addresses(&self) -> Vec<String> {
         if self.mirror.is_empty() {
             self.addresses.iter().map(|address| with_port(host(address), MIRROR_PORT)).collect()
@@ -76,7 +73,6 @@ impl PeerAddress {
 
 impl PeerSettings {
     /// Validates the settings for a member of this name and kind, and returns the first problem.
-    #[must_use]
     pub fn conflict(&self, own: &NodeName, own_kind: SeatKind) -> Option<String> {
         if self.listen.is_empty() {
             return Some("listen is empty: the other members would be unable to connect".to_owned());
@@ -105,7 +101,6 @@ impl PeerSettings {
     }
 
     /// The addresses on which this member listens for mirroring.
-    #[must_use]
     pub fn mirror_listen(&self) -> Vec<SocketAddr> {
         if self.mirror_listen.is_empty() {
             self.listen.iter().map(|address| SocketAddr::new(address.ip(), MIRROR_PORT)).collect()
@@ -116,7 +111,6 @@ impl PeerSettings {
 }
 
 /// Adds `port` to an address that has none.
-#[must_use]
 pub fn with_port(address: &str, port: u16) -> String {
     if address.parse::<std::net::Ipv6Addr>().is_ok() {
         format!("[{address}]:{port}")

@@ -8,7 +8,6 @@ use gemel_message::Message;
 use tonic::{Code, Status};
 
 /// The status for a message.
-#[must_use]
 pub fn new(code: Code, message: Message) -> Status {
     let mut status = Status::new(code, message.as_str());
     status.set_source(Arc::new(message));
@@ -16,7 +15,6 @@ pub fn new(code: Code, message: Message) -> Status {
 }
 
 /// The message of a status. That of a received status is plain text.
-#[must_use]
 pub fn message(status: &Status) -> Message {
     let own = status.source().and_then(|source| source.downcast_ref::<Message>());
     own.cloned().unwrap_or_else(|| Message::plain(status.message()))

@@ -65,7 +65,6 @@ pub enum KeysError {
     },
     /// The files are invalid or do not match.
     Other {
-        /// The directory.
         directory: PathBuf,
         /// What is wrong.
         reason: String,
@@ -151,13 +150,11 @@ impl Keys {
     }
 
     /// The key that this machine had when the files were first read.
-    #[must_use]
     pub fn own_key(&self) -> &KeyFingerprint {
         &self.own
     }
 
     /// The server configuration. Clients must present a certificate.
-    #[must_use]
     pub fn server(&self) -> ServerTlsConfig {
         ServerTlsConfig::new()
             .identity(self.configs().identity.clone())
@@ -167,13 +164,11 @@ impl Keys {
 
     /// A server configuration that also admits clients without a certificate; each service must accept or reject them
     /// itself. A certificate from another CA is still rejected.
-    #[must_use]
     pub fn server_with_guests(&self) -> ServerTlsConfig {
         self.server().client_auth_optional(true)
     }
 
     /// The client configuration for connecting to `member`. It does not check the key against the control state.
-    #[must_use]
     pub fn client(&self, member: &NodeName) -> ClientTlsConfig {
         ClientTlsConfig::new()
             .identity(self.configs().identity.clone())
@@ -259,7 +254,6 @@ pub enum Caller {
     Node(String),
     /// The cluster's witness.
     Witness(String),
-    /// An administrator.
     Administrator(String),
 }
 
@@ -307,7 +301,6 @@ pub fn until_authority_is_replaced(keys: &Keys) -> impl Future<Output = ()> + us
 }
 
 /// The fingerprint of a certificate's key; `None` if the certificate is invalid.
-#[must_use]
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     Some(KeyFingerprint(Sha256::digest(certificate.subject_public_key_info().as_ref()).to_vec()))
@@ -386,7 +379,6 @@ impl AdministratorKeys {
     }
 
     /// The client configuration for connecting to any node of the cluster.
-    #[must_use]
     pub fn client(&self) -> ClientTlsConfig {
         ClientTlsConfig::new()
             .identity(self.identity.clone())
@@ -397,7 +389,6 @@ impl AdministratorKeys {
 }
 
 /// Whether a connection failed because one end does not trust the other's certificate.
-#[must_use]
 pub fn is_distrust(error: &(dyn std::error::Error + 'static)) -> bool {
     use rustls::{AlertDescription, Error};
     let mut cause = Some(error);
@@ -424,13 +415,11 @@ pub fn is_distrust(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// The name shared by the certificates of all nodes of a cluster. It cannot clash, because member names have no dots.
-#[must_use]
 pub fn any_node_name(cluster: ClusterUuid) -> String {
     format!("any.nodes.{cluster}.gemel")
 }
 
 /// The name in an administrator's certificate.
-#[must_use]
 pub fn administrator_name(name: &NodeName, cluster: ClusterUuid) -> String {
     format!("{name}.{ADMINISTRATORS}.{cluster}.gemel")
 }
@@ -462,7 +451,6 @@ pub fn check_own_certificate(
 }
 
 /// The name of a member in its certificate.
-#[must_use]
 pub fn server_name(member: &NodeName, cluster: ClusterUuid) -> String {
     format!("{member}.{cluster}.gemel")
 }

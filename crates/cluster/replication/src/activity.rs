@@ -54,7 +54,6 @@ pub struct Transfer {
 
 impl Activities {
     /// The activity of a volume.
-    #[must_use]
     pub fn of(&self, volume: VolumeId) -> Activity {
         self.0.lock().get(&volume).cloned().unwrap_or_default()
     }

@@ -18,7 +18,6 @@ pub struct Failure {
     pub message: Message,
 }
 
-/// The kinds of [`Failure`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureKind {
@@ -46,14 +45,11 @@ pub enum FailureKind {
 }
 
 impl FailureKind {
-    /// A failure of this kind.
-    #[must_use]
     pub fn because(self, message: Message) -> Failure {
         Failure { kind: self, message }
     }
 
     /// Whether it usually passes without an administrator.
-    #[must_use]
     pub fn is_transient(self) -> bool {
         matches!(self, Self::Link | Self::Elsewhere | Self::Stale)
     }

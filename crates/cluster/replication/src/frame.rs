@@ -102,7 +102,6 @@ pub enum Control {
     Refused(Failure),
     /// Asks for the other site's half of a switch.
     Switch {
-        /// Its label.
         label: String,
         /// Whether the answer must be current, and say what is missing.
         is_final: bool,
@@ -118,7 +117,6 @@ pub struct SwitchStatus {
     pub id: u64,
     /// That of the old site's half, from the new site.
     pub partner: Option<u64>,
-    /// Its phase.
     pub phase: gemel_cluster::state::third_site::SwitchPhase,
     /// Its disks, each with the cut that its replica shows.
     pub disks: std::collections::BTreeMap<ClusterUuid, Option<u32>>,
@@ -139,9 +137,7 @@ pub struct Offer {
     pub name: VolumeName,
     /// Its name at the source.
     pub source_name: VolumeName,
-    /// Its sector size.
     pub sector: SectorSize,
-    /// Its group.
     pub group: u64,
     /// The time between recovery points.
     pub every_seconds: u64,
@@ -208,8 +204,6 @@ pub struct Point {
 }
 
 impl Frame {
-    /// Encodes the frame.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let header = |tag: u8, through: u64, count: usize| {
             let mut bytes = vec![PROTOCOL, tag];

@@ -22,7 +22,6 @@ use gemel_message::{Message, message};
 /// Volumes that a policy replicates at one cut: the disks of a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyGroup {
-    /// The policy.
     pub policy: PolicyName,
     /// The label that makes them a group, as `KEY=VALUE`.
     pub label: Option<String>,
@@ -274,7 +273,6 @@ pub(super) fn automatic_number(random: u64) -> u64 {
 }
 
 /// Whether a policy has formed the group with this number.
-#[must_use]
 pub fn is_automatic(group: u64) -> bool {
     group >> RANDOM_BITS == AUTOMATIC
 }

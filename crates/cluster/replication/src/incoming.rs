@@ -52,7 +52,6 @@ pub(super) fn awaited_copy(state: &ControlState, id: VolumeId) -> Option<VolumeI
 }
 
 /// Whether a volume is being promoted, and takes the contents of its incoming copy for that.
-#[must_use]
 pub fn is_taking_copy(state: &ControlState, id: VolumeId) -> bool {
     let is_waiting = |replica: &ReplicaState| replica.shown.as_ref().is_none_or(|shown| shown.cut.is_none());
     state.replication(id).and_then(Replication::replica).is_some_and(is_waiting)

@@ -117,7 +117,6 @@ impl<S: Site> Replicator<S> {
         })
     }
 
-    /// Its site.
     pub fn site(&self) -> &S {
         &self.site
     }

@@ -25,7 +25,6 @@ pub(super) struct Incoming(LocalBoxStream<'static, Result<Bytes, Message>>);
 
 impl Link {
     /// A link of encoded frames. An error in `incoming` says why the link broke.
-    #[must_use]
     pub fn new(
         outgoing: mpsc::Sender<Bytes>,
         incoming: LocalBoxStream<'static, Result<Bytes, Message>>,

@@ -20,7 +20,6 @@ pub struct FormerLimits(BTreeMap<RemoteName, RemotePolicy>);
 
 impl FormerLimits {
     /// Reads the limits.
-    #[must_use]
     pub fn of(state: &ControlState) -> Self {
         // An earlier release forgot the limits of a removed remote.
         let unknown = RemotePolicy { keep_seconds: MAX_KEEP_SECONDS, ..RemotePolicy::default() };
@@ -30,13 +29,11 @@ impl FormerLimits {
     }
 
     /// The limits that a remote of this name gets by default.
-    #[must_use]
     pub fn policy(mut self, name: &RemoteName) -> RemotePolicy {
         self.0.remove(name).unwrap_or_default()
     }
 
     /// The command that gives a remote that has just been admitted the limits that its token left open.
-    #[must_use]
     pub fn restore(self, name: &RemoteName, admitted: &Remote) -> ReplicationCommand {
         let mut policy = self.policy(name);
         if admitted.policy.quota_bytes != OPEN_QUOTA_BYTES {
@@ -50,7 +47,6 @@ impl FormerLimits {
 }
 
 /// The limits to record for a token. Those that are not given are as strict as possible until [`FormerLimits::restore`].
-#[must_use]
 pub fn token_policy(quota_bytes: Option<u64>, keep_seconds: Option<u64>) -> RemotePolicy {
     RemotePolicy {
         quota_bytes: quota_bytes.unwrap_or(OPEN_QUOTA_BYTES),

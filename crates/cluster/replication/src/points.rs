@@ -181,7 +181,6 @@ fn expired_points(
 }
 
 /// The time since `unix_ms`. `None` if that is in the future: a clock was wrong, and the age is unknown.
-#[must_use]
 pub fn age_ms(unix_ms: u64, now_ms: u64) -> Option<u64> {
     (unix_ms <= now_ms + MAX_SKEW_MS).then(|| now_ms.saturating_sub(unix_ms))
 }
@@ -261,13 +260,11 @@ pub(super) fn is_of_cut(snapshot: &SnapshotRecord, cut: u32) -> bool {
 }
 
 /// Whether a snapshot is a recovery point that was received from a remote.
-#[must_use]
 pub fn is_recovery_point(snapshot: &SnapshotRecord) -> bool {
     is_own(RECEIVED, snapshot)
 }
 
 /// Whether a snapshot with this name is a source's cut.
-#[must_use]
 pub fn is_cut_name(name: &str) -> bool {
     is_named(CUT, name)
 }

@@ -379,7 +379,6 @@ impl<S: Site> Replicator<S> {
 impl Settings {
     /// The interval and the objective that a policy with these settings gives to `own`, or to a new replication. Values out of
     /// range are replaced, because they must not leave a volume without a replica.
-    #[must_use]
     pub fn usable_schedule(self, own: Option<&Replication>) -> (u64, u64) {
         let present = own.map_or(DEFAULT_EVERY_SECONDS, |own| own.every_seconds);
         let every = self.every_seconds.unwrap_or(present).clamp(MIN_EVERY_SECONDS, MAX_SECONDS);

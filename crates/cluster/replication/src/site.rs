@@ -22,7 +22,6 @@ pub trait Site: 'static {
     /// A volume that the node serves.
     type Volume: SiteVolume;
 
-    /// The node's name.
     fn node(&self) -> &NodeName;
     /// The node's clocks.
     fn clocks(&self) -> Clocks;
@@ -90,7 +89,6 @@ pub trait Site: 'static {
 pub trait SiteVolume {
     /// Its snapshots, oldest first, including the marker of a rollback in progress.
     async fn snapshots(&self) -> Result<Vec<Snapshot>, Failure>;
-    /// Takes a snapshot.
     async fn take_snapshot(&self, record: SnapshotRecord) -> Result<Version, Failure>;
     /// Deletes a snapshot, unless a clone needs it.
     async fn drop_snapshot(&self, snapshot: &Snapshot) -> Result<(), Failure>;
@@ -130,7 +128,6 @@ pub enum Pressure {
 /// A change that no local administrator has asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The remote has created the replica.
     ReplicaCreated(RemoteName),
     /// The replica had this name, and has been renamed because of the names at its source.
     Renamed(VolumeName),

@@ -52,7 +52,6 @@ enum Task {
 type Failure = Box<dyn std::error::Error>;
 
 /// Runs `gemel-witness` and returns its exit code.
-#[must_use]
 pub fn run() -> ExitCode {
     let arguments = match program::arguments::<Arguments>() {
         Ok(arguments) => arguments,

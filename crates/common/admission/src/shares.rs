@@ -18,7 +18,6 @@ pub struct Shares<K> {
 
 impl<K: Ord + Copy> Shares<K> {
     /// An empty set for at most `capacity` connections.
-    #[must_use]
     pub fn new(capacity: usize) -> Self {
         let (addresses, by_address, network_counts) = Default::default();
         Self { capacity, addresses, by_address, network_counts }
@@ -61,19 +60,16 @@ impl<K: Ord + Copy> Shares<K> {
     }
 
     /// Whether the connection is in the set.
-    #[must_use]
     pub fn contains(&self, key: K) -> bool {
         self.addresses.contains_key(&key)
     }
 
     /// The number of connections.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.addresses.len()
     }
 
     /// The number of connections from `address`.
-    #[must_use]
     pub fn count_of(&self, address: IpAddr) -> usize {
         self.by_address.get(&address.to_canonical()).map_or(0, BTreeSet::len)
     }

@@ -39,7 +39,6 @@ struct Holder {
 
 impl Slots {
     /// `capacity` free slots.
-    #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self(Arc::new(Mutex::new(Table {
             shares: Shares::new(capacity),

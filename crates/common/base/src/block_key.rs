@@ -51,19 +51,16 @@ impl BlockKey {
     }
 
     /// Whether the key has been set.
-    #[must_use]
     pub fn is_set(&self) -> bool {
         self.0.get().is_some()
     }
 
     /// Whether both give the same checksums.
-    #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.0.get().map(|own| own.secret) == other.0.get().map(|other| other.secret)
     }
 
     /// What the key adds to a block's CRC; 0 until it is set.
-    #[must_use]
     pub fn tag(&self, block: &[u8]) -> u32 {
         let Some(Derived { hash, cipher, .. }) = self.0.get() else { return 0 };
         encrypt(cipher, TAG_DOMAIN | u128::from(hash.of(block))) as u32
@@ -71,7 +68,6 @@ impl BlockKey {
 
     /// The hash that tags are made from, once the key is set.
     #[inline]
-    #[must_use]
     pub fn hash(&self) -> Option<&Nh> {
         self.0.get().map(|derived| &derived.hash)
     }
@@ -92,20 +88,17 @@ impl BlockKey {
     }
 
     /// The checksum with which a block is stored now.
-    #[must_use]
     pub fn checksum(&self, block: &[u8]) -> Crc32 {
         Crc32(Crc32::of(block).0 ^ self.tag(block))
     }
 
     /// Whether a block has `checksum`, with or without a tag.
-    #[must_use]
     pub fn matches(&self, block: &[u8], checksum: Crc32) -> bool {
         let tag = Crc32::of(block).0 ^ checksum.0;
         tag == 0 || tag == self.tag(block)
     }
 
     /// Whether each block of `data` has its checksum.
-    #[must_use]
     pub fn matches_all(&self, data: &[u8], checksums: &[Crc32]) -> bool {
         if let [checksum] = checksums {
             return data.len() == BLOCK_SIZE && self.matches(data, *checksum);

@@ -46,20 +46,17 @@ struct Usage {
 
 impl DataBudget {
     /// A budget of `limit_bytes` to share, and `guarantee_bytes` for each connection.
-    #[must_use]
     pub fn new(limit_bytes: u64, guarantee_bytes: u64) -> Self {
         let (usage, is_short, next_member) = Default::default();
         Self(Arc::new(Shared { limit_bytes, guarantee_bytes, usage, is_short, next_member }))
     }
 
     /// Bytes taken out of the shared limit.
-    #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.0.usage().used_bytes
     }
 
     /// Largest charge that can ever be granted.
-    #[must_use]
     pub fn largest_charge(&self) -> u64 {
         self.0.limit_bytes.saturating_add(self.0.guarantee_bytes)
     }

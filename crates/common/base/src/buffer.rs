@@ -22,13 +22,11 @@ pub struct AlignedBuf {
 
 impl AlignedBuf {
     /// A buffer of `length` bytes outside any pool, filled with zeros.
-    #[must_use]
     pub fn zeroed(length: usize) -> Self {
         Self { region: Region::allocate(capacity_for(length), None), length }
     }
 
     /// A copy of `data` outside any pool.
-    #[must_use]
     pub fn copy_of(data: &[u8]) -> Self {
         let mut buffer = Self::zeroed(data.len());
         buffer.copy_from_slice(data);
@@ -41,7 +39,6 @@ impl AlignedBuf {
     }
 
     /// Makes the buffer shared and immutable.
-    #[must_use]
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -75,7 +72,6 @@ impl std::fmt::Debug for AlignedBuf {
 }
 
 /// Whether `data` is aligned for a direct disk write.
-#[must_use]
 pub fn is_block_aligned(data: &[u8]) -> bool {
     data.as_ptr().addr().is_multiple_of(BLOCK_SIZE) && data.len().is_multiple_of(BLOCK_SIZE)
 }
@@ -90,7 +86,6 @@ pub struct BufferPool {
 
 impl BufferPool {
     /// A pool that keeps at most `keep_bytes` of released memory.
-    #[must_use]
     pub fn new(keep_bytes: usize) -> Self {
         let free_lists = FreeLists {
             classes: Default::default(),
@@ -104,7 +99,6 @@ impl BufferPool {
 
     /// A buffer of `length` bytes. Its contents are unspecified (zeros, or its previous contents), so the caller must
     /// overwrite it before exposing it.
-    #[must_use]
     pub fn get(&self, length: usize) -> AlignedBuf {
         let capacity = capacity_for(length);
         let kept = lock(&self.free_lists).take(capacity);
@@ -119,7 +113,6 @@ impl BufferPool {
     }
 
     /// A pooled copy of `data`.
-    #[must_use]
     pub fn copy_of(&self, data: &[u8]) -> AlignedBuf {
         let mut buffer = self.get(data.len());
         buffer.copy_from_slice(data);

@@ -16,13 +16,11 @@ pub type Checksums = smallvec::SmallVec<[Crc32; 4]>;
 
 impl Crc32 {
     /// Checksum of `data`.
-    #[must_use]
     pub fn of(data: &[u8]) -> Self {
         Self(crc32fast::hash(data))
     }
 
     /// Checksum of the concatenation of `pieces`.
-    #[must_use]
     pub fn of_pieces<T: AsRef<[u8]>>(pieces: &[T]) -> Self {
         let mut hasher = crc32fast::Hasher::new();
         pieces.iter().for_each(|piece| hasher.update(piece.as_ref()));
@@ -53,7 +51,6 @@ pub struct KnownChecksums {
 
 impl KnownChecksums {
     /// `None` unless `data` is one or two whole blocks.
-    #[must_use]
     pub fn of(data: &[u8]) -> Option<Self> {
         let (blocks @ ([_] | [_, _]), []) = data.as_chunks::<BLOCK_SIZE>() else { return None };
         let checksums = [0, 1].map(|index| blocks.get(index).map_or(0, |block| Crc32::of(block).0));
@@ -61,7 +58,6 @@ impl KnownChecksums {
     }
 
     /// The checksum of a block. It is computed unless the block is a part of that data.
-    #[must_use]
     #[inline]
     pub fn get(&self, block: &[u8]) -> Crc32 {
         let is_at = |index: &usize| block.as_ptr().addr() == self.start + index * BLOCK_SIZE;
@@ -115,7 +111,6 @@ pub struct Crc32c(pub u32);
 
 impl Crc32c {
     /// Digest of `data`.
-    #[must_use]
     pub fn of(data: &[u8]) -> Self {
         Self(crc32c::crc32c(data))
     }

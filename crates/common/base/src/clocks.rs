@@ -37,7 +37,6 @@ impl SteadyTime {
     }
 
     /// The current time, for checking a deadline that was set at `made_ms`.
-    #[must_use]
     pub fn since(self, made_ms: u64) -> u64 {
         if made_ms < self.began_ms { made_ms + (self.unix_ms - self.began_ms) } else { self.unix_ms }
     }

@@ -13,7 +13,6 @@ pub struct CutShort;
 
 impl<'a> Reader<'a> {
     /// Reads from the front of `bytes`.
-    #[must_use]
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
@@ -59,7 +58,6 @@ impl<'a> Reader<'a> {
     }
 
     /// How many bytes are left.
-    #[must_use]
     #[inline]
     pub fn remaining(&self) -> usize {
         self.rest.len()

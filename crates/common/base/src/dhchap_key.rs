@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// A key.
 #[derive(Clone)]
 pub struct DhchapKey {
     /// The hash that binds it to its owner's name: 0 for none, and 1 to 3 for SHA-256 to SHA-512.
@@ -14,14 +13,12 @@ pub struct DhchapKey {
 
 impl DhchapKey {
     /// The text that [`Self::parse`] takes.
-    #[must_use]
     pub fn to_text(&self) -> String {
         let checksum = crc32fast::hash(&self.bytes).to_le_bytes();
         format!("DHHC-1:0{}:{}:", self.hash, STANDARD.encode([&self.bytes[..], &checksum].concat()))
     }
 
     /// Parses `DHHC-1:0N:BASE64:`, and verifies its checksum.
-    #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
         let [b'0', hash @ b'0'..=b'3', b':', encoded @ .., b':'] =
             text.trim_ascii().strip_prefix(b"DHHC-1:")?

@@ -18,7 +18,6 @@ pub enum Severity {
 /// One entry for the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The severity.
     pub severity: Severity,
     /// Stable name of the kind of event, such as `disk-failed`.
     pub kind: &'static str,
@@ -30,7 +29,6 @@ pub struct Event {
 pub type EventSink = Rc<dyn Fn(Event)>;
 
 /// A sink for tests and tools that have no event log.
-#[must_use]
 pub fn discard() -> EventSink {
     Rc::new(|_| {})
 }

@@ -19,7 +19,6 @@ pub struct Histogram {
 
 impl Histogram {
     /// An empty histogram.
-    #[must_use]
     pub const fn new() -> Self {
         Self { buckets: Vec::new(), count: 0, sum: 0, maximum: 0 }
     }
@@ -47,25 +46,21 @@ impl Histogram {
     }
 
     /// Number of values.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.count
     }
 
     /// Sum of all values.
-    #[must_use]
     pub fn sum(&self) -> u64 {
         self.sum
     }
 
     /// The largest value; zero if the histogram is empty.
-    #[must_use]
     pub fn maximum(&self) -> u64 {
         self.maximum
     }
 
     /// The value at `quantile` (from 0 to 1), rounded up to the end of its bucket; zero if the histogram is empty.
-    #[must_use]
     pub fn quantile(&self, quantile: f64) -> u64 {
         // Counts are far below 2^52, where a float is still exact.
         let rank = ((self.count as f64 * quantile.clamp(0.0, 1.0)).ceil() as u64).max(1);
@@ -82,7 +77,6 @@ impl Histogram {
 
     /// The number of values that are certainly at most `bound`: those in buckets that end at or below it. Exact for
     /// bounds of the form `2^n - 1`, and otherwise low by less than one bucket.
-    #[must_use]
     pub fn count_at_most(&self, bound: u64) -> u64 {
         if bound >= self.maximum {
             return self.count;

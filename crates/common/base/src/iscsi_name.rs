@@ -36,7 +36,6 @@ impl IscsiName {
     }
 
     /// The name as it is sent on the wire.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

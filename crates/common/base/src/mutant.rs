@@ -34,7 +34,6 @@ macro_rules! mutant_switch {
     () => {
         /// Whether the mutant is enabled: always false in this build.
         #[inline(always)]
-        #[must_use]
         pub const fn is(_: Mutant) -> bool {
             false
         }
@@ -48,7 +47,6 @@ macro_rules! mutant_switch {
     () => {
         /// Whether the mutant is enabled on the current thread.
         #[inline]
-        #[must_use]
         pub fn is(mutant: Mutant) -> bool {
             ACTIVE.get() == Some(mutant)
         }

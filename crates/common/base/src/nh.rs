@@ -20,20 +20,17 @@ const PAIRED: [u32; 16] = [0, 4, 1, 5, 2, 6, 3, 7, 8, 12, 9, 13, 10, 14, 11, 15]
 
 impl Nh {
     /// Takes its key from `cipher` in counter mode, from block `first` on.
-    #[must_use]
     pub fn derive(cipher: &Aes256, first: u128) -> Self {
         let bytes = key_stream(cipher, first);
         Self(Box::new(Key(std::array::from_fn(|index| paired_word(&bytes, index)))))
     }
 
     /// The hash of a block.
-    #[must_use]
     pub fn of(&self, block: &[u8]) -> u64 {
         hashes([&self.0], block)[0]
     }
 
     /// The hashes of a block under this key and another, in one pass.
-    #[must_use]
     pub fn of_both(&self, other: &Self, block: &[u8]) -> [u64; 2] {
         hashes([&self.0, &other.0], block)
     }

@@ -4,13 +4,11 @@
 pub const CONTROLLER_IDS_OF_NODE: u16 = 0x3ff0;
 
 /// Whether a name is meant as an NQN. The others are iSCSI names.
-#[must_use]
 pub fn is_nqn(name: &str) -> bool {
     name.starts_with("nqn.")
 }
 
 /// Whether a name can be a host's: an NQN with the characters of an iSCSI name, in any case.
-#[must_use]
 pub fn is_valid(name: &str) -> bool {
     is_nqn(name)
         && name.len() <= MAX_BYTES
@@ -18,7 +16,6 @@ pub fn is_valid(name: &str) -> bool {
 }
 
 /// The subsystem that stands beside a shared iSCSI target.
-#[must_use]
 pub fn of_target(target: &str) -> String {
     target.replacen("iqn.", "nqn.", 1)
 }

@@ -10,7 +10,6 @@ pub struct PartitionTable {
 
 impl PartitionTable {
     /// Finds the table in the first 24 KiB of a disk. Its header is in the second sector.
-    #[must_use]
     pub fn find(head: &[u8]) -> Option<Self> {
         let sector = [512, 4096].into_iter().find(|at| field(head, *at) == *b"EFI PART")?;
         let number = |at| u32::from_le_bytes(field(head, sector + at)) as usize;
@@ -24,7 +23,6 @@ impl PartitionTable {
 }
 
 /// Where the last partition of a disk ends, by its GPT or else its MBR. Zero without either.
-#[must_use]
 pub fn partitions_end(head: &[u8]) -> u64 {
     if let Some(table) = PartitionTable::find(head) {
         return table.end_bytes;
@@ -40,7 +38,6 @@ pub fn partitions_end(head: &[u8]) -> u64 {
 }
 
 /// `N` bytes at `at`; zeros if `bytes` ends earlier.
-#[must_use]
 pub fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
 }

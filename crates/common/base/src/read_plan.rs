@@ -40,7 +40,6 @@ pub enum Fetched {
 
 impl Fetched {
     /// The data of a read that was not [`ReadMode::Planned`].
-    #[must_use]
     pub fn into_data(self) -> Vec<Bytes> {
         let Self::Data(data) = self else { unreachable!("only a planned read returns a plan") };
         data

@@ -16,7 +16,6 @@ pub struct Instant(pub u64);
 
 impl Instant {
     /// Time from `earlier` to this instant; zero if `earlier` is later.
-    #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

@@ -32,13 +32,11 @@ pub struct Version {
 }
 
 impl Version {
-    /// The greatest version.
     pub const GREATEST: Self = Self { epoch: u32::MAX, sequence: u64::MAX };
 
     /// Whether a replica that has everything through `point` has this version. Sequence numbers increase across epochs.
     /// A version with an older epoch but a greater sequence number than `point` is therefore *not* covered, although it
     /// compares as less: it was assigned on a divergent branch of the history.
-    #[must_use]
     pub fn is_covered_by(self, point: Self) -> bool {
         self.epoch <= point.epoch && self.sequence <= point.sequence
     }

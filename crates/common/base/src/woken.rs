@@ -42,7 +42,6 @@ impl Woken {
     }
 
     /// The part's waker.
-    #[must_use]
     pub fn waker(&self) -> &Waker {
         &self.own
     }

@@ -17,13 +17,11 @@ pub struct Catalog {
 
 impl Catalog {
     /// A catalogue for the language with this tag (`en`), from the contents of Fluent files.
-    #[must_use]
     pub const fn new(language: &'static str, sources: &'static [&'static str]) -> Self {
         Self { language, sources, bundle: OnceLock::new() }
     }
 
     /// Creates a message; see [`message!`](crate::message).
-    #[must_use]
     pub fn message(&self, id: &str, arguments: Vec<(&str, Message)>) -> Message {
         let text = self.format(id, arguments.iter().map(|(name, value)| (*name, value.text.clone())));
         debug_assert!(text.is_some(), "message {id} is not in the catalogue, or lacks an argument");
@@ -34,7 +32,6 @@ impl Catalog {
 
     /// The message in this language. `None` for plain text, and for a message of another release that this catalogue lacks.
     /// Arguments that cannot be translated stay English.
-    #[must_use]
     pub fn translate(&self, message: &Message) -> Option<String> {
         let arguments = message.arguments.iter().map(|(name, value)| {
             (name.as_str(), self.translate(value).unwrap_or_else(|| value.text.clone()))
@@ -49,7 +46,6 @@ impl Catalog {
     }
 
     /// The text of a message that has no arguments or other placeables.
-    #[must_use]
     pub fn label(&self, id: &str) -> Option<&str> {
         let bundle = self.bundle();
         match bundle.format_pattern(bundle.get_message(id)?.value()?, None, &mut Vec::new()) {

@@ -30,19 +30,16 @@ pub struct Message {
 
 /// A value that has a message, usually an error. As an argument of [`message!`] it is translated with the outer message.
 pub trait ToMessage {
-    /// The message.
     fn to_message(&self) -> Message;
 }
 
 impl Message {
     /// Restores a message that was stored or received.
-    #[must_use]
     pub fn from_parts(text: String, id: String, arguments: Vec<(String, Self)>) -> Self {
         Self { text, id, arguments }
     }
 
     /// Text that is not translated. An "(os error N)" in it moves to [`Self::os_error`].
-    #[must_use]
     pub fn plain(text: impl fmt::Display) -> Self {
         let full = text.to_string();
         let mut parts = full.split(OS_ERROR_PREFIX);
@@ -72,25 +69,21 @@ impl Message {
     }
 
     /// The identifier; empty for plain text.
-    #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
     /// The arguments, by name.
-    #[must_use]
     pub fn arguments(&self) -> &[(String, Self)] {
         &self.arguments
     }
 
     /// The English text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
     /// The number of the first operating system error in the message or its arguments.
-    #[must_use]
     pub fn os_error(&self) -> Option<&str> {
         self.arguments
             .iter()
@@ -111,7 +104,6 @@ impl Message {
 }
 
 /// The English text followed by its "(os error N)", for errors that only a terminal shows. [`Message::plain`] separates them again.
-#[must_use]
 pub fn with_os_error(message: &Message) -> String {
     match message.os_error() {
         Some(number) => format!("{message}{OS_ERROR_PREFIX}{number})"),
@@ -127,7 +119,7 @@ impl fmt::Display for Message {
 
 impl std::error::Error for Message {}
 
-/// The one conversion of `text.rs` that the workspace may use: a literal has no identifier to lose.
+/// The only implicit conversion from text: a literal has no identifier to lose.
 impl From<&'static str> for Message {
     fn from(text: &'static str) -> Self {
         Self::plain(text)

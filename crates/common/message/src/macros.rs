@@ -44,7 +44,6 @@ pub struct Argument<'a, T: ?Sized>(pub &'a T);
 
 /// An argument that has a message.
 pub trait ByMessage {
-    /// That message.
     fn argument(&self) -> Message;
 }
 

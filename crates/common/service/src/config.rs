@@ -63,7 +63,6 @@ pub fn parse<T: ConfigFile>(path: &Path, text: &str) -> Result<T, ConfigError> {
 }
 
 /// Explains a syntax error whose line has a character from a web page or a word processor. The parser blames something else.
-#[must_use]
 pub fn stray_character(text: &str) -> Option<String> {
     let offset = toml::from_str::<toml::Table>(text).err()?.span()?.start;
     let number = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();

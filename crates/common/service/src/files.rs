@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Locks the file, waiting briefly for a killed holder: its files stay open until its in-flight I/O completes.
-#[must_use]
 pub fn lock_in_time(lock: &File) -> bool {
     let started = Instant::now();
     while rustix::fs::flock(lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_err() {

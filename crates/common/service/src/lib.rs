@@ -13,20 +13,17 @@ pub mod terminal;
 use std::time::SystemTime;
 
 /// The present time in milliseconds since 1970.
-#[must_use]
 pub fn now_ms() -> u64 {
     unix_ms(SystemTime::now())
 }
 
 /// A time in milliseconds since 1970. An earlier time is zero.
-#[must_use]
 pub fn unix_ms(time: SystemTime) -> u64 {
     let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Whether the administrator accepts the CRC alone for blocks that have no keyed checksum yet.
-#[must_use]
 pub fn trusts_old_crcs() -> bool {
     std::env::var_os("GEMEL_TRUST_OLD_CRCS").is_some_and(|value| value == "1")
 }

@@ -18,7 +18,6 @@ pub enum ListenError {
         "cannot listen on {address} ({what}): the port is in use{holder}; stop that process, or change {key} in the configuration"
     )]
     InUse {
-        /// The address.
         address: SocketAddr,
         /// The service that needs the port.
         what: &'static str,
@@ -30,7 +29,6 @@ pub enum ListenError {
     /// Any other failure.
     #[error("cannot listen on {address} ({what}): {source}; check {key} in the configuration")]
     Other {
-        /// The address.
         address: SocketAddr,
         /// The service that needs the port.
         what: &'static str,

@@ -19,7 +19,6 @@ pub const WATCHDOG: &str = "WATCHDOG=1";
 
 /// The interval between [`WATCHDOG`] pings: a quarter of the watchdog timeout, because a ping may be lost. `None` if
 /// the watchdog is disabled.
-#[must_use]
 pub fn watchdog_period() -> Option<Duration> {
     // Not `sd_notify::watchdog_enabled`, which requires `WATCHDOG_PID`. That variable is optional in the protocol.
     let limit_us: u64 = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;

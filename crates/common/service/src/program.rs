@@ -19,7 +19,6 @@ pub fn set_version(text: &'static str) {
 }
 
 /// The version of this program, with its commit if that is known.
-#[must_use]
 pub fn version() -> &'static str {
     VERSION.get().unwrap_or(&env!("CARGO_PKG_VERSION"))
 }

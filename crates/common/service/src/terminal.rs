@@ -12,14 +12,12 @@ use serde::Serialize;
 use serde_json::Value;
 
 /// `text` as a single line.
-#[must_use]
 pub fn line(text: &str) -> String {
     escaped(text, |_| false)
 }
 
 /// A text of several lines that presents `subject`. Only the line breaks of its layout remain: those that came with a
 /// string in `subject` or with an argument of the program are escaped.
-#[must_use]
 pub fn page(text: &str, subject: &(impl Serialize + ?Sized)) -> String {
     let mut values: BTreeSet<_> =
         std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
@@ -38,7 +36,6 @@ pub fn page(text: &str, subject: &(impl Serialize + ?Sized)) -> String {
 }
 
 /// An error's text. Its further lines are indented, so that none of them can pass for a message of its own.
-#[must_use]
 pub fn error(text: &str) -> String {
     page(text.trim_end_matches('\n'), &()).replace('\n', "\n  ")
 }

@@ -91,13 +91,11 @@ impl IoThreads {
     }
 
     /// The I/O threads of the calling thread. There are none unless it has called [`IoThreads::start`].
-    #[must_use]
     pub fn current() -> Self {
         CURRENT.with(|current| current.get().cloned()).unwrap_or_default()
     }
 
     /// All I/O threads.
-    #[must_use]
     pub fn all(&self) -> &[Thread] {
         &self.0.threads
     }
@@ -109,13 +107,11 @@ impl IoThreads {
     }
 
     /// Whether there are I/O threads, and enough has recently been in flight that small work should go to them too.
-    #[must_use]
     pub fn is_loaded(&self) -> bool {
         !self.0.threads.is_empty() && self.0.load.is_high()
     }
 
     /// Whether work on `bytes` bytes should go to an I/O thread.
-    #[must_use]
     pub fn offloads(&self, bytes: usize) -> bool {
         !self.0.threads.is_empty() && (bytes >= LARGE_BYTES || self.0.load.is_high())
     }

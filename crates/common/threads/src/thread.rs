@@ -53,19 +53,16 @@ impl Thread {
     }
 
     /// The calling thread, if it is an ordering thread or an I/O thread.
-    #[must_use]
     pub fn current() -> Option<Self> {
         OUTBOX.with_borrow(|outbox| outbox.as_ref().map(|outbox| outbox.own.clone()))
     }
 
     /// Whether this is the calling thread.
-    #[must_use]
     pub fn is_current(&self) -> bool {
         OUTBOX.with_borrow(|outbox| outbox.as_ref().is_some_and(|outbox| outbox.own == *self))
     }
 
     /// The thread's runtime, for spawning tasks and registering sockets.
-    #[must_use]
     pub fn runtime(&self) -> &Handle {
         &self.0.runtime
     }

@@ -165,7 +165,6 @@ impl Throttle {
     }
 
     /// Whether a command of the session still holds a permit for the volume that was granted and then revoked.
-    #[must_use]
     pub fn has_revoked(&self, volume: VolumeId) -> bool {
         self.shared.has_limits.load(Relaxed)
             && lock(&self.shared.state)
@@ -177,13 +176,11 @@ impl Throttle {
 
 impl Permit {
     /// `None` while the command must wait.
-    #[must_use]
     pub fn decision(&self) -> Option<Decision> {
         self.decision.get().copied()
     }
 
     /// Whether the command must fail like a refused one. Transports check this when they deliver it.
-    #[must_use]
     pub fn is_revoked(&self) -> bool {
         self.is_revoked.load(Relaxed)
     }

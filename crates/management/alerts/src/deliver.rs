@@ -25,7 +25,6 @@ use gemel_cluster::state::alert::{Channel, MailSecurity, without_credentials};
 use gemel_cluster::state::secret::Secret;
 use gemel_message::{ToMessage, message};
 
-/// Timeout of a delivery.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for the end of a response. One without a length ends only when its server closes the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -98,7 +97,6 @@ pub enum DeliveryError {
 
 impl DeliveryError {
     /// Whether the recipient may have refused only this message, for example for its size or by a content filter.
-    #[must_use]
     pub fn may_concern_contents(&self) -> bool {
         matches!(self, Self::Rejected { .. } | Self::Refused { status: 400 | 403 | 406 | 413 | 422, .. })
     }

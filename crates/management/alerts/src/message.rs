@@ -64,9 +64,7 @@ pub struct Item {
 /// The sender and time of a message.
 #[derive(Clone, Debug)]
 pub struct Sender {
-    /// The cluster.
     pub cluster: String,
-    /// The node.
     pub node: String,
     /// The address of the node's console, if it is reachable from other machines.
     pub console: Option<String>,

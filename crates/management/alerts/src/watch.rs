@@ -64,7 +64,6 @@ pub enum Transition {
 /// Decides which of the two nodes sends an alert to a recipient.
 #[derive(Clone, Copy, Debug)]
 pub struct Responsibility<'a> {
-    /// This node.
     pub node: &'a str,
     /// Whether it comes first among the reachable nodes.
     pub is_first: bool,
@@ -76,7 +75,6 @@ pub struct Responsibility<'a> {
 
 impl Responsibility<'_> {
     /// Whether this node sends the alert. A cluster-wide one is left to the first node only if that has it too.
-    #[must_use]
     pub fn covers(&self, alert: &Attention) -> bool {
         let is_shared =
             || self.theirs.iter().any(|other| (&other.kind, &other.about) == (&alert.kind, &alert.about));
@@ -156,7 +154,6 @@ fn hides(active: &Attention, gone: &Attention) -> bool {
 impl AlertTracker {
     /// The tracker after a restart. It reports these alerts as resolved, or else sends them again. Those below the
     /// minimum severity `least` are forgotten, because they would look resolved.
-    #[must_use]
     pub fn resume(sent: &[SentAlert], least: Severity, now: Duration) -> Self {
         let active = sent.iter().cloned().map(|SentAlert { identity, severity, message, began }| {
             let (kind, about, node) = identity.clone();
@@ -179,7 +176,6 @@ impl AlertTracker {
     }
 
     /// The alerts whose resolution the recipient awaits, as far as `node` can tell that by itself.
-    #[must_use]
     pub fn sent(&self, node: &str) -> Vec<SentAlert> {
         let sent = self
             .active

@@ -155,13 +155,11 @@ pub struct Calls {
 
 impl Calls {
     /// Wraps `service`.
-    #[must_use]
     pub fn new(service: Arc<ManagementService>, events: EventReporter) -> Self {
         Self { service, events, refusals: Mutex::default(), pending: PendingVolumes::default() }
     }
 
     /// The underlying service, for read-only queries that any authenticated user may make.
-    #[must_use]
     pub fn look(&self) -> &ManagementService {
         &self.service
     }
@@ -236,7 +234,6 @@ impl Calls {
     }
 
     /// The name of the caller's volume with this WWID. Otherwise `wwid` itself.
-    #[must_use]
     pub fn volume_name(&self, actor: &Actor, wwid: &str) -> String {
         match self.tenant(actor) {
             Ok(Some(tenant)) => tenant.identified(wwid),
@@ -432,7 +429,6 @@ fn source_label(source: CallSource) -> Message {
 }
 
 /// The caller's role, as determined by [`Calls`]. The lowest role if the caller is unknown.
-#[must_use]
 pub fn role_of<T>(request: &Request<T>) -> Role {
     request.extensions().get::<Actor>().map_or(Role::Viewer, |actor| actor.role)
 }
@@ -586,7 +582,6 @@ macro_rules! calls {
             }
 
             /// Whether a call can be made by name.
-            #[must_use]
             pub fn has(name: &str) -> bool {
                 declared_routes().into_iter().any(|(call, routes)| call == name && !routes.is_empty())
             }
@@ -600,7 +595,6 @@ gemel_rpc::with_unary_calls!(calls);
 pub struct JsonAnswer {
     /// The response, including its warnings in English.
     pub value: Value,
-    /// Its warnings.
     pub warnings: Vec<Message>,
 }
 

@@ -70,7 +70,6 @@ use gemel_rpc::intent::before_change;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_server::Management;
 
-/// The management service.
 pub struct ManagementService {
     pub(super) control: Arc<Control>,
     events: Opaque<EventLog>,
@@ -85,7 +84,6 @@ pub struct ManagementService {
 
 impl ManagementService {
     /// The service of a node. In a pair it also has a join service and clients for the other node.
-    #[must_use]
     pub fn new(
         control: Arc<Control>,
         events: EventLog,

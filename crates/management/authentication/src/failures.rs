@@ -17,7 +17,6 @@ pub struct Failures {
 /// How a failure is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Logging {
-    /// As it is.
     Plain,
     /// With the number of failures so far, because the next ones are left out.
     Counted(u32),

@@ -24,7 +24,6 @@ impl Key {
     }
 
     /// Parses the hexadecimal form.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut bytes = [0; 32];
         hex::decode_to_slice(text, &mut bytes).ok()?;
@@ -32,7 +31,6 @@ impl Key {
     }
 
     /// The digest to store.
-    #[must_use]
     pub fn digest(&self) -> KeyDigest {
         KeyDigest(Sha256::digest(self.0).to_vec())
     }
@@ -51,25 +49,21 @@ impl fmt::Debug for Key {
 }
 
 /// Compares two digests in constant time.
-#[must_use]
 pub fn is_same(one: &KeyDigest, other: &KeyDigest) -> bool {
     one.0.ct_eq(&other.0).into()
 }
 
 /// Compares two strings in constant time.
-#[must_use]
 pub fn is_same_text(one: &str, other: &str) -> bool {
     one.as_bytes().ct_eq(other.as_bytes()).into()
 }
 
 /// Formats an API token. Names cannot contain underscores, so the separator is unambiguous.
-#[must_use]
 pub fn token(user: &UserName, name: &TokenName, key: &Key) -> String {
     format!("{PREFIX}_{user}_{name}_{key}")
 }
 
 /// Splits an API token into its parts.
-#[must_use]
 pub fn parse_token(text: &str) -> Option<(UserName, TokenName, Key)> {
     let mut parts = text.split('_');
     let [prefix, user, name, key] = std::array::from_fn(|_| parts.next().unwrap_or_default());

@@ -36,7 +36,6 @@ impl CliError {
     }
 
     /// The code that the process exits with.
-    #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => USAGE,
@@ -47,7 +46,6 @@ impl CliError {
     }
 
     /// Whether the reader closed standard output, as in `gemel event follow | head`.
-    #[must_use]
     pub fn is_closed_output(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == std::io::ErrorKind::BrokenPipe)
     }

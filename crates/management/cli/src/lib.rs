@@ -71,7 +71,6 @@ use self::setup_args::SetupArguments;
 pub type RunSetup = fn(SetupArguments) -> LocalBoxFuture<'static, Result<(), CliError>>;
 
 /// Runs the command line of this process and returns its exit code.
-#[must_use]
 pub fn run(setup: RunSetup) -> ExitCode {
     let arguments = match program::arguments::<args::Arguments>() {
         Ok(arguments) => arguments,

@@ -90,7 +90,6 @@ impl CloneArguments {
             || self.proxmox_guest.is_some()
     }
 
-    /// The request for one clone.
     pub(super) fn request(self) -> Result<CloneVolumeRequest, CliError> {
         let wrong = || {
             CliError::usage(

@@ -51,7 +51,6 @@ pub struct Upgraded {
 }
 
 impl Upgraded {
-    /// A table.
     pub fn table(all: &[Self]) -> String {
         super::show::table(
             &["MEMBER", "FROM", "TO"],

@@ -90,7 +90,6 @@ impl Certificate {
     }
 
     /// The CA certificate for clients to trust, if the cluster's CA issued this certificate.
-    #[must_use]
     pub fn authority_pem(&self) -> Option<&str> {
         self.own.as_ref()?.authority_pem()
     }
@@ -194,7 +193,6 @@ pub fn check(config: &Config) -> Result<Option<Message>, CertificateError> {
 }
 
 /// The warning for a file of CA certificates of which even the last expires soon.
-#[must_use]
 pub fn authority_warning(file: &Path) -> Option<Message> {
     let pem = gemel_service::small_file::read(file).ok()?;
     let end =
@@ -294,7 +292,6 @@ pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, Certi
 }
 
 /// The URLs of the console, for display.
-#[must_use]
 pub fn addresses(config: &Config) -> Vec<String> {
     let scheme = if config.console.tls { "https" } else { "http" };
     let host = host();

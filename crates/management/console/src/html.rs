@@ -13,7 +13,6 @@ use gemel_control::accounts::Session;
 /// The context in which a page is rendered.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The console.
     pub console: &'a Console,
     /// The user's session.
     pub session: &'a Session,

@@ -81,7 +81,6 @@ pub struct Console {
     pub control: Arc<Control>,
     /// Runs management calls, with role checks and auditing.
     pub calls: Arc<Calls>,
-    /// The event log.
     pub log: EventLog,
     /// Users and their sessions.
     pub accounts: Arc<Accounts>,

@@ -22,13 +22,11 @@ const LATENCY_BUCKETS: std::ops::RangeInclusive<u32> = 14..=35;
 const SLOW_NS: u64 = 1 << 27;
 
 /// Renders the report and the status as metrics.
-#[must_use]
 pub fn page(report: &EngineReport, status: &Status) -> String {
     render(report, status, false)
 }
 
 /// The same for thousands of volumes: latency histograms are for the whole node, and a volume has only its reads and writes.
-#[must_use]
 pub fn compact_page(report: &EngineReport, status: &Status) -> String {
     render(report, status, true)
 }

@@ -14,7 +14,6 @@ use gemel_control::control::grade;
 use gemel_rpc::json::name;
 use gemel_rpc::management::Health;
 
-/// `/metrics`
 pub async fn metrics(
     State(console): State<Console>,
     visitor: Visitor,

@@ -211,7 +211,6 @@ fn mark(is_up: Option<bool>) -> &'static str {
     }
 }
 
-/// The state for screen readers.
 fn screen_reader_state(is_up: Option<bool>, words: &Words) -> &'static str {
     if is_up.is_none() { words.unseen } else { mark(is_up) }
 }

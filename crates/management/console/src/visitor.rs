@@ -28,9 +28,7 @@ pub struct Visitor {
 
 /// A user who has signed in.
 pub struct SignedInUser {
-    /// The user's session.
     pub session: Session,
-    /// The user's language.
     pub language: Language,
 }
 
@@ -113,7 +111,6 @@ pub fn language_cookie(code: &str) -> String {
 }
 
 /// The user's language: from the query, else from the cookie, else from `Accept-Language`.
-#[must_use]
 pub fn language_of(headers: &HeaderMap, query: &str) -> Language {
     let accepted = headers.get(header::ACCEPT_LANGUAGE).and_then(|value| value.to_str().ok());
     let asked = Fields::parse(query.as_bytes());
@@ -149,7 +146,6 @@ fn to_tls(request: &Request) -> Response {
 }
 
 /// Whether the browser marks the request as cross-site (Fetch Metadata; RFC 6454 section 7).
-#[must_use]
 pub fn is_cross_site(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     match (text("sec-fetch-site"), text("origin"), text("host")) {
@@ -168,13 +164,11 @@ pub struct Fields(Vec<(String, String)>);
 
 impl Fields {
     /// Parses a body or a query.
-    #[must_use]
     pub fn parse(text: &[u8]) -> Self {
         Self(form_urlencoded::parse(text).into_owned().collect())
     }
 
     /// A field; empty when there is none.
-    #[must_use]
     pub fn get(&self, name: &str) -> &str {
         self.all(name).next().unwrap_or_default()
     }
@@ -213,7 +207,6 @@ pub fn session_cookie(is_tls: bool) -> &'static str {
 }
 
 /// The value of a request's cookie.
-#[must_use]
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let texts = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut cookies = texts.flat_map(Cookie::split_parse).flatten();

@@ -7,17 +7,13 @@ use gemel_rpc::json::{Named, name};
 /// A language of the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Language {
-    /// English.
     English,
-    /// French.
     French,
 }
 
 /// The labels of the status page and the names of protocol values, loaded once per language.
 #[derive(Debug)]
-#[allow(missing_docs)] // each label is named after its entry in the catalogue
 pub struct Words {
-    /// Their language.
     pub language: Language,
     /// For the `lang` attribute.
     pub code: &'static str,
@@ -86,7 +82,6 @@ pub struct Words {
 
 impl Words {
     /// "yes", "no", or nothing if the value is unknown.
-    #[must_use]
     pub fn yes_or_no(&self, fact: Option<bool>) -> &'static str {
         match fact {
             Some(true) => self.yes,
@@ -96,13 +91,11 @@ impl Words {
     }
 
     /// The label of a state, by its number in the protocol.
-    #[must_use]
     pub fn state_of<E: Named>(&self, number: i32) -> String {
         self.term(&name::<E>(number)).to_owned()
     }
 
     /// The label of a protocol value. An unknown value is returned as it is.
-    #[must_use]
     pub fn term<'a>(&self, word: &'a str) -> &'a str {
         let known = self.terms.iter().find(|(known, _)| *known == word);
         known.map_or(word, |(_, label)| *label)
@@ -171,14 +164,12 @@ impl Words {
 impl Language {
     /// The language that is requested by name, or else the first one in the `Accept-Language` header (RFC 9110
     /// section 12.5.4). Weights are ignored, because browsers list the preferred language first.
-    #[must_use]
     pub fn of(named: Option<&str>, accepted: &str) -> Self {
         let wanted = named.unwrap_or(accepted).trim_start().to_ascii_lowercase();
         if wanted.starts_with("fr") { Self::French } else { Self::English }
     }
 
     /// Selects one of two strings. Use it for punctuation only: text belongs in the catalogues.
-    #[must_use]
     pub fn say(self, english: &'static str, french: &'static str) -> &'static str {
         match self {
             Self::English => english,
@@ -187,7 +178,6 @@ impl Language {
     }
 
     /// The code and name of the other language.
-    #[must_use]
     pub fn other(self) -> (&'static str, &'static str) {
         match self {
             Self::English => ("fr", "Français"),
@@ -196,7 +186,6 @@ impl Language {
     }
 
     /// The labels in this language.
-    #[must_use]
     pub fn words(self) -> &'static Words {
         match self {
             Self::English => &ENGLISH,

@@ -18,9 +18,7 @@ pub struct Actor {
 /// The interface through which a call arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallSource {
-    /// The command line.
     CommandLine,
-    /// The console.
     Console,
     /// The REST API.
     Script,

@@ -190,7 +190,6 @@ type Recipients = Rc<RefCell<BTreeMap<AlertName, Recipient>>>;
 
 impl Alerts {
     /// The alerts of a node.
-    #[must_use]
     pub fn new(
         control: Arc<Control>,
         log: EventLog,
@@ -263,7 +262,6 @@ impl Alerts {
     }
 
     /// The delivery status of a recipient.
-    #[must_use]
     pub fn delivery(&self, name: &AlertName) -> Delivery {
         self.deliveries.lock().get(name).cloned().unwrap_or_default()
     }
@@ -454,7 +452,6 @@ impl Alerts {
 }
 
 /// Converts an alert level to its API form.
-#[must_use]
 pub fn severity(level: Level) -> Severity {
     match level {
         Level::Info => Severity::Info,

@@ -102,7 +102,6 @@ struct Totals {
 
 impl History {
     /// Loads the saved history from the state directory.
-    #[must_use]
     pub fn open(state_dir: &Path) -> Self {
         let file = state_dir.join(NAME);
         let rings = Mutex::new(Rings::load(&file, now_ms()));
@@ -128,7 +127,6 @@ impl History {
     }
 
     /// This node's recent activity, labelled `node` and downsampled for a chart.
-    #[must_use]
     pub fn activity(&self, node: &str) -> Activity {
         let rings = self.rings.lock();
         Activity { node: node.to_owned(), hour: downsampled(&rings.fine), month: downsampled(&rings.coarse) }

@@ -33,7 +33,6 @@ pub struct Gateway<N> {
 
 impl<N> Gateway<N> {
     /// A gateway that runs calls to one of `services` on the runtime `control`.
-    #[must_use]
     pub fn new(services: DeferredRoutes, control: Handle) -> Self {
         Self { services, control, service: PhantomData }
     }

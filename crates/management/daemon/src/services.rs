@@ -53,7 +53,6 @@ type Failure = Box<dyn std::error::Error>;
 const MAX_JOIN_BYTES: usize = 4 << 10;
 
 /// The services that share the cluster port with the quorum protocol.
-#[must_use]
 pub fn cluster_port_routes(late: &DeferredRoutes) -> Routes {
     let control = tokio::runtime::Handle::current();
     let management = Gateway::<ManagementServer<Calls>>::new(late.clone(), control.clone());

@@ -135,7 +135,6 @@ fn size(text: &str) -> Result<u64, String> {
 type Failure = Box<dyn std::error::Error>;
 
 /// Runs `gemeld` and returns its exit code.
-#[must_use]
 pub fn run() -> ExitCode {
     let arguments = match program::arguments::<Arguments>() {
         Ok(arguments) => arguments,

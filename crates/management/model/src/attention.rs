@@ -18,7 +18,6 @@ macro_rules! kinds {
             pub const ALL: [Self; [$($name),*].len()] = [$(Self::$kind),*];
 
             /// The kind's name in the API and the runbook.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $name,)*
@@ -26,7 +25,6 @@ macro_rules! kinds {
             }
 
             /// The check of `gemel check` that it counts for.
-            #[must_use]
             pub fn check(self) -> &'static str {
                 match self {
                     $(Self::$kind => $check,)*
@@ -34,7 +32,6 @@ macro_rules! kinds {
             }
 
             /// What it means for a failover.
-            #[must_use]
             pub fn risk(self) -> Risk {
                 match self {
                     $(Self::$kind => Risk::$risk,)*
@@ -63,7 +60,6 @@ kinds! {
     Maintenance = ("maintenance", "redundancy", Other),
     /// A volume was started after a planned shutdown.
     StartedAfterStop = ("started-after-stop", "other", Other),
-    /// A disk is out of service.
     DiskOutOfService = ("disk-out-of-service", "redundancy", Other),
     /// A disk in service is failing.
     DiskFailing = ("disk-failing", "redundancy", Other),
@@ -73,7 +69,6 @@ kinds! {
     DataUnrecoverable = ("data-unrecoverable", "scrub", Other),
     /// The data plane is not responding.
     DataServiceSilent = ("data-service-silent", "redundancy", Redundancy),
-    /// The pool is offline.
     PoolOffline = ("pool-offline", "redundancy", Other),
     /// The pool is filling up.
     PoolFilling = ("pool-filling", "space", Other),
@@ -188,7 +183,6 @@ pub enum Risk {
 
 impl Kind {
     /// The kind with this name. A later release may have others.
-    #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
@@ -214,7 +208,6 @@ impl Kind {
 
 /// Which data is safe during an alert or event of this kind, in English and on one line. Empty if the kind has no such
 /// text.
-#[must_use]
 pub fn safe(kind: &str) -> String {
     crate::CATALOG.label(&format!("safe-{kind}")).unwrap_or_default().to_owned()
 }

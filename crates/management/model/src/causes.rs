@@ -5,7 +5,6 @@ use crate::attention::Kind;
 
 impl Kind {
     /// The kind that shows the state which a warning or an error reports, for as long as that lasts.
-    #[must_use]
     pub fn lasting_after(event: &str) -> Option<Self> {
         let other = match event {
             "alert-not-delivered" | "authority-key-missing" | "replication-port-unavailable" => {
@@ -63,7 +62,6 @@ impl Kind {
     }
 
     /// Whether events of kind `event` can cause an alert of any kind.
-    #[must_use]
     pub fn is_any_led_to_by(event: &str) -> bool {
         Self::ALL.into_iter().any(|kind| kind.is_caused_by(event))
     }

@@ -17,7 +17,6 @@ use crate::impact::Change;
 /// The facts at one time.
 #[derive(Clone)]
 pub struct Facts {
-    /// The control state.
     pub state: Arc<ControlState>,
     /// The nodes that are up.
     pub nodes: BTreeMap<NodeName, NodeFacts>,
@@ -62,13 +61,10 @@ pub struct NodeFacts {
 /// `None` if protection or a clone keeps it.
 pub type LeftSnapshots = BTreeMap<u64, Vec<Option<u64>>>;
 
-/// A pool.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PoolFacts {
-    /// Whether it is offline.
     pub is_offline: bool,
-    /// Its capacity.
     pub capacity_bytes: u64,
     /// The space that each volume takes with its snapshots, also if it is deleted.
     pub stored_bytes: BTreeMap<VolumeId, u64>,
@@ -103,9 +99,7 @@ pub struct DiskFacts {
 /// A host's session.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// The initiator.
     pub initiator: String,
-    /// The node that has the session.
     pub node: NodeName,
     /// Whether it came through a floating address, which moves if that node fails.
     pub is_floating: bool,
@@ -124,7 +118,6 @@ pub enum Target {
 
 impl Facts {
     /// The facts of a site whose nodes are up, have no sessions, and have not reported.
-    #[must_use]
     pub fn new(state: Arc<ControlState>, now_ms: u64) -> Self {
         Self {
             nodes: state.nodes().map(|(name, _)| (name.clone(), NodeFacts::default())).collect(),
@@ -150,7 +143,6 @@ impl Facts {
 
 impl PoolFacts {
     /// The facts in the data plane's report.
-    #[must_use]
     pub fn of(report: &EngineReport, outlook: &PoolOutlook) -> Self {
         let pool = &report.pool;
         let live = report.volumes.iter().map(|volume| (volume.id, outlook.stored_bytes(volume)));

@@ -8,11 +8,9 @@ use crate::facts::Facts;
 /// The loss of one part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// A node.
     Node(NodeName),
     /// A node that is shut down in order.
     Shutdown(NodeName),
-    /// The witness.
     Witness,
     /// The link between the nodes.
     Link,

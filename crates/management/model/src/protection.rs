@@ -20,7 +20,6 @@ pub fn replication_wishes<'a>(
 
 /// The schedule of a group that is replicated as `chosen` says: the shortest interval and objective that a policy or an administrator
 /// wants for any of its volumes at that remote.
-#[must_use]
 pub fn strictest(state: &ControlState, chosen: &PolicyReplication, group: &[&VolumeRecord]) -> Settings {
     let wishes = group.iter().flat_map(|record| replication_wishes(state, record)).map(|(_, wish)| wish);
     let of_policies = wishes

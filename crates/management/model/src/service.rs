@@ -13,7 +13,6 @@ use crate::facts::{Facts, Session, Target};
 
 impl Facts {
     /// Whether a node could serve all of a volume's data.
-    #[must_use]
     pub fn can_serve(&self, node: &NodeName, record: &VolumeRecord) -> bool {
         self.has_current_copy(node, record) && !self.lacks_source(node, record)
     }

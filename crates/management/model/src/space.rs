@@ -107,13 +107,11 @@ impl Facts {
 }
 
 /// The line of an import's plan that says what happens if its estimate comes true.
-#[must_use]
 pub fn import_would_stop() -> gemel_message::Message {
     gemel_message::message!("impact-import-would-stop")
 }
 
 /// The volumes in a node's pool, each with the unused part of its reservation.
-#[must_use]
 pub fn unused_reservations<'a>(
     state: &'a ControlState,
     node: &NodeName,
@@ -143,7 +141,6 @@ pub(crate) fn passed_threshold(
 }
 
 /// The free space at which deleted volumes and recovery points begin to give way.
-#[must_use]
 pub fn shedding_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
     let (_, percent) = state.settings().space_thresholds_percent();
     (capacity_bytes / 100 * u64::from(100 - percent))
@@ -151,7 +148,6 @@ pub fn shedding_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
 }
 
 /// The usage of a quota from which a volume with `data_bytes` shortens its window. That is always before the window would be closed.
-#[must_use]
 pub fn shedding_quota_bytes(quota_bytes: u64, data_bytes: u64) -> u64 {
     let closing_bytes = quota_bytes.saturating_sub(room_for_window(data_bytes));
     let margin_bytes = (closing_bytes.saturating_sub(data_bytes) / 4).min(quota_bytes / 100);
@@ -159,7 +155,6 @@ pub fn shedding_quota_bytes(quota_bytes: u64, data_bytes: u64) -> u64 {
 }
 
 /// The free space at which background copies wait, so that they cost no one a deleted volume or a recovery point.
-#[must_use]
 pub fn copying_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
     shedding_floor(state, capacity_bytes) + (capacity_bytes / 100).max(MIN_COPYING_MARGIN_BYTES)
 }

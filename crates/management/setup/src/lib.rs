@@ -56,7 +56,6 @@ struct Setup {
 }
 
 /// Runs the command line of this process, including `gemel setup`, and returns its exit code.
-#[must_use]
 pub fn run_command_line() -> ExitCode {
     gemel_cli::run(|arguments| Box::pin(run(arguments)))
 }

@@ -21,7 +21,6 @@ use gemel_rpc::management::{AddUserRequest, GetClusterRequest, Member};
 
 /// A request from the pages to the worker.
 pub struct ActionRequest {
-    /// The action.
     pub wanted: Action,
     /// Dropped once the progress reflects the request.
     pub seen: oneshot::Sender<()>,

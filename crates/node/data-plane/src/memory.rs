@@ -18,7 +18,6 @@ use gemel_store::StoreOptions;
 pub(super) const KEPT_BUFFER_BYTES: usize = 64 << 20;
 
 /// The maximum memory use, on this machine, of a node whose volumes hold 16 TiB.
-#[must_use]
 pub fn most_bytes(config: &Config) -> u64 {
     max_bytes(config, available_bytes())
 }
@@ -81,13 +80,11 @@ pub(super) fn max_sessions(config: &Config, available_bytes: u64) -> u64 {
 
 /// The memory that commands share beyond each session's guarantee: `iscsi.memory`, but at least enough for the largest
 /// command to proceed alongside others. A read uses twice its length.
-#[must_use]
 pub(super) fn command_bytes(config: &Config) -> u64 {
     config.iscsi.memory.0.max(4 * u64::from(limits::TRANSFER_BYTES).next_power_of_two())
 }
 
 /// The memory available to the service: the machine's, or less if a container or the unit's `MemoryMax` sets a limit.
-#[must_use]
 pub fn available_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
     let machine = machine.totalram * u64::from(machine.mem_unit);
@@ -103,7 +100,6 @@ fn limit_of(root: &Path, group: &str) -> Option<u64> {
 }
 
 /// A warning if the configured limits exceed `available_bytes`.
-#[must_use]
 pub fn conflict(config: &Config, available_bytes: u64) -> Option<Message> {
     let wanted =
         map_and_command_bytes(config, available_bytes).saturating_add(cache_bytes(config, available_bytes));

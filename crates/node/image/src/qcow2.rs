@@ -20,7 +20,6 @@ pub struct Clusters {
 
 impl Clusters {
     /// An empty set for a volume of this size.
-    #[must_use]
     pub fn none(size_bytes: u64) -> Self {
         let words = size_bytes.div_ceil(CLUSTER_BYTES).div_ceil(64);
         Self { words: vec![0; usize::try_from(words).unwrap_or(usize::MAX)], count: 0 }
@@ -36,19 +35,16 @@ impl Clusters {
     }
 
     /// Whether the set contains `cluster`.
-    #[must_use]
     pub fn has(&self, cluster: u64) -> bool {
         self.words.get((cluster / 64) as usize).is_some_and(|word| word & 1 << (cluster % 64) != 0)
     }
 
     /// The number of clusters in the set.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.count
     }
 
     /// The first cluster in the set at or after `cluster`.
-    #[must_use]
     pub fn next(&self, cluster: u64) -> Option<u64> {
         let mut index = (cluster / 64) as usize;
         let mut word = self.words.get(index)? & (u64::MAX << (cluster % 64));
@@ -66,7 +62,6 @@ impl Clusters {
 pub struct Backing {
     /// Its file.
     pub name: String,
-    /// Its format.
     pub format: &'static str,
     /// The digest of its contents.
     pub digest: Option<BaseDigest>,
@@ -89,7 +84,6 @@ pub struct Layout {
 
 impl Layout {
     /// The layout for these clusters. `zeros` and `mapped` must be disjoint.
-    #[must_use]
     pub fn new(size_bytes: u64, mapped: Clusters, zeros: Clusters, backing: Option<Backing>) -> Self {
         let tables = size_bytes.div_ceil(TABLE_SPAN);
         let mut layout = Self {
@@ -122,13 +116,11 @@ impl Layout {
     }
 
     /// Bytes of the whole image.
-    #[must_use]
     pub fn image_bytes(&self) -> u64 {
         self.clusters() * CLUSTER_BYTES
     }
 
     /// The clusters whose data follows the tables, in ascending order.
-    #[must_use]
     pub fn mapped(&self) -> &Clusters {
         &self.mapped
     }

@@ -22,7 +22,6 @@ pub enum ControlRequest {
     BeginEpochs(Vec<(VolumeId, u64)>, Decision<Vec<u32>>),
     /// Replaces a volume's persistent reservations.
     SaveReservations {
-        /// The volume.
         volume: VolumeId,
         /// Epoch under which the volume is served.
         epoch: u32,
@@ -45,7 +44,6 @@ pub struct ControlHandle {
 
 impl ControlHandle {
     /// Creates a handle and the control thread's receiver.
-    #[must_use]
     pub fn channel() -> (Self, mpsc::Receiver<ControlRequest>) {
         let (queue, requests) = mpsc::channel(QUEUE);
         (Self { queue }, requests)

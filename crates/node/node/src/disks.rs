@@ -35,15 +35,11 @@ pub enum DiskChange {
         /// Proceed even if the new disk contains data.
         force: bool,
     },
-    /// Add a spare.
     AddSpare(PathBuf),
-    /// Remove a spare.
     RemoveSpare(PathBuf),
     /// Set the rebuild priority.
     SetPriority(Priority),
-    /// Start a scrub.
     StartScrub,
-    /// Stop the scrub.
     StopScrub,
 }
 
@@ -74,7 +70,6 @@ impl From<Priority> for RebuildPriority {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScrubProgress {
-    /// Whether a scrub is running.
     pub is_running: bool,
     /// The segment at which it continues.
     pub next_segment: u32,
@@ -84,7 +79,6 @@ pub struct ScrubProgress {
     pub finished_unix_ms: Option<u64>,
     /// When the pool was first seen. The first scrub is due one interval later.
     pub first_seen_unix_ms: Option<u64>,
-    /// Blocks checked.
     pub checked_blocks: u64,
     /// Blocks found corrupt or unreadable.
     pub found: u64,

@@ -42,9 +42,7 @@ pub const QUEUE: usize = 64;
 /// A volume that the data plane serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSpec {
-    /// The volume's ID.
     pub id: VolumeId,
-    /// The volume's name.
     pub name: String,
     /// iSCSI name of its target.
     pub target: String,
@@ -137,7 +135,6 @@ pub enum Request {
     UnlinkClone(VolumeId, Reply<()>),
     /// Remove all reservations and registrations of a volume that this node serves.
     ClearReservations(VolumeId, Reply<()>),
-    /// Report the sessions.
     Sessions(Reply<SessionsReport>),
     /// Report the hosts' reads and writes since the last such request.
     TakeLoad(Reply<LoadReport>),
@@ -295,7 +292,6 @@ impl Request {
 }
 
 /// The usual reason of a [`Request::HandOver`].
-#[must_use]
 pub fn moved_by_administrator() -> Message {
     message!("move-reason-administrator")
 }
@@ -347,10 +343,8 @@ impl ToMessage for EngineError {
     }
 }
 
-/// A snapshot of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSnapshot {
-    /// The volume.
     pub volume: VolumeId,
     /// The version at which the snapshot was taken. It identifies the snapshot within the volume.
     pub version: Version,
@@ -361,7 +355,6 @@ pub struct VolumeSnapshot {
 /// A query for block runs of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeQuery {
-    /// The volume.
     pub volume: VolumeId,
     /// The snapshot to query. `None` for the live volume.
     pub at: Option<Version>,
@@ -391,7 +384,6 @@ pub struct EngineHandle {
 
 impl EngineHandle {
     /// Creates a handle and the data plane's receiver.
-    #[must_use]
     pub fn channel() -> (Self, mpsc::Receiver<Request>) {
         let (queue, requests) = mpsc::channel(QUEUE);
         (Self { queue }, requests)
@@ -449,7 +441,6 @@ pub struct EngineReport {
     pub write_memory_bytes: u64,
     /// Volumes, by ID.
     pub volumes: Vec<VolumeReport>,
-    /// The pool.
     pub pool: PoolReport,
     /// In a pair, the connection that mirrors this node's volumes to the other node.
     pub mirror: Option<DirectionStatus>,
@@ -459,7 +450,6 @@ pub struct EngineReport {
 
 impl EngineReport {
     /// The report of one volume. `None` if this node does not know the volume.
-    #[must_use]
     pub fn volume(&self, id: VolumeId) -> Option<&VolumeReport> {
         // The data plane reports them in order.
         let found =
@@ -488,9 +478,7 @@ pub struct PerformanceReport {
 /// The state of a volume.
 #[derive(Clone, Debug)]
 pub struct VolumeReport {
-    /// The volume's ID.
     pub id: VolumeId,
-    /// The volume's name.
     pub name: String,
     /// Sessions logged in to it.
     pub sessions: u64,
@@ -519,9 +507,7 @@ pub struct VolumeReport {
 /// The state of the pool.
 #[derive(Clone, Debug, Default)]
 pub struct PoolReport {
-    /// The pool's ID.
     pub id: String,
-    /// Whether the pool is offline.
     pub offline: bool,
     /// Capacity available to volumes.
     pub capacity_bytes: u64,
@@ -537,7 +523,6 @@ pub struct PoolReport {
     pub repaired_blocks: u64,
     /// Members, former members that have not been replaced, and spares.
     pub disks: Vec<DiskReport>,
-    /// The rebuild priority.
     pub rebuild_priority: Priority,
     /// Progress and results of the scrub.
     pub scrub: ScrubProgress,
@@ -562,13 +547,10 @@ pub struct PoolReport {
 /// The state of a disk.
 #[derive(Clone, Debug, Default)]
 pub struct DiskReport {
-    /// The disk's ID.
     pub id: String,
     /// The path at which it was opened. Empty if it is missing.
     pub path: String,
-    /// Its state.
     pub state: DiskState,
-    /// Its size.
     pub size_bytes: u64,
     /// Whether the disk is encrypted. False if it is missing.
     pub is_encrypted: bool,
@@ -603,7 +585,6 @@ pub struct RebuildReport {
     pub remaining: Option<Duration>,
 }
 
-/// States of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum DiskState {
     /// In service.

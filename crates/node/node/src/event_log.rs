@@ -44,7 +44,6 @@ pub struct Event {
     pub sequence: u64,
     /// When, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The severity.
     pub severity: Severity,
     /// The kind, such as `disk-failed`.
     pub kind: String,
@@ -53,7 +52,6 @@ pub struct Event {
     /// The message's identifier; empty in events of release 0.1.0.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message_id: String,
-    /// The message's arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arguments: Vec<(String, Message)>,
     /// Supporting details, as names and values.
@@ -180,7 +178,6 @@ impl EventReporter {
 /// Reporting of lasting faults. A trait, because the frozen library exports [`EventReporter`].
 pub trait ReportFaults {
     /// Where lasting faults are reported.
-    #[must_use]
     fn faults(&self) -> &Faults;
 }
 
@@ -192,7 +189,6 @@ impl ReportFaults for EventReporter {
 
 impl EventLog {
     /// The newest `limit` events after the sequence number `after`, oldest first.
-    #[must_use]
     pub fn after(&self, after: u64, limit: usize) -> Vec<Event> {
         let recent = self.recent.lock();
         let from = recent.partition_point(|event| event.sequence <= after);
@@ -205,13 +201,11 @@ impl EventLog {
     }
 
     /// The newest sequence number written before this process started.
-    #[must_use]
     pub fn newest_before_start(&self) -> u64 {
         self.newest_before_start
     }
 
     /// Subscribes to the newest sequence number.
-    #[must_use]
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.clone()
     }
@@ -220,10 +214,8 @@ impl EventLog {
 /// The events that come from the other node. A trait, because the frozen library exports [`EventLog`].
 pub trait OtherEvents {
     /// This node's copy of the other node's events.
-    #[must_use]
     fn of_peer(&self) -> &PeerEvents;
     /// The events that this node lost with an earlier machine or state directory, and got back from the other node.
-    #[must_use]
     fn former(&self) -> &PeerEvents;
 }
 

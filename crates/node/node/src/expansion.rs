@@ -58,7 +58,6 @@ pub struct FastTierReport {
 }
 
 /// The refusal of a pool that does not support expansion, such as one in memory.
-#[must_use]
 pub fn unsupported() -> Message {
     message!("pool-expansion-unsupported")
 }

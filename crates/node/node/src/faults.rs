@@ -43,8 +43,6 @@ impl Faults {
         };
     }
 
-    /// All faults.
-    #[must_use]
     pub fn all(&self) -> FaultsBySubject {
         self.0.lock().clone()
     }

@@ -14,7 +14,6 @@ pub fn holder<'a>(
 }
 
 /// Whether a new mirrored volume with this `primary` would move the addresses.
-#[must_use]
 pub fn is_moved_by_new_volume(state: &ControlState, primary: &NodeName) -> bool {
     let primaries = Vec::from_iter(counted(state).map(|record| &record.primary).chain([primary]));
     chosen(state.nodes().map(|(name, _)| name), &primaries) != holder(state, |record| &record.primary)

@@ -14,20 +14,17 @@ use gemel_rpc::images::{FAILOVER_WAIT, OUTLASTS_CLIENT, OUTLASTS_NODE, PREVIOUS_
 use gemel_rpc::management::WriteVolumeRequest;
 
 /// The snapshot of the contents before an import.
-#[must_use]
 pub fn saved_name(import: Import) -> String {
     format!("{PREVIOUS_PREFIX}{:08x}", import.id)
 }
 
 /// The ID of the import that `first` begins.
-#[must_use]
 pub fn import_id(random: u32, first: &WriteVolumeRequest) -> u32 {
     (random & !WAIT_BITS)
         | if first.atomic && first.offset <= OUTLASTS_CLIENT { first.offset as u32 } else { 0 }
 }
 
 /// A volume's import, if it can be resumed, and how long it waits for that.
-#[must_use]
 pub fn resumable(state: &ControlState, volume: VolumeId) -> Option<(Import, Duration)> {
     let import = state.volume_by_id(volume)?.import?;
     let wait = match u64::from(import.id & WAIT_BITS) {
@@ -52,7 +49,6 @@ pub fn check_snapshot(state: &ControlState, id: VolumeId, name: &str) -> Result<
 }
 
 /// Whether a volume's import will be completed or undone without an administrator.
-#[must_use]
 pub fn ends_by_itself(state: &ControlState, record: &VolumeRecord) -> bool {
     record.is_being_imported() && resumable(state, record.id).is_none_or(|(_, wait)| wait != CLIENT_WAIT)
 }
@@ -79,7 +75,6 @@ pub fn ending_by_rollback(
 }
 
 /// Says that a volume is half imported.
-#[must_use]
 pub fn unfinished(volume: &VolumeName) -> Message {
     message!("import-unfinished", volume)
 }

@@ -75,7 +75,6 @@ pub type ChapSource = Arc<dyn Fn(&ControlState) -> Vec<ChapRule> + Send + Sync>;
 /// What the next read, write or disk failure would meet.
 #[derive(Clone, Debug, Default)]
 pub struct PoolOutlook {
-    /// The pool's space.
     pub space: SpaceOutlook,
     /// Its read cache.
     pub cache: CacheUsage,
@@ -113,7 +112,6 @@ pub struct PoolOutlook {
 
 impl PoolOutlook {
     /// The space that a volume and its snapshots take in the pool.
-    #[must_use]
     pub fn stored_bytes(&self, volume: &VolumeReport) -> u64 {
         (volume.used_bytes + volume.snapshot_bytes)
             .saturating_sub(self.saved_bytes.get(&volume.id).copied().unwrap_or(0))

@@ -20,7 +20,6 @@ use serde::Deserialize;
 use gemel_cluster::state::user::Role;
 use gemel_message::{Message, ToMessage, message};
 
-/// `[ldap]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LdapConfig {
@@ -247,7 +246,6 @@ pub async fn check(config: &LdapConfig) -> Result<(), Message> {
 }
 
 /// The configured file of CA certificates.
-#[must_use]
 pub fn authority_file(config: &LdapConfig) -> Option<&PathBuf> {
     config.authority.as_ref()
 }

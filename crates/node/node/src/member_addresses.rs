@@ -32,7 +32,6 @@ impl FromStr for MemberAddress {
 /// Another member and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberArgument {
-    /// The member's name.
     pub name: NodeName,
     /// One address per link.
     pub addresses: Vec<MemberAddress>,

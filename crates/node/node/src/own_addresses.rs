@@ -11,7 +11,6 @@ use crate::config::floating::Address;
 pub type NamedPortal = (SocketAddr, Option<u8>);
 
 /// The addresses of these portals. A wildcard portal expands to every address that other machines can reach.
-#[must_use]
 pub fn expand_portals(portals: &[SocketAddr]) -> Vec<NamedPortal> {
     if !portals.iter().any(|portal| portal.ip().is_unspecified()) {
         return named(portals, &[]);

@@ -25,7 +25,6 @@ const UNDONE: &str = "pair.undone";
 pub struct NewPair {
     own: PeerAddress,
     section: String,
-    /// Its settings.
     pub settings: PeerSettings,
 }
 
@@ -85,7 +84,6 @@ impl NewPair {
 }
 
 /// The file with the `[pair]` section of a node that was single. A section in the configuration takes precedence.
-#[must_use]
 pub fn section_path(state_dir: &Path) -> PathBuf {
     state_dir.join("pair.toml")
 }
@@ -150,7 +148,6 @@ pub fn undo(
 }
 
 /// Whether the node is single again, and its pool may not say so yet.
-#[must_use]
 pub fn is_being_undone(config: &Config) -> bool {
     config.pair.is_none() && config.state_dir.join(UNDONE).exists()
 }

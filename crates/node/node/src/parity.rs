@@ -8,7 +8,6 @@ use gemel_message::{Message, message};
 
 /// Whether to recommend double parity for these disks. With many or large ones, a second failure or a bad block during a
 /// rebuild is likely enough to plan for.
-#[must_use]
 pub fn is_double_recommended_for(disks: &[PathBuf]) -> bool {
     let size =
         |path: &PathBuf| File::open(path).and_then(|mut disk| disk.seek(SeekFrom::End(0))).unwrap_or(0);
@@ -20,7 +19,6 @@ fn is_double_recommended(count: usize, min_bytes: u64) -> bool {
 }
 
 /// Why a pool with these numbers of disks cannot have double parity, if it cannot.
-#[must_use]
 pub fn double_refusal(disks: usize, fast_disks: usize) -> Option<Message> {
     if disks < MIN_DISKS {
         return Some(message!("parity-too-few-disks", min = MIN_DISKS, count = disks));

@@ -24,7 +24,6 @@ pub struct PeerClients {
 
 impl PeerClients {
     /// Clients for the nodes in the configuration.
-    #[must_use]
     pub fn new(settings: &PeerSettings, keys: Keys) -> Self {
         let nodes = settings.peers.iter().filter(|peer| !peer.witness).cloned().collect();
         Self { keys, nodes }

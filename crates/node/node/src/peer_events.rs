@@ -35,7 +35,6 @@ impl PeerEvents {
     }
 
     /// The sequence number and the time of the last event of `node`.
-    #[must_use]
     pub fn last_of(&self, node: &str) -> (u64, u64) {
         self.recent
             .lock()
@@ -66,7 +65,6 @@ impl PeerEvents {
     }
 
     /// Subscribes to the newest position.
-    #[must_use]
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.subscribe()
     }

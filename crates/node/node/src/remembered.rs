@@ -29,7 +29,6 @@ struct Inner<T> {
 
 impl<T: Default + Serialize + DeserializeOwned + Send + 'static> Remembered<T> {
     /// Reads the file `name`.
-    #[must_use]
     pub fn load(state_dir: &Path, name: &str) -> Self {
         let path = state_dir.join(name);
         let read = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -80,7 +79,6 @@ impl<T: Serialize> Inner<T> {
 }
 
 /// The files that could not be read at some start, and that no one has deleted since.
-#[must_use]
 pub fn damaged_files(state_dir: &Path) -> Vec<PathBuf> {
     let paths = state_dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|own| own == DAMAGED)).collect()

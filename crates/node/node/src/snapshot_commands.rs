@@ -71,13 +71,11 @@ struct PostCommandGuard {
 
 impl SnapshotCommands {
     /// The commands in `config`. Failures are reported to `events`.
-    #[must_use]
     pub fn new(config: SnapshotsConfig, node: String, events: EventReporter) -> Self {
         Self::remembering(config, node, events, Remembered::default())
     }
 
     /// The same with what an earlier process has left.
-    #[must_use]
     pub fn remembering(
         config: SnapshotsConfig,
         node: String,
@@ -114,13 +112,11 @@ impl SnapshotCommands {
     }
 
     /// The error of a post-snapshot command that has not succeeded for its volume since.
-    #[must_use]
     pub fn trouble(&self) -> Option<Message> {
         self.site.quiesced.lock().failed.values().next().map(|(_, error)| error.clone())
     }
 
     /// Whether there are any commands.
-    #[must_use]
     pub fn are_configured(&self) -> bool {
         !(self.site.config.before.is_empty() && self.site.config.after.is_empty())
     }

@@ -132,7 +132,6 @@ impl StateDirectory {
     }
 
     /// Why the directory is not writable, if it is not. After a failure this retries a write, so the result is current.
-    #[must_use]
     pub fn trouble(&self) -> Option<Message> {
         if let Some(trouble) = file_system_problem(&self.path) {
             return Some(trouble);
@@ -144,8 +143,6 @@ impl StateDirectory {
         self.failure.lock().clone()
     }
 
-    /// The directory's path.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

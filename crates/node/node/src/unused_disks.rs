@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// An unused disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnusedDisk {
     /// Its persistent name under `/dev/disk/by-id`, if it has one, or else its device node.
@@ -15,7 +14,6 @@ pub struct UnusedDisk {
 }
 
 /// The unused disks, excluding those at the paths in `taken`.
-#[must_use]
 pub fn find(taken: &[PathBuf]) -> Vec<UnusedDisk> {
     find_below(Path::new("/"), taken)
 }

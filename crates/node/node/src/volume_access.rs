@@ -17,8 +17,6 @@ pub struct VolumeAccess {
     pub pinned: Option<Version>,
 }
 
-/// The access to a volume.
-#[must_use]
 pub fn volume_access(state: &ControlState, record: &VolumeRecord) -> VolumeAccess {
     let Restrictions { is_closed, is_read_only, pinned } = Restrictions::of(state, record);
     let write_access = match is_read_only {
@@ -37,7 +35,6 @@ pub fn volume_access(state: &ControlState, record: &VolumeRecord) -> VolumeAcces
 }
 
 /// Whether a volume has the same access in two states that have the same hosts. This is much cheaper than deriving it.
-#[must_use]
 pub fn has_same_access(before: (&ControlState, &VolumeRecord), now: (&ControlState, &VolumeRecord)) -> bool {
     let has_same_list = std::ptr::eq(before.1, now.1)
         || (&before.1.access, &before.1.read_only) == (&now.1.access, &now.1.read_only);

@@ -7,7 +7,6 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 
 /// Volume names as a phrase for a message, such as "volumes a, b".
-#[must_use]
 pub fn list(names: &[String]) -> Message {
     let (named, more) = names.split_at(names.len().min(MAX_NAMED));
     match more.len() {
@@ -17,7 +16,6 @@ pub fn list(names: &[String]) -> Message {
 }
 
 /// A message that lists the volumes whose only up-to-date copy is on `node`, if there are any.
-#[must_use]
 pub fn only_on(state: &ControlState, node: &NodeName) -> Option<Message> {
     let volumes = state
         .volumes()
@@ -34,7 +32,6 @@ pub fn only_on(state: &ControlState, node: &NodeName) -> Option<Message> {
 
 /// The node that has copied more of the source of a volume's migration than the other. Both count as in sync meanwhile, but the
 /// source may fail.
-#[must_use]
 pub fn furthest_copy<'s>(state: &'s ControlState, record: &VolumeRecord) -> Option<&'s NodeName> {
     let migration = state.migrations().get(&record.id).filter(|own| own.phase == Phase::Copying)?;
     let (nodes, copied) =

@@ -8,7 +8,6 @@ use gemel_scsi::rate_limit::RateLimits;
 use gemel_store_api::space::SpaceRule;
 
 /// A volume's description for the data plane.
-#[must_use]
 pub fn volume_spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
     let mut portal_groups: Vec<_> = state.nodes().map(|(_, node)| node.portal_group_tag).collect();
     portal_groups.sort_unstable();

@@ -34,7 +34,6 @@ pub enum RescueTask {
         #[arg(long)]
         quick: bool,
         #[command(flatten)]
-        #[allow(missing_docs)] // a comment would replace the subcommand's help
         common: Common,
     },
     /// Write a volume or a snapshot to a new raw or qcow2 file. Lost ranges are listed in FILE.lost.
@@ -52,13 +51,11 @@ pub enum RescueTask {
         #[arg(long, value_parser = gemel_rpc::size::parse)]
         size: Option<u64>,
         #[command(flatten)]
-        #[allow(missing_docs)] // as above
         common: Common,
     },
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)] // clap would show a doc comment in the help
 pub struct Common {
     /// Disks or disk images, in any order. May be repeated.
     #[arg(long = "disk", value_name = "PATH", required = true, num_args = 1..)]

@@ -53,7 +53,6 @@ pub enum RescueError {
         "volume {volume} has no snapshot or recovery point {wanted}; `gemeld rescue inspect --quick` lists them"
     )]
     NoSuchSnapshot {
-        /// The volume.
         volume: String,
         /// The argument.
         wanted: String,

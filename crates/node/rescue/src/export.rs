@@ -26,7 +26,6 @@ pub struct ExportRequest<'a> {
     pub source: &'a Selector,
     /// The file to create.
     pub file: &'a Path,
-    /// Its format.
     pub format: Format,
     /// The size of the image, instead of the volume's.
     pub size_bytes: Option<u64>,
@@ -45,7 +44,6 @@ pub struct ExportReport {
     pub snapshot: Option<String>,
     /// The image.
     pub file: String,
-    /// Its format.
     pub format: Format,
     /// The size of the volume in the image.
     pub size_bytes: u64,

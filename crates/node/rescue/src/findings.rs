@@ -58,7 +58,6 @@ pub struct ByteRange {
 
 impl ByteRange {
     /// The byte after the range.
-    #[must_use]
     pub fn end(&self) -> u64 {
         self.offset + self.length
     }

@@ -48,7 +48,6 @@ pub(crate) enum OtherKind {
 
 impl Survey {
     /// Examines `disks`, in any order. Their operations must complete at once.
-    #[must_use]
     pub fn of(disks: Vec<Rc<dyn Disk>>, keys: &[PoolKeys]) -> Self {
         let buffers = BufferPool::new(KEPT_BUFFER_BYTES);
         let total_bytes = disks.iter().map(|disk| disk.properties().size_bytes).fold(0, u64::saturating_add);

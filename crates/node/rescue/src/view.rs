@@ -51,7 +51,6 @@ impl<'p> View<'p> {
 
     /// The size on the volume's label, or more if data lies beyond it, as in a snapshot from before a shrink. Without a
     /// label it is the end of the data, rounded up to 1 MiB, and `None` if the map is damaged.
-    #[must_use]
     pub fn size_bytes(&self) -> Option<u64> {
         let labelled = self
             .volume

@@ -30,7 +30,6 @@ pub const DESCRIPTION_PREFIX: &str = "Kubernetes claim ";
 
 /// Whether a snapshot keeps the volume of a deleted claim from being deleted: it does not expire, and the array has not
 /// taken it for its own work.
-#[must_use]
 pub fn keeps_volume(kind: &str, name: &str) -> bool {
     let is_temporary =
         ["replication-", "export-", "clone-", "before-import-"].iter().any(|own| name.starts_with(own));
@@ -38,7 +37,6 @@ pub fn keeps_volume(kind: &str, name: &str) -> bool {
 }
 
 /// The namespace and the name, unchecked. An earlier release of the driver has recorded them only in the description.
-#[must_use]
 pub fn claim_of(labels: &BTreeMap<String, String>, description: &str) -> Option<(String, String)> {
     let label = |key: &str| labels.get(key).map(String::as_str);
     if let Some((namespace, name)) = label(NAMESPACE).zip(label(CLAIM)) {
@@ -50,7 +48,6 @@ pub fn claim_of(labels: &BTreeMap<String, String>, description: &str) -> Option<
 
 /// Whether a volume populator, such as KubeVirt's importer or VolSync, has made this claim. It binds the volume to the real claim afterwards,
 /// and the driver is not told.
-#[must_use]
 pub fn is_temporary(claim: &str) -> bool {
     let uid = ["prime-", "tmp-pvc-", "vs-prime-"].into_iter().find_map(|prefix| claim.strip_prefix(prefix));
     uid.is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]))
@@ -78,7 +75,6 @@ pub fn check(labels: &BTreeMap<String, String>, namespace: &str, claim: &str) ->
 }
 
 /// Whether this is what Kubernetes calls a DNS subdomain name.
-#[must_use]
 pub fn is_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_part =

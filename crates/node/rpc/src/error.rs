@@ -27,21 +27,18 @@ pub fn status(category: Code, message: impl Into<Message>) -> Status {
 }
 
 /// The message of a status.
-#[must_use]
 pub fn message(status: &Status) -> Message {
     let bytes = status.metadata().get_bin(TEXT_KEY).and_then(|value| value.to_bytes().ok());
     text::decode(status.message(), &bytes.and_then(|bytes| Text::decode(bytes).ok()))
 }
 
 /// The stable code of a status. One from the transport or from release 0.1.0 has only its category, such as `not-found`.
-#[must_use]
 pub fn code(status: &Status) -> &str {
     let code = status.metadata().get(CODE_KEY).and_then(|code| code.to_str().ok());
     code.unwrap_or(category_name(status.code()))
 }
 
 /// The error of [`node_with`](crate::management::ListDisksResponse::node_with).
-#[must_use]
 pub fn disk_on_both_nodes(disk: &str) -> Message {
     gemel_message::message!("disk-on-both-nodes", disk)
 }

@@ -20,13 +20,11 @@ pub const FAILOVER_WAIT: Duration = Duration::from_secs(60);
 pub const EXPORT_LEASE: Duration = Duration::from_secs(120);
 
 /// The name of an export's temporary snapshot. The process ID keeps concurrent exports apart.
-#[must_use]
 pub fn temporary_name(unix_ms: u64, process_id: u32) -> String {
     format!("export-{}-{process_id}.tmp", crate::time::show_seconds(unix_ms))
 }
 
 /// Whether a name is a result of [`temporary_name`].
-#[must_use]
 pub fn is_temporary_name(name: &str) -> bool {
     let parts = name.strip_prefix("export-").and_then(|rest| rest.strip_suffix(".tmp")?.rsplit_once('-'));
     parts.is_some_and(|(time, id)| humantime::parse_rfc3339(time).is_ok() && id.parse::<u32>().is_ok())

@@ -99,7 +99,6 @@ impl Stop {
 }
 
 /// The intent of this task, if it works for a caller.
-#[must_use]
 pub fn current() -> Option<Intent> {
     CURRENT.try_with(|current| Some(current.as_ref()?.0)).ok().flatten()
 }
@@ -125,7 +124,6 @@ pub fn claims_of<T>(request: &Request<T>) -> Vec<u8> {
 }
 
 /// The claims of this task's earlier dry runs, as a sequence of JSON values.
-#[must_use]
 pub fn claims() -> Vec<u8> {
     CLAIMS.try_with(|claims| claims.borrow().clone()).unwrap_or_default()
 }
@@ -138,7 +136,6 @@ pub fn add_claims(more: &[u8]) {
 }
 
 /// Whether this task is a dry run.
-#[must_use]
 pub fn is_dry_run() -> bool {
     stop().is_some()
 }
@@ -177,7 +174,6 @@ pub struct Carried(Option<(Intent, Option<Arc<Stop>>)>);
 
 impl Carried {
     /// That of this task.
-    #[must_use]
     pub fn current() -> Self {
         Self(CURRENT.try_with(Clone::clone).ok().flatten())
     }
@@ -189,7 +185,6 @@ impl Carried {
 }
 
 /// Whether the call with this name may change something.
-#[must_use]
 pub fn changes(call: &str) -> bool {
     // With `catch_up`, a node only waits for the other. With `verify_part` and `check_source`, it has the other read.
     // `join_cut` only times the other's recovery points.

@@ -16,7 +16,6 @@ pub trait Named: TryFrom<i32> {
 }
 
 /// The name of value `number` of `E`, or `unknown` for a value from a newer node.
-#[must_use]
 pub fn name<E: Named>(number: i32) -> String {
     match E::try_from(number) {
         Ok(value) => {

@@ -27,21 +27,18 @@ gemel_message::catalog!("rpc");
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
 /// The management service, version 1.
-#[allow(missing_docs)] // documented in proto/management.proto
 #[allow(clippy::all, clippy::unwrap_used)] // generated
 pub mod management {
     tonic::include_proto!("gemel.management.v1");
 
     impl Event {
         /// The event as one line, without its time if that is unknown.
-        #[must_use]
         pub fn line(&self) -> String {
             format!("{} {}", self.time, self.message).trim_start().to_owned()
         }
 
         /// The evidence on one line, without most of a long list of volumes.
         #[doc(hidden)]
-        #[must_use]
         pub fn short_evidence(&self) -> String {
             match self.evidence.split_at_checked(12) {
                 Some((first, more)) if more.len() > 1 => {
@@ -54,7 +51,6 @@ pub mod management {
 
     impl Disk {
         /// Whether `name` is the disk's identity, path or slot.
-        #[must_use]
         pub fn is_called(&self, name: &str) -> bool {
             self.id == name || self.path == name || self.slot.is_some_and(|place| place.to_string() == name)
         }
@@ -62,7 +58,6 @@ pub mod management {
 
     impl Volume {
         /// All snapshot schedules of the volume. An older release reports only one.
-        #[must_use]
         pub fn schedules(&self) -> &[SnapshotSchedule] {
             match &self.snapshot_schedules[..] {
                 [] => self.snapshot_schedule.as_slice(),
@@ -85,7 +80,6 @@ pub mod management {
 
     impl PolicySchedule {
         /// The protection that a request asks for, in seconds; `None` if it is omitted.
-        #[must_use]
         pub fn protection(&self) -> Option<u64> {
             (self.protect_seconds > 0 || self.unprotect).then_some(self.protect_seconds)
         }
@@ -188,13 +182,11 @@ pub mod management {
 }
 
 /// A management client that accepts responses as large as a list of all snapshots.
-#[must_use]
 pub fn client(channel: Channel) -> ManagementClient<Channel> {
     ManagementClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// The room suffix for a member's name, such as ` (attic)`; empty if the room has no name.
-#[must_use]
 pub fn in_room(room: &str) -> String {
     if room.is_empty() { String::new() } else { format!(" ({room})") }
 }

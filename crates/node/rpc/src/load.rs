@@ -4,19 +4,16 @@ use super::management::{IoLoad, Load};
 
 impl IoLoad {
     /// Reads and writes per second.
-    #[must_use]
     pub fn iops(&self) -> u64 {
         self.read_iops + self.write_iops
     }
 
     /// Bytes read and written per second.
-    #[must_use]
     pub fn bytes_per_second(&self) -> u64 {
         self.read_bytes_per_second + self.write_bytes_per_second
     }
 
     /// The mean latency of reads and writes, in microseconds.
-    #[must_use]
     pub fn latency_us(&self) -> u64 {
         mean((self.read_latency_us, self.reads), (self.write_latency_us, self.writes))
     }

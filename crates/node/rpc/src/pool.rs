@@ -11,7 +11,6 @@ use super::time::show_duration;
 
 impl PoolExpansion {
     /// What the expansion that `request` asks for does, one fact a line.
-    #[must_use]
     pub fn plan(&self, request: &ExpandPoolRequest) -> Vec<Message> {
         let paths = request.paths.join(", ");
         let mut lines = vec![match (request.paths.is_empty(), request.fast) {
@@ -43,7 +42,6 @@ impl PoolExpansion {
     }
 
     /// The numbers of disks and the sizes that change. The capacity is always included.
-    #[must_use]
     pub fn changes(&self) -> Vec<Message> {
         let mut lines = Vec::new();
         if self.disks_before != self.disks_after {
@@ -69,7 +67,6 @@ impl PoolExpansion {
     }
 
     /// The note that the other node's pool limits mirrored volumes, if it does.
-    #[must_use]
     pub fn limit_note(&self) -> Option<Message> {
         (!self.limiting_node.is_empty())
             .then(|| limit_note(&self.limiting_node, self.limiting_capacity_bytes))
@@ -78,14 +75,12 @@ impl PoolExpansion {
 
 impl Status {
     /// The pool that limits mirrored volumes, if the pools differ enough in capacity.
-    #[must_use]
     pub fn limiting_pool(&self) -> Option<&Pool> {
         let largest = self.pools.iter().map(|pool| pool.capacity_bytes).max()?;
         self.pools.iter().find(|pool| pool.limits(largest))
     }
 
     /// The note that one node's pool limits mirrored volumes, if one does.
-    #[must_use]
     pub fn limit_note(&self) -> Option<Message> {
         self.limiting_pool().map(|pool| limit_note(&pool.node, pool.capacity_bytes))
     }
@@ -93,7 +88,6 @@ impl Status {
 
 impl Pool {
     /// Whether this pool is online and more than 1 % smaller than a pool of `other_bytes`.
-    #[must_use]
     pub fn limits(&self, other_bytes: u64) -> bool {
         self.state() != PoolState::Offline
             && self.capacity_bytes > 0
@@ -101,7 +95,6 @@ impl Pool {
     }
 
     /// Its double parity, its restripe, its compression, its fast tier and its hard disks, one fact a line. Empty for a pool that has none of them.
-    #[must_use]
     pub fn notes(&self) -> Vec<Message> {
         let mut lines = Vec::from_iter(self.parity_note());
         lines.extend(self.restripe.as_ref().map(|restripe| restripe_note(restripe, &self.disks)));
@@ -115,7 +108,6 @@ impl Pool {
     }
 
     /// Like [`Self::notes`], but also says if no hard disks were detected, and describes the read cache.
-    #[must_use]
     pub fn details(&self) -> Vec<Message> {
         let mut lines = self.notes();
         lines.extend((self.hard_disks == Some(false)).then(|| message!("pool-note-no-hard-disks")));
@@ -135,7 +127,6 @@ impl Pool {
 }
 
 /// `part` as a percentage of `whole`, rounded down and at most 100. `None` if `whole` is zero.
-#[must_use]
 pub fn percent(part: u64, whole: u64) -> Option<u32> {
     let percent = (u128::from(part.min(whole)) * 100).checked_div(u128::from(whole))?;
     u32::try_from(percent).ok()
@@ -146,13 +137,11 @@ fn limit_note(node: &str, capacity_bytes: u64) -> Message {
 }
 
 /// The size of some data divided by the space that it takes, in percent.
-#[must_use]
 pub fn ratio_percent(stored_bytes: u64, saved_bytes: u64) -> u32 {
     u32::try_from(100 + u128::from(saved_bytes) * 100 / u128::from(stored_bytes.max(1))).unwrap_or(u32::MAX)
 }
 
 /// Such a ratio for people: `2.24x`.
-#[must_use]
 pub fn show_ratio(percent: u32) -> String {
     format!("{}.{:02}x", percent / 100, percent % 100)
 }

@@ -9,21 +9,17 @@ use serde_json::{Map, Value};
 
 include!(concat!(env!("OUT_DIR"), "/schema.rs"));
 
-/// A message.
 #[derive(Debug)]
 pub struct Message {
-    /// Its name.
     pub name: &'static str,
     /// Its comment in the protocol file.
     pub about: &'static str,
-    /// Its fields.
     pub fields: &'static [Field],
 }
 
 /// A field of a message.
 #[derive(Debug)]
 pub struct Field {
-    /// Its name.
     pub name: &'static str,
     /// Its comment in the protocol file.
     pub about: &'static str,
@@ -40,7 +36,6 @@ pub struct Field {
 /// The type of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Text.
     Text,
     /// True or false.
     YesNo,
@@ -57,7 +52,6 @@ pub enum Kind {
 /// An RPC method of the service.
 #[derive(Debug)]
 pub struct Call {
-    /// Its name.
     pub name: &'static str,
     /// Its comment in the protocol file.
     pub about: &'static str,
@@ -75,7 +69,6 @@ pub enum ReadError {
     Unknown(String),
     /// A field has an invalid value.
     Value {
-        /// The field.
         field: String,
         /// What is wrong.
         reason: gemel_message::Message,
@@ -92,13 +85,11 @@ impl ToMessage for ReadError {
 }
 
 /// A message by its name.
-#[must_use]
 pub fn message(name: &str) -> Option<&'static Message> {
     MESSAGES.iter().find(|message| message.name == name)
 }
 
 /// A call by its name.
-#[must_use]
 pub fn call(name: &str) -> Option<&'static Call> {
     CALLS.iter().find(|call| call.name == name)
 }

@@ -45,7 +45,6 @@ fn bytes_of(text: &str) -> Option<u64> {
 }
 
 /// Formats a size: exactly if it is a whole number of a unit, otherwise with one decimal.
-#[must_use]
 pub fn show(bytes: u64) -> String {
     let Some((name, shift)) = UNITS.iter().rev().find(|(_, shift)| bytes >> shift > 0) else {
         return format!("{bytes}B");

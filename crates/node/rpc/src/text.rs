@@ -6,7 +6,6 @@ use super::management::{Text, TextArgument};
 use crate::management::{Plan, PlanLine};
 
 /// The sentence and its `_text` field.
-#[must_use]
 pub fn encode(message: &Message) -> (String, Option<Text>) {
     let argument = |(name, value): &(String, Message)| {
         let (value, text) = encode(value);
@@ -29,7 +28,6 @@ pub fn plan(lines: impl IntoIterator<Item = Message>, started: bool) -> Plan {
 }
 
 /// The message of a sentence and its `_text` field.
-#[must_use]
 pub fn decode(sentence: &str, text: &Option<Text>) -> Message {
     let Some(text) = text else { return Message::from_parts(sentence.to_owned(), String::new(), Vec::new()) };
     let argument = |argument: &TextArgument| (argument.name.clone(), decode(&argument.value, &argument.text));

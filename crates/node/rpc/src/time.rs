@@ -8,21 +8,18 @@ use gemel_message::{Message, message};
 const LAST_MS: u64 = 253_402_300_799_999;
 
 /// Formats milliseconds since the Unix epoch as RFC 3339, in UTC.
-#[must_use]
 pub fn show(unix_ms: u64) -> String {
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.min(LAST_MS));
     humantime::format_rfc3339_millis(time).to_string()
 }
 
 /// Formats milliseconds since the Unix epoch as RFC 3339, in UTC, to the second.
-#[must_use]
 pub fn show_seconds(unix_ms: u64) -> String {
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.min(LAST_MS));
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// Formats a duration in its two largest units.
-#[must_use]
 pub fn show_duration(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {

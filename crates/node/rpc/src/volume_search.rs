@@ -5,7 +5,6 @@ use super::management::{ListVolumesRequest, Volume};
 impl Volume {
     /// Whether `text` is this volume's target name, or its WWID as ESXi, Linux or Windows shows it, with or without a
     /// device path.
-    #[must_use]
     pub fn is_identified_by(&self, text: &str) -> bool {
         let text = text.trim().to_ascii_lowercase();
         let digits = self.naa.strip_prefix("naa.").filter(|digits| !digits.is_empty());
@@ -15,7 +14,6 @@ impl Volume {
 
 impl ListVolumesRequest {
     /// Whether `volume` has the labels and the search words. Case is ignored in the words.
-    #[must_use]
     pub fn matches(&self, volume: &Volume) -> bool {
         let has_label = |(key, value): (&String, &String)| {
             volume.labels.get(key).is_some_and(|known| value.is_empty() || known == value)

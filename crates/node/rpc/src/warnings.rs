@@ -14,7 +14,6 @@ pub fn attach<T>(response: &mut Response<T>, mut warnings: Vec<Message>) {
 }
 
 /// The warnings of a response. Those that this process attached can be translated.
-#[must_use]
 pub fn messages<T>(response: &Response<T>) -> Vec<Message> {
     let own = response.extensions().get::<Attached>().map_or(&[][..], |own| &own.0);
     let all = of(response);
@@ -26,7 +25,6 @@ pub fn messages<T>(response: &Response<T>) -> Vec<Message> {
 struct Attached(Vec<Message>);
 
 /// The same in English.
-#[must_use]
 pub fn of<T>(response: &Response<T>) -> Vec<String> {
     let values = response.metadata().get_all_bin(KEY);
     values.iter().filter_map(|value| String::from_utf8(value.to_bytes().ok()?.to_vec()).ok()).collect()

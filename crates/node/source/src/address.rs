@@ -34,7 +34,6 @@ pub struct ArrayAddress {
 
 impl ArrayAddress {
     /// The address, if `text` is one of this kind.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let completed = |rest| match format!("{}{rest}", text.trim().trim_end_matches('/')).parse() {
             Ok(Address::Iscsi(address)) => Some(address),

@@ -14,7 +14,6 @@ use gemel_message::{Message, message};
 /// What an array offers.
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// Its disks.
     pub disks: Vec<ListedDisk>,
     /// The portals, targets and LUNs that cannot be used.
     pub failures: Vec<Message>,
@@ -27,7 +26,6 @@ pub struct ListedDisk {
     pub url: String,
     /// Its WWID.
     pub identifier: String,
-    /// Its size.
     pub size_bytes: u64,
 }
 

@@ -169,7 +169,6 @@ pub fn check_unused(state: &ControlState, paths: &[PathBuf]) -> Result<(), Messa
 }
 
 /// Whether two paths lead to one disk: through links, through loop devices, or as its two ports.
-#[must_use]
 pub fn is_same_disk(one: &Path, other: &Path) -> bool {
     let identity = |path: &Path| {
         let own = path.metadata().ok()?;

@@ -53,7 +53,6 @@ pub struct Access {
 /// This node as an iSCSI initiator.
 #[derive(Clone)]
 pub struct Initiator {
-    /// Its name.
     pub name: String,
     /// Its CHAP user and secret.
     pub chap: Option<(String, String)>,
@@ -105,7 +104,6 @@ pub struct Source {
 
 impl Source {
     /// Begins to open the disk that has the `expected` identity.
-    #[must_use]
     pub fn open(access: Access, expected: SourceIdentity) -> Self {
         let ((requests, queue), (reporter, condition)) =
             (mpsc::channel(QUEUE), watch::channel(Condition::Opening));
@@ -115,13 +113,11 @@ impl Source {
     }
 
     /// Its current condition.
-    #[must_use]
     pub fn condition(&self) -> Condition {
         self.condition.borrow().clone()
     }
 
     /// [`Description::is_deleted`] at the last check, while it is open.
-    #[must_use]
     pub fn is_deleted(&self) -> bool {
         *self.is_deleted.borrow()
     }

@@ -253,13 +253,11 @@ impl Request<'_> {
 
 impl ApiError {
     /// The HTTP status of a refusal.
-    #[must_use]
     pub fn status(&self) -> Option<u16> {
         if let Self::Refused { status, .. } = self { Some(*status) } else { None }
     }
 
     /// The stable code of a refusal; empty for other errors.
-    #[must_use]
     pub fn code(&self) -> &str {
         if let Self::Refused { code, .. } = self { code } else { "" }
     }
@@ -277,7 +275,6 @@ pub fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
 }
 
 /// A name as one segment of a path, or as a value in a query.
-#[must_use]
 pub fn escaped(name: &str) -> String {
     const RESERVED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':').remove(b'@');
@@ -285,7 +282,6 @@ pub fn escaped(name: &str) -> String {
 }
 
 /// Whether `text` is the WWID of a volume, as Linux multipath writes it.
-#[must_use]
 pub fn is_wwid(text: &str) -> bool {
     text.len() == 33
         && text.starts_with("36")

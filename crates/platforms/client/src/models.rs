@@ -1,7 +1,5 @@
 //! The fields of the API's answers that hosts and drivers use. `proto/management.proto` describes them.
 
-#![allow(missing_docs)]
-
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};

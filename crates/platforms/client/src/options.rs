@@ -38,7 +38,6 @@ pub struct ApiOptions {
 /// How a host reaches its disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[allow(missing_docs)] // the names say it
 pub enum Protocol {
     #[default]
     Iscsi,

@@ -12,7 +12,7 @@ mod operations;
 mod registration;
 
 /// The protocol.
-#[allow(missing_docs, clippy::all, clippy::unwrap_used)] // generated
+#[allow(clippy::all, clippy::unwrap_used)] // generated
 pub mod proto {
     tonic::include_proto!("csi.v1");
 }
@@ -64,7 +64,6 @@ struct Arguments {
 }
 
 /// Runs the program, and returns its exit code.
-#[must_use]
 pub fn run() -> ExitCode {
     let arguments = match program::arguments::<Arguments>() {
         Ok(arguments) => arguments,

@@ -360,7 +360,6 @@ impl Host {
         })
     }
 
-    /// The devices of all of the host's sessions.
     pub(crate) fn paths(&self) -> Vec<(Session, Device)> {
         let of_session =
             |session: Session| session.devices().into_iter().map(move |device| (session.clone(), device));

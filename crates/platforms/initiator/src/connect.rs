@@ -25,9 +25,7 @@ use gemel_service::notify;
 
 /// A machine's connections by one protocol.
 pub struct Connector<'a> {
-    /// The machine.
     pub machine: &'a Machine,
-    /// The protocol.
     pub protocol: Protocol,
 }
 

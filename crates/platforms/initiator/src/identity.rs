@@ -41,7 +41,6 @@ impl Identity {
 }
 
 /// `text` as a valid name of a host or volume, of at most `max` (above 17) characters. Different texts give different names.
-#[must_use]
 pub fn short_name(text: &str, max: usize) -> String {
     let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let allowed = |letter: char| if is_plain(letter) || letter == '.' { letter } else { '-' };

@@ -60,7 +60,6 @@ pub struct Host {
 /// Whose data a disk holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// The host's.
     Host,
     /// A guest's. The host does not look for partitions, RAID members or volume groups on it.
     Guest,
@@ -71,7 +70,6 @@ pub enum Owner {
 pub struct Disk {
     /// The volume's name, or `VOLUME@SNAPSHOT`.
     pub volume: String,
-    /// Its WWID.
     pub wwid: String,
     /// The multipath device, by a name that never leads to another volume.
     pub device: PathBuf,
@@ -126,19 +124,16 @@ impl Host {
     }
 
     /// The client of the cluster's API.
-    #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
     /// The token's name, role and scope.
-    #[must_use]
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
 
     /// The host's names in the cluster.
-    #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -208,7 +203,6 @@ impl Host {
 }
 
 /// The device of the volume with this WWID, by whichever protocol it is attached.
-#[must_use]
 pub fn device_of(wwid: &str) -> PathBuf {
     Some(device_by(Protocol::Nvme, wwid))
         .filter(|own| own.exists())

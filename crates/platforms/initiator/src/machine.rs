@@ -19,20 +19,17 @@ pub struct Machine {
 
 impl Machine {
     /// The machine whose root directory is at `root`.
-    #[must_use]
     pub fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
     /// Its host name, without the domain.
-    #[must_use]
     pub fn name() -> String {
         let name = rustix::system::uname();
         name.nodename().to_string_lossy().split('.').next().unwrap_or_default().to_ascii_lowercase()
     }
 
     /// Whether it has a session that this crate has made, with any cluster.
-    #[must_use]
     pub fn has_sessions(&self) -> bool {
         self.sysfs().initiators().any(|name| is_managed(&name))
     }

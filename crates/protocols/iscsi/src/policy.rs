@@ -65,7 +65,6 @@ pub struct ChapSecret(Vec<u8>);
 
 impl ChapSecret {
     /// Wraps a secret.
-    #[must_use]
     pub fn new(secret: impl Into<Vec<u8>>) -> Self {
         Self(secret.into())
     }
@@ -111,7 +110,6 @@ pub struct Portal {
 /// A target as discovery shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiscoveredTarget {
-    /// Its name.
     pub name: IscsiName,
     /// All portals at which it can be reached.
     pub portals: Vec<Portal>,

@@ -33,11 +33,8 @@ pub struct Sessions {
 /// The fields that identify a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SessionIdentity {
-    /// InitiatorName.
     pub initiator: IscsiName,
-    /// ISID.
     pub isid: Isid,
-    /// TargetName.
     pub target: IscsiName,
     /// Target portal group tag.
     pub group_tag: u16,
@@ -75,7 +72,6 @@ pub enum Admission {
 impl Sessions {
     /// Creates an empty table for at most `limit` sessions. Discovery sessions, which anyone may open, have their own
     /// limit.
-    #[must_use]
     pub fn new(limit: usize) -> Self {
         // TSIH has 16 bits without zero.
         let limit = limit.min(usize::from(u16::MAX) - DISCOVERY_SESSIONS);
@@ -164,7 +160,6 @@ impl Sessions {
     }
 
     /// How many sessions there are, discovery included.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.normal.len() + self.discovery_sessions()
     }
@@ -175,7 +170,6 @@ impl Sessions {
     }
 
     /// Whether there are no sessions.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.normal.is_empty() && self.connections.is_empty()
     }

@@ -97,7 +97,6 @@ impl TargetSettings {
 pub struct SettingsError {
     /// Field of [`TargetSettings`].
     pub name: &'static str,
-    /// Its value.
     pub value: u32,
     /// Smallest allowed.
     pub minimum: u32,

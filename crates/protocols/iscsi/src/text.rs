@@ -12,7 +12,6 @@ pub const MAXIMUM_KEYS: usize = 64;
 /// Maximum text of one request, over all its continuations.
 pub const MAXIMUM_TEXT_LENGTH: usize = 16 * 1024;
 
-/// One key with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyValue<'a> {
     /// Key name, of letters, digits and `.-+@_#`.
@@ -131,20 +130,17 @@ impl TextWriter {
     }
 
     /// The text so far.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
     /// Ends writing.
-    #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }
 }
 
 /// `Yes` or `No`.
-#[must_use]
 pub fn parse_boolean(value: &str) -> Option<bool> {
     match value {
         "Yes" => Some(true),
@@ -154,13 +150,11 @@ pub fn parse_boolean(value: &str) -> Option<bool> {
 }
 
 /// A boolean as it is sent.
-#[must_use]
 pub fn boolean_text(value: bool) -> &'static str {
     if value { "Yes" } else { "No" }
 }
 
 /// A decimal or hexadecimal number of at most 32 bits; all numbers of the standard are smaller.
-#[must_use]
 pub fn parse_number(value: &str) -> Option<u32> {
     let (digits, radix) = match value.strip_prefix("0x").or_else(|| value.strip_prefix("0X")) {
         Some(digits) => (digits, 16),
@@ -175,7 +169,6 @@ pub fn parse_number(value: &str) -> Option<u32> {
 
 /// A binary value in hexadecimal (`0x`) or base64 (`0b`) of 1 to `maximum` bytes; an odd number of
 /// hexadecimal digits has a zero in front (RFC 7143 section 6.1).
-#[must_use]
 pub fn parse_binary(value: &str, maximum: usize) -> Option<Vec<u8>> {
     let (encoding, digits) = value.split_at_checked(2)?;
     // Base64 is the denser encoding: four digits for three bytes.
@@ -191,7 +184,6 @@ pub fn parse_binary(value: &str, maximum: usize) -> Option<Vec<u8>> {
 }
 
 /// A binary value in hexadecimal, as it is sent.
-#[must_use]
 pub fn binary_text(bytes: &[u8]) -> String {
     format!("0x{}", hex::encode(bytes))
 }

@@ -91,13 +91,11 @@ impl Load {
     }
 
     /// The size of the address range: the limit, or the logical unit's size if that is smaller.
-    #[must_use]
     pub fn range_bytes(&self) -> u64 {
         self.range_bytes
     }
 
     /// The offset of the next sequential access.
-    #[must_use]
     pub fn position(&self) -> u64 {
         self.accesses.position()
     }

@@ -30,7 +30,6 @@ pub struct Endpoint {
     pub target_name: String,
     /// The logical unit. Its namespace has the next number.
     pub lun: u8,
-    /// InitiatorName.
     pub initiator_name: String,
     /// The initiator's secret or key, if the target requires one.
     pub chap: Option<ChapSecret>,
@@ -38,7 +37,6 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// LUN 0 of a target, as [`INITIATOR_NAME`] and without CHAP.
-    #[must_use]
     pub fn new(address: SocketAddr, target_name: &str) -> Self {
         let (target_name, initiator_name) = (target_name.to_owned(), INITIATOR_NAME.to_owned());
         Self { address, target_name, lun: 0, initiator_name, chap: None }
@@ -62,25 +60,19 @@ pub struct Measurement {
 
 impl Measurement {
     /// Operations per second.
-    #[must_use]
     pub fn per_second(&self) -> f64 {
         self.operations as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// Bytes per second.
-    #[must_use]
     pub fn bytes_per_second(&self) -> f64 {
         self.bytes as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
     /// The latency at `quantile`, from 0 to 1.
-    #[must_use]
     pub fn latency(&self, quantile: f64) -> Duration {
         Duration::from_nanos(self.latency_ns.quantile(quantile))
     }
 
-    /// The mean latency.
-    #[must_use]
     pub fn mean_latency(&self) -> Duration {
         Duration::from_nanos(self.latency_ns.sum() / self.latency_ns.count().max(1))
     }

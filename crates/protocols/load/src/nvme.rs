@@ -14,7 +14,6 @@ use gemel_nvme::status::Status;
 use crate::session::{Capacity, Ended, Session, Socket, connect, exchange, receive};
 use crate::{Endpoint, InitiatorError, LoadError};
 
-/// A controller.
 pub struct Controller {
     io: Queue,
     admin: Queue,

@@ -24,13 +24,11 @@ impl Workload {
     pub const FILL: Self = Self::sequential(100, 1 << 20, 8);
 
     /// Random addresses in one session.
-    #[must_use]
     pub const fn random(write_percent: u8, block_bytes: u32, queue_depth: usize) -> Self {
         Self { write_percent, random: true, hot_percent: 0, block_bytes, queue_depth, sessions: 1 }
     }
 
     /// Sequential addresses in one session.
-    #[must_use]
     pub const fn sequential(write_percent: u8, block_bytes: u32, queue_depth: usize) -> Self {
         Self { random: false, ..Self::random(write_percent, block_bytes, queue_depth) }
     }
@@ -62,13 +60,11 @@ impl Accesses {
     ///
     /// # Panics
     /// If the range is smaller than a block, or the block size is zero.
-    #[must_use]
     pub fn new(workload: Workload, range_bytes: u64, seed: u64) -> Self {
         assert!((1..=range_bytes).contains(&workload.block_bytes.into()), "the range holds a block");
         Self { workload, range_bytes, position: 0, random: Random(seed) }
     }
 
-    /// The next access.
     pub fn next_access(&mut self) -> Access {
         let block_bytes = u64::from(self.workload.block_bytes);
         let writes = self.random.below(100) < self.workload.write_percent.into();
@@ -85,7 +81,6 @@ impl Accesses {
     }
 
     /// The offset of the next sequential access.
-    #[must_use]
     pub fn position(&self) -> u64 {
         self.position
     }
@@ -107,7 +102,6 @@ pub struct Contents {
 
 impl Contents {
     /// Data for writes of `block_bytes`.
-    #[must_use]
     pub fn new(block_bytes: u32, seed: u64) -> Self {
         let (block_bytes, mut random) = (block_bytes as usize, Random(seed));
         let mut pool = vec![0; block_bytes.next_multiple_of(8) + (1 << 20)];

@@ -23,7 +23,6 @@ pub struct Request {
 /// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// Its status.
     pub status: Status,
     /// The first two words of the completion.
     pub result: u64,
@@ -32,38 +31,31 @@ pub struct Reply {
 }
 
 impl Entry {
-    /// The opcode.
-    #[must_use]
     pub fn opcode(&self) -> u8 {
         self.0[0]
     }
 
     /// The command identifier, which is unique among the outstanding commands of a queue.
-    #[must_use]
     pub fn id(&self) -> u16 {
         self.0.u16_at(2)
     }
 
     /// The namespace identifier.
-    #[must_use]
     pub fn namespace(&self) -> u32 {
         self.word(1)
     }
 
     /// A command dword, from 0 to 15.
-    #[must_use]
     pub fn word(&self, index: usize) -> u32 {
         self.0.u32_at(4 * index)
     }
 
     /// The length of its data, in either direction.
-    #[must_use]
     pub fn data_bytes(&self) -> u32 {
         self.word(8)
     }
 
     /// Whether its data goes to the controller.
-    #[must_use]
     pub fn sends_data(&self) -> bool {
         self.fabrics_type().unwrap_or(self.opcode()) & 1 != 0
     }
@@ -76,13 +68,11 @@ impl Entry {
 
 impl Reply {
     /// Success with a result.
-    #[must_use]
     pub fn with_result(result: u64) -> Self {
         Self { result, ..Status::SUCCESS.into() }
     }
 
     /// Success with data.
-    #[must_use]
     pub fn with_pieces(data: Vec<Bytes>) -> Self {
         Self { data, ..Status::SUCCESS.into() }
     }

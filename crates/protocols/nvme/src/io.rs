@@ -229,7 +229,6 @@ fn cdb(head: [u8; 2], entry: &Entry) -> [u8; 16] {
 
 impl Entry {
     /// The first logical block and their number, if this is a read on an I/O queue.
-    #[must_use]
     pub fn read_blocks(&self) -> Option<(u64, u64)> {
         (self.opcode() == READ).then(|| extent(self)).map(|(address, count)| (address, count.into()))
     }
@@ -271,12 +270,10 @@ pub(crate) fn tag(queue: u16, command: u16) -> u64 {
 }
 
 /// Whether a command changes blocks.
-#[must_use]
 pub fn writes(opcode: u8) -> bool {
     matches!(opcode, WRITE | WRITE_ZEROES | DATASET_MANAGEMENT)
 }
 
-#[allow(missing_docs)] // the standard's own names
 mod opcodes {
     pub const FLUSH: u8 = 0x00;
     pub const WRITE: u8 = 0x01;

@@ -8,7 +8,6 @@ pub const TRANSFER_BYTES: u32 = 1 << 20;
 pub const ADMIN_DATA_BYTES: u32 = 32 << 10;
 /// Largest data in a command capsule. Transfers up to this size never wait for memory.
 pub const CAPSULE_BYTES: u32 = 8 << 10;
-/// Entries of a queue.
 pub const QUEUE_ENTRIES: u16 = 128;
 /// Outstanding commands before a host is admitted.
 pub const UNCONNECTED_COMMANDS: usize = 2;

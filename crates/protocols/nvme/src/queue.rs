@@ -87,7 +87,6 @@ pub enum Refusal {
     Authentication(Failure),
 }
 
-/// One queue.
 pub struct Queue<D> {
     controllers: Rc<Controllers<D>>,
     node: Rc<dyn Node<D>>,
@@ -114,7 +113,6 @@ pub enum Purpose {
 
 impl<D: BlockDevice + 'static> Controllers<D> {
     /// No controllers yet. The two nodes of a pair have different portal groups.
-    #[must_use]
     pub fn new(runtime: RuntimeHandle, portal_group: u16, max_queues: usize) -> Rc<Self> {
         let (all, created, next_turn, tickets, turn_ended) = Default::default();
         Rc::new(Self { runtime, portal_group, max_queues, all, created, next_turn, tickets, turn_ended })
@@ -171,7 +169,6 @@ impl<D: BlockDevice + 'static> Controllers<D> {
 
 impl<D: BlockDevice + 'static> Queue<D> {
     /// The queue of a new connection.
-    #[must_use]
     pub fn new(controllers: Rc<Controllers<D>>, node: Rc<dyn Node<D>>) -> Rc<Self> {
         let (place, authentication, is_waiting, is_admitted, is_over, changed) = Default::default();
         Rc::new(Self { controllers, node, place, authentication, is_waiting, is_admitted, is_over, changed })
@@ -406,7 +403,6 @@ impl<D: BlockDevice + 'static> Queue<D> {
         Ok(reply)
     }
 
-    /// Property Set.
     async fn set_property(&self, mut controller: Rc<Controller<D>>, entry: Entry) -> Result<Reply, Status> {
         if let Some(successor) = controller.successor(&entry)? {
             controller = Rc::new(successor);

@@ -8,7 +8,6 @@ use gemel_scsi::sense::AdditionalSense as Code;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status(pub u16);
 
-#[allow(missing_docs)] // the standard's own names
 impl Status {
     pub const SUCCESS: Self = Self(0);
     pub const INVALID_OPCODE: Self = Self::last(0x001);

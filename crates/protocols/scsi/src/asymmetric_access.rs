@@ -46,7 +46,6 @@ use gemel_volume::device::BlockDevice;
 /// Asymmetric access state of a target port group (SPC-4 section 5.15.2), with its wire values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-#[allow(missing_docs)] // the standard's own names
 pub enum AccessState {
     ActiveOptimized = 0x0,
     ActiveNonOptimized = 0x1,
@@ -58,9 +57,7 @@ pub enum AccessState {
 /// The state that the cluster assigns to one target port group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupAccess {
-    /// The portal group.
     pub portal_group: u16,
-    /// Its state.
     pub state: AccessState,
     /// PREF: whether its node is the volume's home.
     pub preferred: bool,
@@ -121,7 +118,6 @@ impl AccessAuthority for SingleNode {
 
 impl AccessState {
     /// Whether ports in this state execute commands.
-    #[must_use]
     pub fn is_active(self) -> bool {
         matches!(self, Self::ActiveOptimized | Self::ActiveNonOptimized)
     }
@@ -187,7 +183,6 @@ pub(super) struct AsymmetricAccess {
     next_held: Cell<u64>,
 }
 
-/// One group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
     pub(super) access: GroupAccess,

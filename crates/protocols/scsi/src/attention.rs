@@ -29,13 +29,11 @@ impl UnitAttentions {
     }
 
     /// The conditions, oldest first.
-    #[must_use]
     pub fn pending(&self) -> Vec<AdditionalSense> {
         self.pending.iter().copied().collect()
     }
 
     /// Whether a condition is pending.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }

@@ -19,7 +19,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::parameters(data, 8))
     }
 
-    /// READ CAPACITY (16).
     pub(super) fn read_capacity_16(&self, cdb: &Cdb) -> Outcome {
         let geometry = self.geometry();
         let mut data = vec![0; 32];

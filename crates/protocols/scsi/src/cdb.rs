@@ -14,7 +14,6 @@ impl Cdb {
     pub const BYTES: usize = 16;
 
     /// Copies `bytes`, padded with zeros or truncated.
-    #[must_use]
     pub fn new(bytes: &[u8]) -> Self {
         let mut kept = [0; Self::BYTES];
         let length = bytes.len().min(Self::BYTES);
@@ -23,13 +22,11 @@ impl Cdb {
     }
 
     /// OPERATION CODE.
-    #[must_use]
     pub const fn opcode(&self) -> u8 {
         self.bytes[0]
     }
 
     /// All 16 bytes.
-    #[must_use]
     pub const fn bytes(&self) -> &[u8; Self::BYTES] {
         &self.bytes
     }

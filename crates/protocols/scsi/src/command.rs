@@ -9,7 +9,6 @@ use gemel_volume::device::DeviceError;
 /// A command whose data-out has arrived completely.
 #[derive(Clone, Debug)]
 pub struct Command {
-    /// The CDB.
     pub cdb: Cdb,
     /// What the initiator sent, in pieces. May be shorter or longer than the CDB asks for.
     pub data_out: Vec<Bytes>,
@@ -19,13 +18,11 @@ pub struct Command {
 
 impl Command {
     /// A command without data-out that accepts `expected_in` bytes.
-    #[must_use]
     pub fn new(cdb: &[u8], expected_in: usize) -> Self {
         Self { cdb: Cdb::new(cdb), data_out: Vec::new(), expected_in }
     }
 
     /// A command that sends `data_out`.
-    #[must_use]
     pub fn with_data(cdb: &[u8], data_out: Vec<Bytes>) -> Self {
         Self { cdb: Cdb::new(cdb), data_out, expected_in: 0 }
     }
@@ -34,7 +31,6 @@ impl Command {
 /// Status code (SAM-5 section 5.3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-#[allow(missing_docs)] // the standard's own names
 pub enum Status {
     Good = 0x00,
     CheckCondition = 0x02,
@@ -52,7 +48,6 @@ pub(super) const RETRY_STATUS: Status = Status::Busy;
 /// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// Status.
     pub status: Status,
     /// Encoded sense data; empty unless the status is CHECK CONDITION.
     pub sense: Vec<u8>,
@@ -68,20 +63,17 @@ pub struct Response {
 
 impl Response {
     /// A response with only a status.
-    #[must_use]
     pub fn of(status: Status) -> Self {
         Self { status, sense: Vec::new(), data_in: Vec::new(), data_in_length: 0, data_out_length: 0 }
     }
 
     /// CHECK CONDITION with `sense`.
-    #[must_use]
     pub fn check(sense: &Sense, descriptor_format: bool) -> Self {
         Self { sense: sense.encode(descriptor_format), ..Self::of(Status::CheckCondition) }
     }
 }
 
 /// A response's sense key and code, in fixed or descriptor format.
-#[must_use]
 pub fn sense_code(response: &Response) -> Option<(u8, AdditionalSense)> {
     match response.sense[..] {
         [0x72, key, high, low, ..] | [_, _, key, _, _, _, _, _, _, _, _, _, high, low, ..] => {

@@ -66,7 +66,6 @@ struct TokenResult {
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// POPULATE TOKEN.
     pub(super) async fn populate_token(
         &self,
         context: &Context<'_>,
@@ -109,7 +108,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(token)
     }
 
-    /// WRITE USING TOKEN.
     pub(super) async fn write_using_token(
         &self,
         context: &Context<'_>,

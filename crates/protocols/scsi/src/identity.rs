@@ -22,20 +22,17 @@ pub struct Identity {
 impl Identity {
     /// The NAA 6 designator (SPC-4 section 7.8.6.6.5), from the UUID's random part. The company identifier has the
     /// locally administered bit set, so it cannot collide with an assigned one.
-    #[must_use]
     pub fn naa(&self) -> [u8; 16] {
         naa(self.uuid)
     }
 
     /// The serial number: the UUID in hexadecimal.
-    #[must_use]
     pub fn serial_number(&self) -> String {
         hex::encode(self.uuid)
     }
 }
 
 /// [`Identity::naa`] of the volume with this UUID.
-#[must_use]
 pub fn naa(uuid: [u8; 16]) -> [u8; 16] {
     let mut naa = uuid;
     let last = uuid[15] ^ uuid[0] ^ uuid[1] ^ uuid[2] ^ uuid[3];
@@ -50,7 +47,6 @@ pub fn naa(uuid: [u8; 16]) -> [u8; 16] {
 /// An I_T nexus: one initiator port and one target port (SAM-5 section 4.7).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Nexus {
-    /// The initiator port.
     pub initiator: InitiatorPort,
     /// The target port that it came in through.
     pub target_port: TargetPort,

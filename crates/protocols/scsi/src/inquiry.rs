@@ -11,7 +11,6 @@ use super::vital_product_data;
 use gemel_volume::device::BlockDevice;
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// INQUIRY.
     pub(super) fn inquiry(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
         let allocation_length = usize::from(cdb.u16(3));
         let page = cdb.byte(2);

@@ -76,7 +76,6 @@ pub const CHUNKS: usize = 16;
 const _: () = assert!(TRANSFER_BYTES.is_multiple_of(4096) && CHUNK_BYTES.is_multiple_of(4096));
 
 /// Longest EXTENDED COPY descriptor list: all targets and all segments.
-#[must_use]
 pub const fn copy_list_bytes() -> u32 {
     COPY_TARGETS as u32 * 32 + COPY_SEGMENTS as u32 * 28
 }

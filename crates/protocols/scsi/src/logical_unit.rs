@@ -111,7 +111,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// Creates a logical unit of size `geometry` that this node presents but does not serve yet. It is transitioning
     /// until [`LogicalUnit::set_access_states`] is called.
-    #[must_use]
     pub fn without_device(identity: Identity, geometry: DeviceGeometry, services: Services<D>) -> Rc<Self> {
         assert!(!identity.target_ports.is_empty(), "a logical unit without a port");
         let asymmetric_access = AsymmetricAccess::transitioning(&identity.target_ports);
@@ -264,7 +263,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// QUERY TASK (with a tag) and QUERY TASK SET.
-    #[must_use]
     pub fn query_task(&self, nexus: NexusId, tag: Option<u64>) -> bool {
         self.tasks.query(nexus, tag)
     }
@@ -279,7 +277,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.attention_to_all(AdditionalSense::MEDIUM_MAY_HAVE_CHANGED);
     }
 
-    /// The identity of the logical unit.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }

@@ -8,7 +8,6 @@ use super::sense::Sense;
 use gemel_volume::device::BlockDevice;
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// REPORT SUPPORTED OPERATION CODES.
     pub(super) fn report_supported_operation_codes(&self, cdb: &Cdb) -> Outcome {
         let timeouts = cdb.bit(2, 7); // RCTD
         let opcode = cdb.byte(3);

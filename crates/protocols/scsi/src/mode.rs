@@ -12,7 +12,6 @@ use bytes::Bytes;
 use gemel_volume::device::{BlockDevice, DeviceGeometry};
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// MODE SENSE (6).
     pub(super) fn mode_sense_6(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
         let descriptor = if cdb.bit(1, 3) { Vec::new() } else { short_descriptor(self.geometry()) };
         let pages = self.mode_pages_for(cdb)?;
@@ -25,7 +24,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::parameters(data, usize::from(cdb.byte(4))))
     }
 
-    /// MODE SENSE (10).
     pub(super) fn mode_sense_10(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
         let long = cdb.bit(1, 4); // LLBAA
         let descriptor = match (cdb.bit(1, 3), long) {
@@ -44,12 +42,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::parameters(data, usize::from(cdb.u16(7))))
     }
 
-    /// MODE SELECT (6).
     pub(super) fn mode_select_6(&self, context: &Context<'_>, cdb: &Cdb, data_out: &[Bytes]) -> Outcome {
         self.mode_select(context, cdb, data_out, usize::from(cdb.byte(4)), 4)
     }
 
-    /// MODE SELECT (10).
     pub(super) fn mode_select_10(&self, context: &Context<'_>, cdb: &Cdb, data_out: &[Bytes]) -> Outcome {
         self.mode_select(context, cdb, data_out, usize::from(cdb.u16(7)), 8)
     }

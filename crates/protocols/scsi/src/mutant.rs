@@ -43,7 +43,6 @@ seeded_bugs! {
         OrderedAsSimple,
         /// A RESERVE reservation outlives its nexus.
         ReserveOutlivesNexus,
-        /// The loss of a nexus aborts nothing.
         NexusLossAbortsNothing,
         /// A command of a nexus that was lost is executed when it comes late.
         LostNexusIsServed,

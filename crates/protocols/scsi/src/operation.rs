@@ -51,7 +51,6 @@ impl Operation {
     }
 
     /// All supported commands in ascending order.
-    #[must_use]
     pub fn all() -> &'static [Self] {
         OPERATIONS
     }

@@ -43,7 +43,6 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
     }
 
     /// The length of its data.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -91,7 +90,6 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
 }
 
 /// The first logical block and their number, if the command could be a plain read.
-#[must_use]
 #[inline]
 pub fn read_blocks(cdb: &Cdb) -> Option<(u64, u64)> {
     // READ (10), (16) or (12), without RDPROTECT, DPO and FUA.

@@ -69,20 +69,16 @@ impl<D: BlockDevice + 'static> PlainWrite<D> {
 }
 
 impl<D: BlockDevice + 'static, T> WriteBatch<D, T> {
-    /// A batch of one write.
-    #[must_use]
     pub fn of(write: PlainWrite<D>, tag: T) -> Self {
         Self { bytes: write.bytes, writes: vec![(write, tag)] }
     }
 
     /// Whether `write` goes to the same logical unit.
-    #[must_use]
     pub fn has_unit_of(&self, write: &PlainWrite<D>) -> bool {
         std::ptr::eq(self.writes[0].0.admitted.unit(), write.admitted.unit())
     }
 
     /// Whether `write` may be added.
-    #[must_use]
     pub fn takes(&self, write: &PlainWrite<D>) -> bool {
         let is_apart = |(other, _): &(PlainWrite<D>, T)| {
             other.blocks.end <= write.blocks.start || write.blocks.end <= other.blocks.start

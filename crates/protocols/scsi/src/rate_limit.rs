@@ -68,14 +68,11 @@ impl RateLimiter {
         }
     }
 
-    /// The limits.
-    #[must_use]
     pub fn limits(&self) -> RateLimits {
         self.shared.limits.get()
     }
 
     /// Whether there is any limit.
-    #[must_use]
     pub fn is_on(&self) -> bool {
         self.limits() != RateLimits::default()
     }
@@ -109,7 +106,6 @@ impl RateLimiter {
 }
 
 /// Whether the limits count a command.
-#[must_use]
 pub fn counts(cdb: &Cdb) -> bool {
     Operation::find(cdb).is_ok_and(|operation| operation.kind.moves_blocks())
 }

@@ -140,7 +140,6 @@ impl<D: BlockDevice + 'static> SanitizeMark for LogicalUnit<D> {
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// SANITIZE.
     pub(super) async fn sanitize(&self, context: &Context<'_>, cdb: &Cdb, data_out: Vec<Bytes>) -> Outcome {
         self.check_reservations(context, Access::Write)?;
         if cdb.bit(1, 6) {

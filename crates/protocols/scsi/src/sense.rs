@@ -6,7 +6,6 @@
 /// Sense key (SPC-4 table 48).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-#[allow(missing_docs)] // the standard's own names
 pub enum SenseKey {
     NoSense = 0x0,
     RecoveredError = 0x1,
@@ -26,7 +25,6 @@ pub enum SenseKey {
 pub struct AdditionalSense(pub u16);
 
 /// The additional sense codes in use, by the standard's names (SPC-4 annex F.2).
-#[allow(missing_docs)]
 impl AdditionalSense {
     pub const NONE: Self = Self(0x0000);
     pub const BECOMING_READY: Self = Self(0x0401);
@@ -91,7 +89,6 @@ impl AdditionalSense {
 /// Sense data, independent of its format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sense {
-    /// Sense key.
     pub key: SenseKey,
     /// Additional sense code and qualifier.
     pub code: AdditionalSense,
@@ -103,19 +100,16 @@ pub struct Sense {
 
 impl Sense {
     /// Sense data with only `key` and `code`.
-    #[must_use]
     pub const fn new(key: SenseKey, code: AdditionalSense) -> Self {
         Self { key, code, information: None, specific: None }
     }
 
     /// ILLEGAL REQUEST with only `code`.
-    #[must_use]
     pub const fn illegal(code: AdditionalSense) -> Self {
         Self::new(SenseKey::IllegalRequest, code)
     }
 
     /// INVALID FIELD IN CDB, pointing at CDB byte `byte`.
-    #[must_use]
     pub const fn invalid_cdb_field(byte: u16) -> Self {
         let mut sense = Self::illegal(AdditionalSense::INVALID_FIELD_IN_CDB);
         sense.specific = Some([0xc0, (byte >> 8) as u8, byte as u8]);
@@ -123,7 +117,6 @@ impl Sense {
     }
 
     /// INVALID FIELD IN CDB, pointing at `bit` of CDB byte `byte`: the most significant bit of the field.
-    #[must_use]
     pub const fn invalid_cdb_bit(byte: u16, bit: u8) -> Self {
         let mut sense = Self::illegal(AdditionalSense::INVALID_FIELD_IN_CDB);
         sense.specific = Some([0xc8 | (bit & 7), (byte >> 8) as u8, byte as u8]);
@@ -131,13 +124,11 @@ impl Sense {
     }
 
     /// INVALID FIELD IN PARAMETER LIST, pointing at byte `byte` of the list.
-    #[must_use]
     pub fn invalid_parameter(byte: usize) -> Self {
         Self::parameter(AdditionalSense::INVALID_FIELD_IN_PARAMETER_LIST, byte)
     }
 
     /// ILLEGAL REQUEST with `code`, pointing at byte `byte` of the parameter list.
-    #[must_use]
     pub fn parameter(code: AdditionalSense, byte: usize) -> Self {
         let pointer = u16::try_from(byte).unwrap_or(u16::MAX).to_be_bytes();
         let mut sense = Self::illegal(code);
@@ -160,7 +151,6 @@ impl Sense {
     }
 
     /// The bytes, in descriptor format (72h) or fixed format (70h).
-    #[must_use]
     pub fn encode(&self, descriptor_format: bool) -> Vec<u8> {
         if descriptor_format { self.encode_descriptors() } else { self.encode_fixed() }
     }

@@ -104,7 +104,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.keep_geometry(geometry);
     }
 
-    /// Whether the unit has a device.
     pub fn has_device(&self) -> bool {
         self.device_slot().borrow().is_some()
     }

@@ -68,7 +68,6 @@ pub enum Presence<D> {
     Missing,
     /// A volume that cannot be used through this node at the moment.
     Offline,
-    /// This volume.
     Online(VolumeId, Rc<LogicalUnit<D>>),
 }
 
@@ -89,13 +88,11 @@ pub struct Admitted<D> {
 
 impl<D: BlockDevice + 'static> Session<D> {
     /// Starts a session.
-    #[must_use]
     pub fn new(nexus: Nexus, target: Option<Rc<str>>, inventory: Box<dyn Inventory<D>>) -> Self {
         Self::with_throttle(nexus, target, inventory, Throttle::default())
     }
 
     /// Starts a session whose transports hold commands back with `throttle`.
-    #[must_use]
     pub fn with_throttle(
         nexus: Nexus,
         target: Option<Rc<str>>,
@@ -298,13 +295,11 @@ impl<D: BlockDevice + 'static> Path<D> {
 
 impl<D: BlockDevice + 'static> Admitted<D> {
     /// The volume that executes the command.
-    #[must_use]
     pub fn volume(&self) -> VolumeId {
         self.path.volume
     }
 
     /// The size of its logical blocks.
-    #[must_use]
     pub fn block_bytes(&self) -> u32 {
         self.path.unit.block_bytes()
     }

@@ -14,28 +14,24 @@ pub enum Route {
 }
 
 /// The route in a target whose only logical unit is LUN 0.
-#[must_use]
 pub fn route(lun: [u8; 8]) -> Route {
     if lun_of(lun) == Some(0) { Route::LogicalUnit } else { Route::Missing }
 }
 
 /// The number in a single-level LUN field, in peripheral or flat space addressing (SAM-5 section 4.7). Initiators that do
 /// not take the field from REPORT LUNS put the high bits of a number above 255 into the bus identifier.
-#[must_use]
 pub fn lun_of(field: [u8; 8]) -> Option<u16> {
     let is_single_level = field[0] >> 6 <= 1 && field[2..] == [0; 6];
     is_single_level.then(|| u16::from_be_bytes([field[0] & 0x3f, field[1]]))
 }
 
 /// The LUN field of a number below 16,384: peripheral addressing up to 255, and flat space addressing above.
-#[must_use]
 pub fn lun_field(lun: u16) -> [u8; 8] {
     let [high, low] = lun.to_be_bytes();
     [if high == 0 { 0 } else { 0x40 | high }, low, 0, 0, 0, 0, 0, 0]
 }
 
 /// The response to a command for a nonexistent LUN (SPC-4 section 6.6.1, SAM-5 section 5.12).
-#[must_use]
 pub fn answer_missing(command: &Command) -> Response {
     let unsupported = Sense::illegal(AdditionalSense::LOGICAL_UNIT_NOT_SUPPORTED);
     let outcome: Outcome = match command.cdb.opcode() {

@@ -20,7 +20,6 @@ use super::mutant::{self, Mutant};
 
 /// Task attribute (SAM-5 section 8.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // the standard's own names
 pub enum TaskAttribute {
     Simple,
     Ordered,
@@ -105,7 +104,6 @@ impl TaskSet {
     }
 
     /// Whether `nexus` has a task in the set, with this tag if one is given: QUERY TASK (SET).
-    #[must_use]
     pub fn query(&self, nexus: NexusId, tag: Option<u64>) -> bool {
         let tasks = self.shared.tasks.borrow();
         tasks.iter().any(|task| task.nexus == nexus && tag.is_none_or(|tag| task.tag == tag))
@@ -171,13 +169,11 @@ impl TaskSet {
     }
 
     /// Number of tasks in the set.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.shared.tasks.borrow().len()
     }
 
     /// Whether no task is in the set.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -325,25 +321,20 @@ pub(super) enum Abort {
 
 impl Task {
     /// The nexus that the task came through.
-    #[must_use]
     pub fn nexus(&self) -> NexusId {
         self.state.nexus
     }
 
-    /// Its attribute.
-    #[must_use]
     pub fn attribute(&self) -> TaskAttribute {
         self.state.attribute
     }
 
     /// Identifies the task within its nexus.
-    #[must_use]
     pub fn tag(&self) -> u64 {
         self.state.tag
     }
 
     /// Whether the task has been aborted. A transport that is still collecting its data should then drop it.
-    #[must_use]
     pub fn is_aborted(&self) -> bool {
         self.state.aborted.get().is_some()
     }

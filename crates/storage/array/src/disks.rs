@@ -141,7 +141,6 @@ impl Array {
     }
 
     /// Whether it was opened by [`Array::open_read_only`].
-    #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.shared.is_read_only
     }
@@ -167,22 +166,18 @@ impl Array {
         self.shared.stall_limit.set(limit);
     }
 
-    /// The array's geometry.
     #[inline]
-    #[must_use]
     pub fn geometry(&self) -> Geometry {
         self.membership().with_record(|record| record.geometry)
     }
 
     /// What expansions have added.
-    #[must_use]
     pub fn layout(&self) -> Layout {
         self.membership().with_record(|record| record.layout.clone())
     }
 
     /// The format version that a release must support to read the pool.
     #[inline]
-    #[must_use]
     pub fn format_version(&self) -> u32 {
         self.membership().with_record(|record| record.format)
     }
@@ -194,7 +189,6 @@ impl Array {
     }
 
     /// Whether the features of a format version may be written, after [`Array::require_format`].
-    #[must_use]
     pub fn allows(&self, format: u32) -> bool {
         format <= self.shared.allowed_format.get()
     }
@@ -223,7 +217,6 @@ impl Array {
 
     /// The slots of a tier, including empty ones.
     #[inline]
-    #[must_use]
     pub fn slots(&self, tier: Tier) -> MemberSet {
         self.membership().with_record(|record| record.slots(tier))
     }
@@ -235,7 +228,6 @@ impl Array {
 
     /// The number of segments of a tier.
     #[inline]
-    #[must_use]
     pub fn segment_count(&self, tier: Tier) -> u32 {
         self.membership().with_record(|record| {
             if record.slots(tier) == MemberSet::EMPTY { 0 } else { record.segment_count(tier) }
@@ -243,87 +235,72 @@ impl Array {
     }
 
     /// The minimum size of a disk of a tier.
-    #[must_use]
     pub fn needed_bytes(&self, tier: Tier) -> u64 {
         self.membership().with_record(|record| record.needed_bytes(tier))
     }
 
     /// The tier of a segment.
     #[inline]
-    #[must_use]
     pub fn tier_of(&self, segment: SegmentIndex) -> Tier {
         self.membership().with_record(|record| record.layout.tier_of(segment))
     }
 
-    /// The tier of a slot.
     #[inline]
-    #[must_use]
     pub fn tier_of_slot(&self, slot: Slot) -> Tier {
         self.membership().with_record(|record| record.layout.tier_of_slot(slot))
     }
 
     /// The byte offset of a segment's row on the disks of its tier.
-    #[must_use]
     pub fn offset(&self, segment: SegmentIndex, row: u32) -> u64 {
         self.membership().with_record(|record| record.offset(segment, row))
     }
 
     /// Whether the pool survives the loss of any one disk.
-    #[must_use]
     pub fn is_redundant(&self) -> bool {
         self.is_whole() && self.live().iter().all(|slot| self.can_run_without(slot))
     }
 
     /// Whether every disk is present and fully rebuilt.
-    #[must_use]
     pub fn is_whole(&self) -> bool {
         self.shared.membership.fully_rebuilt() == self.all_slots()
     }
 
     /// The members that can be written, and can be read where they hold the data.
-    #[must_use]
     pub fn live(&self) -> MemberSet {
         self.shared.membership.live()
     }
 
     /// Whether the exclusion of every failed disk is durable.
-    #[must_use]
     pub fn is_settled(&self) -> bool {
         self.shared.membership.failing() == MemberSet::EMPTY
     }
 
     /// Whether the array has stopped.
-    #[must_use]
     pub fn is_offline(&self) -> bool {
         self.shared.membership.is_offline()
     }
 
     /// Whether writes are blocked because the file system that holds a disk is full.
-    #[must_use]
     pub fn is_starved(&self) -> bool {
         self.shared.membership.is_starved()
     }
 
     /// Notified when a disk fails or the array goes offline.
-    #[must_use]
     pub fn changed(&self) -> &Signal {
         self.shared.membership.changed()
     }
 
     /// The pool's identity.
-    #[must_use]
     pub fn pool(&self) -> Uuid {
         self.membership().with_record(|record| record.pool)
     }
 
     /// The secret that distinguishes the pool's batch headers from host data.
-    #[must_use]
     pub fn log_key(&self) -> LogKey {
         self.membership().with_record(|record| record.log_key)
     }
 
     /// The root that the store last committed.
-    #[must_use]
     pub fn root(&self) -> Vec<u8> {
         self.membership().with_record(|record| record.root.clone())
     }
@@ -333,13 +310,11 @@ impl Array {
     }
 
     /// The number of reads that a disk has failed or left unanswered.
-    #[must_use]
     pub fn failed_reads(&self) -> u64 {
         self.shared.failed_reads.get()
     }
 
     /// The operation counters.
-    #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.shared.counters
     }
@@ -350,7 +325,6 @@ impl Array {
     }
 
     /// The key of the blocks' checksums. The store sets it from its root.
-    #[must_use]
     pub fn block_key(&self) -> &BlockKey {
         &self.shared.block_key
     }
@@ -379,7 +353,6 @@ impl Array {
     }
 
     /// The pool of buffers that reads come from.
-    #[must_use]
     pub fn buffers(&self) -> &BufferPool {
         &self.shared.buffers
     }

@@ -213,7 +213,6 @@ impl Array {
     }
 
     /// Whether the fast tier is recorded as holding nothing. It must not be written then.
-    #[must_use]
     pub fn is_fast_unused(&self) -> bool {
         self.membership().with_record(|record| record.layout.is_fast_unused)
     }

@@ -29,7 +29,6 @@ impl Array {
     }
 
     /// Whether this is one of the [`Self::fallbacks`], and reads the column from another disk than the member.
-    #[must_use]
     pub fn is_fallback_for(&self, slot: Slot, segment: SegmentIndex) -> bool {
         self.fallback_disk(slot, segment).is_some()
     }

@@ -20,7 +20,6 @@ pub struct Slot(pub u8);
 
 impl Slot {
     /// As an index into tables by slot.
-    #[must_use]
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -32,7 +31,6 @@ pub struct SegmentIndex(pub u32);
 
 impl SegmentIndex {
     /// As an index into the segment table.
-    #[must_use]
     pub fn index(self) -> usize {
         self.0 as usize
     }
@@ -47,14 +45,12 @@ impl MemberSet {
     pub const EMPTY: Self = Self(0);
 
     /// The first `count` slots.
-    #[must_use]
     pub fn first(count: usize) -> Self {
         assert!(count <= MAX_SLOTS);
         Self(((1u64 << count) - 1) as u32)
     }
 
     /// Whether `slot` is in the set.
-    #[must_use]
     pub fn contains(self, slot: Slot) -> bool {
         self.0 & (1 << slot.0) != 0
     }
@@ -90,7 +86,6 @@ impl MemberSet {
     }
 
     /// Whether all its slots are in `other`.
-    #[must_use]
     pub fn is_within(self, other: Self) -> bool {
         self.0 & !other.0 == 0
     }
@@ -104,7 +99,6 @@ impl MemberSet {
     }
 
     /// Number of disks in the set.
-    #[must_use]
     pub fn width(self) -> usize {
         self.0.count_ones() as usize
     }
@@ -145,7 +139,6 @@ pub struct StripeLayout {
 
 impl StripeLayout {
     /// The layout of stripe number `rotation` over `members`.
-    #[must_use]
     pub fn new(members: MemberSet, rotation: u64) -> Self {
         let width = members.width();
         assert!(width >= 1, "a stripe needs a member");
@@ -153,20 +146,17 @@ impl StripeLayout {
     }
 
     /// The same with double parity. Q follows P.
-    #[must_use]
     pub fn double(members: MemberSet, rotation: u64) -> Self {
         assert!(members.width() > 2, "a stripe needs a data column");
         Self { is_double: true, ..Self::new(members, rotation) }
     }
 
     /// The position of P among the members.
-    #[must_use]
     pub fn rotation(&self) -> u8 {
         self.parity_position as u8
     }
 
     /// Number of parity columns.
-    #[must_use]
     pub fn parity_columns(&self) -> usize {
         self.members.width() - self.data_columns()
     }
@@ -192,14 +182,11 @@ impl StripeLayout {
         (self.parity_position + 1 + usize::from(self.is_double)) % self.members.width()
     }
 
-    /// The members.
-    #[must_use]
     pub fn members(&self) -> MemberSet {
         self.members
     }
 
     /// Number of data columns: the members that hold no parity.
-    #[must_use]
     pub fn data_columns(&self) -> usize {
         data_columns(self.members) - usize::from(self.is_double)
     }
@@ -220,7 +207,6 @@ impl StripeLayout {
 }
 
 /// Data columns of a stripe over `members` with single parity.
-#[must_use]
 pub fn data_columns(members: MemberSet) -> usize {
     members.width().saturating_sub(1).max(1)
 }
@@ -242,7 +228,6 @@ impl Geometry {
 
     /// The geometry of `disk_count` disks of at least `disk_bytes` each, with segments of
     /// `segment_bytes` on each disk. `None` when fewer than [`Geometry::MIN_SEGMENTS`] fit.
-    #[must_use]
     pub fn for_disks(disk_count: usize, disk_bytes: u64, segment_bytes: u64) -> Option<Self> {
         let rows = u32::try_from(segment_bytes / BLOCK_SIZE as u64).ok().filter(|rows| *rows > 0)?;
         let usable = disk_bytes.checked_sub(Self::RESERVED_BYTES)?;
@@ -262,28 +247,23 @@ impl Geometry {
 
     /// A suitable segment size for `disk_count` disks of `disk_bytes`: at least 64 segments, of 1 to 16 MiB on each
     /// disk.
-    #[must_use]
     pub fn default_segment_bytes(disk_count: usize, disk_bytes: u64) -> u64 {
         let max_bytes = ((Self::MAX_SEGMENT_BYTES >> 20) / disk_count as u64).clamp(1, 16) << 20;
         (disk_bytes / 128).next_power_of_two().clamp(1 << 20, max_bytes)
     }
 
     /// The byte offset of a segment's row on each disk, in a pool without a fast tier.
-    #[must_use]
     pub fn offset(&self, segment: SegmentIndex, row: u32) -> u64 {
         debug_assert!(segment.0 < self.segment_count && row <= self.rows);
         let row = u64::from(segment.0) * u64::from(self.rows) + u64::from(row);
         Self::RESERVED_BYTES + row * BLOCK_SIZE as u64
     }
 
-    /// All members.
-    #[must_use]
     pub fn all_slots(&self) -> MemberSet {
         MemberSet::first(self.disk_count)
     }
 
     /// Data blocks that a segment over `members` with single parity holds, headers included.
-    #[must_use]
     pub fn data_blocks(&self, members: MemberSet) -> u64 {
         u64::from(self.rows) * data_columns(members) as u64
     }
@@ -296,20 +276,17 @@ pub struct Location(u64);
 
 impl Location {
     /// The location of a row's block on one disk.
-    #[must_use]
     pub fn of_row(segment: SegmentIndex, slot: Slot, row: u32) -> Self {
         debug_assert!(row < MAX_ROWS);
         Self(u64::from(segment.0) << 32 | u64::from(slot.0) << 24 | u64::from(row * SECTORS_PER_ROW))
     }
 
     /// From its packed form.
-    #[must_use]
     pub fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
 
     /// The packed form.
-    #[must_use]
     pub fn bits(self) -> u64 {
         self.0
     }
@@ -326,8 +303,6 @@ impl Location {
         Self(self.0 + u64::from(rows * SECTORS_PER_ROW))
     }
 
-    /// The location's segment.
-    #[must_use]
     pub fn segment(self) -> SegmentIndex {
         SegmentIndex((self.0 >> 32) as u32)
     }
@@ -338,14 +313,11 @@ impl Location {
         Slot((self.0 >> 24) as u8 & SLOT_MASK)
     }
 
-    /// The location's row.
-    #[must_use]
     pub fn row(self) -> u32 {
         (self.0 as u32 & 0xff_ffff) / SECTORS_PER_ROW
     }
 
     /// Whether the location is row-aligned and within this geometry.
-    #[must_use]
     pub fn is_within(self, geometry: &Geometry) -> bool {
         self.segment().0 < geometry.segment_count
             && self.slot().index() < geometry.disk_count
@@ -365,13 +337,11 @@ impl Location {
     }
 
     /// Whether it holds a compressed block.
-    #[must_use]
     pub fn is_packed(self) -> bool {
         self.0 as u32 >> COUNT_SHIFT != 0
     }
 
     /// Its sectors, counted from the top of the column.
-    #[must_use]
     pub fn sectors(self) -> std::ops::Range<u32> {
         let (first, count) = (self.0 as u32 & 0xff_ffff, self.0 as u32 >> COUNT_SHIFT);
         first..first + if count == 0 { SECTORS_PER_ROW } else { count }
@@ -384,13 +354,11 @@ impl Location {
     }
 
     /// The number of rows that it touches.
-    #[must_use]
     pub fn rows(self) -> u32 {
         self.sectors().end.div_ceil(SECTORS_PER_ROW) - self.row()
     }
 
     /// Like [`Self::is_within`], but it may be packed.
-    #[must_use]
     pub fn is_valid(self, geometry: &Geometry) -> bool {
         let row = if self.is_packed() { self.first_row() } else { self };
         row.is_within(geometry) && self.row() + self.rows() <= geometry.rows

@@ -48,7 +48,6 @@ impl Array {
     }
 
     /// Whether reads bypass the disk in `slot`, because it is far behind the others.
-    #[must_use]
     pub fn is_bypassed(&self, slot: Slot) -> bool {
         self.membership().watch(slot).is_lagging.get()
     }

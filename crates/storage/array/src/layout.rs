@@ -45,21 +45,17 @@ pub const MAX_FAST_RANGES: usize = 32;
 
 impl Layout {
     /// The tier of a segment.
-    #[must_use]
     #[inline]
     pub fn tier_of(&self, segment: SegmentIndex) -> Tier {
         let is_fast = self.fast_segments.iter().any(|range| range.contains(&segment.0));
         if is_fast { Tier::Fast } else { Tier::Capacity }
     }
 
-    /// The tier of a slot.
-    #[must_use]
     pub fn tier_of_slot(&self, slot: Slot) -> Tier {
         if self.fast.contains(slot) { Tier::Fast } else { Tier::Capacity }
     }
 
     /// The number of fast segments below `end`.
-    #[must_use]
     pub fn fast_segments_before(&self, end: u32) -> u32 {
         self.fast_segments.iter().map(|range| range.end.min(end).saturating_sub(range.start)).sum()
     }
@@ -115,7 +111,6 @@ pub(super) const LAYOUT_BYTES: usize = 11 + 8 * MAX_FAST_RANGES;
 
 impl PoolRecord {
     /// The slots of a tier, including empty ones.
-    #[must_use]
     pub fn slots(&self, tier: Tier) -> MemberSet {
         match tier {
             Tier::Capacity => self.all_slots().difference(self.layout.fast),
@@ -124,20 +119,17 @@ impl PoolRecord {
     }
 
     /// The number of segments of a tier.
-    #[must_use]
     pub fn segment_count(&self, tier: Tier) -> u32 {
         let fast = self.layout.fast_segments_before(self.geometry.segment_count);
         if tier == Tier::Fast { fast } else { self.geometry.segment_count - fast }
     }
 
     /// The byte offset of a segment's row on the disks of its tier.
-    #[must_use]
     pub fn offset(&self, segment: SegmentIndex, row: u32) -> u64 {
         self.geometry.offset(SegmentIndex(self.layout.position_of(segment)), row)
     }
 
     /// The minimum size of a disk of a tier. Saturates if a corrupt record would overflow it.
-    #[must_use]
     pub fn needed_bytes(&self, tier: Tier) -> u64 {
         let rows = u64::from(self.segment_count(tier)) * u64::from(self.geometry.rows);
         rows.saturating_mul(BLOCK_SIZE as u64).saturating_add(Geometry::RESERVED_BYTES)

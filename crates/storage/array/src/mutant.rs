@@ -4,7 +4,6 @@ use gemel_base::mutant::seeded_bugs;
 
 seeded_bugs! {
     /// A plausible bug in a store like this one. A seed finds each of them: see docs/internals/simulator.md.
-    #[allow(missing_docs)] // the names say what goes wrong
     pub enum Mutant {
         AcknowledgeBeforeFlush,
         FlushOneDisk,

@@ -9,19 +9,16 @@ use super::membership::Membership;
 
 impl Array {
     /// The disks whose failure would take the pool offline.
-    #[must_use]
     pub fn needed_disks(&self) -> MemberSet {
         self.membership().needed()
     }
 
     /// How many more disks may fail, whichever they are.
-    #[must_use]
     pub fn redundancy(&self) -> u32 {
         self.membership().redundancy()
     }
 
     /// The effect of the next disk failure, as a clause of a sentence.
-    #[must_use]
     pub fn next_failure(&self) -> Message {
         self.membership().next_failure()
     }

@@ -51,7 +51,6 @@ enum Purpose {
 
 impl Operations {
     /// None is in progress.
-    #[must_use]
     pub fn new(array: &Array) -> Self {
         let ((open, abandoned, rare, excluding), left) = (Default::default(), array.membership().left.wait());
         Self { array: array.clone(), open, covered: [0; MAX_SLOTS], abandoned, rare, excluding, left }

@@ -50,7 +50,6 @@ pub enum Verdict {
 
 impl Array {
     /// Compares the pool with what the node expects.
-    #[must_use]
     pub fn verify(&self, expected: &Expected) -> Verdict {
         match (verify(&self.membership().record(), expected), self.membership().reinstated.get()) {
             (Verdict::Own, Some(slot)) => {
@@ -61,7 +60,6 @@ impl Array {
     }
 
     /// The node that uses the pool.
-    #[must_use]
     pub fn owner(&self) -> Option<Owner> {
         self.membership().with_record(|record| record.owner.clone())
     }
@@ -80,7 +78,6 @@ impl Array {
     }
 
     /// Whether the pool belongs to a node of a pair.
-    #[must_use]
     pub fn is_paired(&self) -> bool {
         self.membership().with_record(|record| record.is_paired)
     }
@@ -94,7 +91,6 @@ impl Array {
     }
 
     /// A generation that is durable on every member. The pool never opens at an older one afterwards.
-    #[must_use]
     pub fn confirmed_generation(&self) -> u64 {
         self.membership().record().confirmed_generation
     }

@@ -10,7 +10,6 @@ use gemel_disk::Operation;
 impl Array {
     /// A read of the rows from `first` on, if their disk has them and keeps up. A transfer that times out is followed by
     /// an ordinary read, whose wait then stops further ones.
-    #[must_use]
     pub fn portable_read(&self, first: Location) -> Option<PortableRead> {
         let (segment, slot, watch) = (first.segment(), first.slot(), self.membership().watch(first.slot()));
         let is_slow = !watch.is_idle() && watch.longest_wait(self.runtime().now()) > TIMEOUT / 2;

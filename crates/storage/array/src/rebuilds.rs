@@ -15,7 +15,6 @@ use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::superblock::{PoolRecord, RebuildRecord, Uuid};
 use crate::mutant::own::{self, Mutant};
 
-/// The progress of a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildProgress {
     /// The disk.
@@ -30,7 +29,6 @@ pub struct RebuildProgress {
 
 impl Array {
     /// The disk that is being rebuilt, or the first of two, and its committed progress.
-    #[must_use]
     pub fn rebuild(&self) -> Option<RebuildRecord> {
         self.rebuilds().next().map(|(rebuild, _)| rebuild)
     }
@@ -47,13 +45,11 @@ impl Array {
     }
 
     /// The slots whose members are being rebuilt.
-    #[must_use]
     pub fn rebuilding(&self) -> MemberSet {
         self.membership().rebuilding()
     }
 
     /// Whether a working disk is being replaced.
-    #[must_use]
     pub fn is_replacing(&self) -> bool {
         self.membership().successor().is_some()
     }
@@ -64,13 +60,11 @@ impl Array {
     }
 
     /// Whether a segment's column is unproven on a disk that is being rebuilt.
-    #[must_use]
     pub fn is_unproven(&self, segment: SegmentIndex) -> bool {
         self.unproven_on(segment) != MemberSet::EMPTY
     }
 
     /// The disks on which it is.
-    #[must_use]
     pub fn unproven_on(&self, segment: SegmentIndex) -> MemberSet {
         // The marks of a disk that has failed remain until another takes its slot.
         let marked = self.replacement().unproven.borrow().get(segment.index()).copied();
@@ -78,7 +72,6 @@ impl Array {
     }
 
     /// The first segment at or after `from` that is unproven on any of `slots`.
-    #[must_use]
     pub fn next_unproven_on(&self, slots: MemberSet, from: SegmentIndex) -> Option<SegmentIndex> {
         let unproven = self.replacement().unproven.borrow();
         let offset =
@@ -87,7 +80,6 @@ impl Array {
     }
 
     /// The number of segments that are unproven on any of `slots`.
-    #[must_use]
     pub fn unproven_count_on(&self, slots: MemberSet) -> usize {
         self.replacement()
             .unproven
@@ -207,7 +199,6 @@ impl Array {
     }
 
     /// Whether a column cannot be read because its disk is missing or has not been rebuilt that far.
-    #[must_use]
     pub fn lacks_column(&self, slot: Slot, segment: SegmentIndex) -> bool {
         (!self.membership().is_live(slot) || self.lacks(slot, segment))
             && !self.is_fallback_for(slot, segment)

@@ -59,7 +59,6 @@ pub struct Successor {
 /// A disk that was excluded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exclusion {
-    /// Its slot.
     pub slot: Slot,
     /// The kind of failure.
     pub cause: Cause,
@@ -89,7 +88,6 @@ pub const MAX_REASON_BYTES: usize = 255;
 /// `before_generation`), or has been rebuilt (its number is less than `cursor`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildRecord {
-    /// Its slot.
     pub slot: Slot,
     /// Segments of an older generation may lack their column on this disk. Until the generation is known, that applies
     /// to all segments.
@@ -111,14 +109,12 @@ pub struct DiskRecord {
 
 impl PoolRecord {
     /// The slots whose disks are members.
-    #[must_use]
     pub fn members(&self) -> MemberSet {
         let disks = self.disks[..self.geometry.disk_count].iter().rev();
         MemberSet(disks.fold(0, |bits, disk| bits << 1 | u32::from(disk.member)))
     }
 
     /// Whether the capacity disks among `slots` have enough parity to run the pool without the others.
-    #[must_use]
     pub fn could_run_on(&self, slots: MemberSet) -> bool {
         let all = self.slots(Tier::Capacity);
         all.difference(slots).width() <= self.parity.columns(all) && !own::is(own::Mutant::EitherHalfOpens)
@@ -130,13 +126,11 @@ impl PoolRecord {
     }
 
     /// Their slots.
-    #[must_use]
     pub fn rebuilding(&self) -> MemberSet {
         self.rebuilds().fold(MemberSet::EMPTY, |set, rebuild| set.with(rebuild.slot))
     }
 
     /// Whether a member's superblock is older than the generation that this record confirms for it.
-    #[must_use]
     pub fn outdates(&self, found: &Superblock) -> bool {
         // A disk that has just joined gets its first generation after the others.
         let is_joining = self
@@ -151,7 +145,6 @@ impl PoolRecord {
     }
 
     /// The successor, unless it has failed.
-    #[must_use]
     pub fn active_successor(&self) -> Option<Successor> {
         self.successor.filter(|successor| successor.failure.is_none())
     }

@@ -23,7 +23,6 @@ pub struct Parity {
 
 impl Parity {
     /// The fewest disks of a tier with double parity. With fewer, a capacity tier would be a three-way mirror.
-    #[must_use]
     pub const fn min_disks(tier: Tier) -> usize {
         match tier {
             Tier::Capacity => 4,
@@ -32,38 +31,32 @@ impl Parity {
     }
 
     /// Whether a segment across `members` has double parity. For all slots of a tier: whether its new segments do.
-    #[must_use]
     pub fn is_double(self, members: MemberSet) -> bool {
         members.intersection(self.double) != MemberSet::EMPTY && members.width() > 2
     }
 
     /// Whether a tier with these slots may still have segments that lack the second parity.
-    #[must_use]
     pub fn is_converting(self, slots: MemberSet) -> bool {
         slots.intersection(self.unconverted) != MemberSet::EMPTY
     }
 
     /// The parity columns of a segment across `members`.
-    #[must_use]
     pub fn columns(self, members: MemberSet) -> usize {
         usize::from(members.width() > 1) + usize::from(self.is_double(members))
     }
 
     /// The data columns of a segment across `members`.
-    #[must_use]
     pub fn data_columns(self, members: MemberSet) -> usize {
         data_columns(members) - usize::from(self.is_double(members))
     }
 
     /// The data blocks of such a segment, headers included.
-    #[must_use]
     pub fn data_blocks(self, geometry: &Geometry, members: MemberSet) -> u64 {
         u64::from(geometry.rows) * self.data_columns(members) as u64
     }
 
     /// The layout of a full stripe in a segment across `members`. `rotation` matters only with single parity, and never for
     /// a reconstruction.
-    #[must_use]
     pub fn stripe(self, segment: SegmentIndex, members: MemberSet, rotation: u64) -> StripeLayout {
         match self.is_double(members) {
             true => StripeLayout::double(members, segment.0.into()),
@@ -114,7 +107,6 @@ impl Parity {
 impl PoolRecord {
     /// A tier that lacks data if only the disks in `whole` can be read, with the number of its disks that are missing
     /// and the number that may be.
-    #[must_use]
     pub fn shortfall(&self, whole: MemberSet) -> Option<(usize, usize)> {
         let is_unprotected = self.layout.is_unprotected && !mutant::is(Mutant::ParityClaimedTooEarly);
         Tier::ALL.into_iter().find_map(|tier| {
@@ -136,25 +128,21 @@ impl PoolRecord {
 
 impl Array {
     /// The parity of the pool's segments.
-    #[must_use]
     pub fn parity(&self) -> Parity {
         self.membership().with_record(|record| record.parity)
     }
 
     /// Whether new segments of a tier have double parity.
-    #[must_use]
     pub fn has_double_parity(&self, tier: Tier) -> bool {
         self.parity().is_double(self.slots(tier))
     }
 
     /// The data blocks of a segment across `members`, headers included.
-    #[must_use]
     pub fn data_blocks(&self, members: MemberSet) -> u64 {
         self.membership().with_record(|record| record.parity.data_blocks(&record.geometry, members))
     }
 
     /// The disks of a tier that a new segment can use: the working ones, or all with double parity.
-    #[must_use]
     pub fn usable_slots(&self, tier: Tier) -> MemberSet {
         // The log may still pass through a fast tier that is leaving.
         let slots = if tier == Tier::Fast { self.slots(tier) } else { self.staying(tier) };

@@ -62,14 +62,12 @@ impl Removal {
 impl PoolRecord {
     /// The slots of both tiers, including empty ones.
     #[inline]
-    #[must_use]
     pub fn all_slots(&self) -> MemberSet {
         self.geometry.all_slots().difference(self.removal.removed)
     }
 
     /// The slots of a tier that are not leaving.
     #[inline]
-    #[must_use]
     pub fn staying(&self, tier: Tier) -> MemberSet {
         self.slots(tier).difference(self.removal.leaving)
     }
@@ -111,21 +109,18 @@ impl PoolRecord {
 impl Array {
     /// [`PoolRecord::all_slots`].
     #[inline]
-    #[must_use]
     pub fn all_slots(&self) -> MemberSet {
         self.membership().with_record(PoolRecord::all_slots)
     }
 
     /// [`PoolRecord::staying`].
     #[inline]
-    #[must_use]
     pub fn staying(&self, tier: Tier) -> MemberSet {
         self.membership().with_record(|record| record.staying(tier))
     }
 
     /// The slots that no new segment may use.
     #[inline]
-    #[must_use]
     pub fn leaving(&self) -> MemberSet {
         self.membership().with_record(|record| record.removal.leaving)
     }

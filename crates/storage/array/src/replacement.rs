@@ -64,7 +64,6 @@ pub enum ReplaceError {
         /// The minimum size.
         needed: u64,
     },
-    /// It is not blank.
     NotBlank(Message),
     /// It can't be read or written.
     #[error(transparent)]
@@ -245,13 +244,11 @@ impl Array {
     }
 
     /// Whether a spare could take `slot`.
-    #[must_use]
     pub fn has_spare_for(&self, slot: Slot) -> bool {
         self.replacement().spares.borrow().iter().any(|spare| spare.tier == self.tier_of_slot(slot))
     }
 
     /// The tier of the spare at `path`.
-    #[must_use]
     pub fn tier_of_spare(&self, path: &str) -> Option<Tier> {
         let spares = self.replacement().spares.borrow();
         spares.iter().find(|spare| spare.disk.properties().path == path).map(|spare| spare.tier)
@@ -301,8 +298,6 @@ impl Array {
         spares.len() < before
     }
 
-    /// The properties of the spares.
-    #[must_use]
     pub fn spares(&self) -> Vec<DiskProperties> {
         let describe = |spare: &Spare| spare.disk.properties().clone();
         self.replacement().spares.borrow().iter().map(describe).collect()

@@ -94,7 +94,6 @@ impl Array {
     }
 
     /// How long hosts have been waiting for an unresponsive disk that blocks writes, or reads that parity cannot serve.
-    #[must_use]
     pub fn stalled_for(&self) -> Duration {
         let now = self.runtime().now();
         let successor = self.membership().successor();
@@ -105,7 +104,6 @@ impl Array {
     }
 
     /// The number of writes that the disks have completed.
-    #[must_use]
     pub fn completed_writes(&self) -> u64 {
         self.all_slots().iter().map(|slot| self.membership().watch(slot).written.get()).sum()
     }

@@ -16,7 +16,6 @@ pub struct DiskStatus {
     pub uuid: Uuid,
     /// The disk's path; `None` if it was not found.
     pub path: Option<String>,
-    /// The disk's state.
     pub state: DiskState,
     /// Why it was excluded, if it was.
     pub reason: Option<Message>,
@@ -32,7 +31,6 @@ pub struct DiskStatus {
     pub is_encrypted: bool,
 }
 
-/// The state of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskState {
     /// In use.
@@ -47,7 +45,6 @@ pub enum DiskState {
 
 impl Array {
     /// Every slot's state.
-    #[must_use]
     pub fn status(&self) -> Vec<DiskStatus> {
         let membership = self.membership();
         let record = membership.record();
@@ -82,7 +79,6 @@ impl Array {
 
     /// The state of the disk that is to replace a working one. After its failure, it is listed until the replacement is cancelled
     /// or repeated.
-    #[must_use]
     pub fn successor_status(&self) -> Option<DiskStatus> {
         let membership = self.membership();
         let successor = membership.with_record(|record| record.successor)?;
@@ -113,7 +109,6 @@ impl Array {
     }
 
     /// The number of reads that the disk in `slot` has completed, and their total duration.
-    #[must_use]
     pub fn reads_of(&self, slot: Slot) -> (u64, Duration) {
         self.membership().watch(slot).reads.get()
     }

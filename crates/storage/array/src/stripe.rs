@@ -90,7 +90,6 @@ impl Stripe {
     }
 
     /// The size of its data columns.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.height * self.layout.data_columns() * BLOCK_SIZE
     }

@@ -83,7 +83,6 @@ impl Array {
     }
 
     /// Whether a slot has a disk with all of its data, and stays in the pool.
-    #[must_use]
     pub fn can_be_replaced(&self, slot: Slot) -> bool {
         self.membership().fully_rebuilt().difference(self.leaving()).contains(slot)
     }

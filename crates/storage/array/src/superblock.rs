@@ -52,7 +52,6 @@ pub const MIN_FORMAT: u32 = 3;
 pub const MAX_ROOT_BYTES: usize = 6144;
 
 /// Byte offset of copy 0 or 1.
-#[must_use]
 pub fn copy_offset(copy: u64) -> u64 {
     COPY_OFFSETS[(copy % 2) as usize]
 }
@@ -136,25 +135,21 @@ impl Superblock {
     }
 
     /// The identity of the disk that has this superblock.
-    #[must_use]
     pub fn disk(&self) -> Uuid {
         self.record.disks[self.slot.index()].uuid
     }
 
     /// Whether it was written to a successor. Its record then does not describe the pool.
-    #[must_use]
     pub fn is_of_successor(&self) -> bool {
         self.record.successor.is_some_and(|successor| successor.uuid == self.disk())
     }
 
     /// The minimum size of the disk in this slot.
-    #[must_use]
     pub fn needed_bytes(&self) -> u64 {
         self.record.needed_bytes(self.record.layout.tier_of_slot(self.slot))
     }
 
     /// Encodes one copy.
-    #[must_use]
     pub fn encode(&self) -> AlignedBuf {
         let record = &self.record;
         assert!(record.root.len() <= MAX_ROOT_BYTES, "root of {} bytes", record.root.len());

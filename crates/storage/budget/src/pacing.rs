@@ -46,7 +46,6 @@ impl Pacing {
         self.renewed.set(now);
     }
 
-    /// Ends one.
     pub fn end_round(&self) {
         self.rounds.update(|rounds| rounds - 1);
     }

@@ -65,7 +65,6 @@ fn queue_attribute(device: u64, name: &str) -> Option<String> {
 }
 
 /// Whether the kernel says that the block device at `path` has rotating media. False for a file.
-#[must_use]
 pub fn is_rotational(path: &Path) -> bool {
     disk_attribute(path, "rotational").as_deref() == Some("1")
 }

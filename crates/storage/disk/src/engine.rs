@@ -30,7 +30,6 @@ use gemel_message::{Message, ToMessage};
 pub enum Engine {
     /// io_uring.
     Uring(Rc<UringEngine>),
-    /// Threads.
     Threads(Rc<ThreadEngine>),
 }
 
@@ -73,13 +72,11 @@ impl Engine {
     }
 
     /// Whether [`Self::reap`] is known to have work. Makes no system call.
-    #[must_use]
     pub fn has_completions(&self) -> bool {
         matches!(self, Self::Uring(engine) if engine.has_completions())
     }
 
     /// Operations that were started and not yet completed.
-    #[must_use]
     pub fn in_flight(&self) -> usize {
         match self {
             Self::Uring(engine) => engine.in_flight(),
@@ -89,7 +86,6 @@ impl Engine {
 
     /// For a caller that busy-polls for completions: yields the processor to the kernel workers that perform flushes.
     /// Returns false if the caller must sleep instead, because the engine's own threads are busy.
-    #[must_use]
     pub fn give_way(&self) -> bool {
         match self {
             Self::Uring(engine) => {
@@ -163,7 +159,6 @@ pub enum EnginePreference {
     Automatic,
     /// io_uring only.
     Uring,
-    /// Threads.
     Threads,
 }
 
@@ -203,7 +198,6 @@ pub struct SharedDisk {
 
 impl SharedDisk {
     /// The disk on the calling thread's engine. This is cheap enough to do for each operation.
-    #[must_use]
     pub fn on(self, engine: &Engine) -> impl Disk + use<> {
         OpenDisk { engine: engine.clone(), registered: None, disk: self }
     }

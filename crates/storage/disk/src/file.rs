@@ -88,7 +88,6 @@ pub enum CreateError {
         path: PathBuf,
         /// Bytes requested.
         needed_bytes: u64,
-        /// Bytes available.
         available_bytes: u64,
     },
     /// A system call failed.

@@ -139,7 +139,6 @@ impl Opened {
     }
 
     /// Attaches the disk to an engine.
-    #[must_use]
     pub fn carried_by(self, engine: &Engine) -> Rc<dyn Disk> {
         let properties = DiskProperties {
             path: self.path.display().to_string(),

@@ -30,7 +30,6 @@ pub fn start(disk: &dyn Disk, request: Request) -> Started {
 pub type Dispatch = fn(SharedDisk, Request) -> Started;
 
 /// A handle whose operations [`start`] passes to `dispatch`.
-#[must_use]
 pub fn dispatched(mut disk: SharedDisk, dispatch: Dispatch) -> SharedDisk {
     disk.dispatch = Some(dispatch);
     disk
@@ -122,7 +121,6 @@ impl Issued {
 impl Pieces {
     /// Their total length.
     #[inline]
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.iter().map(Bytes::len).sum()
     }

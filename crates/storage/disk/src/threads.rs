@@ -48,7 +48,6 @@ impl ThreadEngine {
     }
 
     /// Operations that were started and not yet completed.
-    #[must_use]
     pub fn in_flight(&self) -> usize {
         self.waiting.borrow().len()
     }

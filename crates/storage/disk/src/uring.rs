@@ -95,7 +95,6 @@ impl UringEngine {
     }
 
     /// Operations that were started and not yet completed.
-    #[must_use]
     pub fn in_flight(&self) -> usize {
         self.inner.borrow().slots.len()
     }

@@ -27,7 +27,6 @@ pub fn aligned(array: &Array, data: Bytes) -> Bytes {
 pub struct Block {
     /// Its volume, address and version.
     pub identity: BlockIdentity,
-    /// Its location.
     pub place: Location,
     /// Bound to the identity.
     pub checksum: Crc32,

@@ -21,7 +21,6 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, Volume
 use crate::block::{Block, Item};
 use crate::frame::SECTOR_BYTES;
 
-/// The size of a batch.
 #[derive(Clone, Copy)]
 pub struct BatchSize {
     /// Header entries.

@@ -62,7 +62,6 @@ pub async fn read_verified(
 }
 
 /// The expected contents of the column in `slot`, for a batch with these data columns.
-#[must_use]
 pub fn expected_column(header: &BatchHeader, slot: Slot, columns: &[Vec<Bytes>]) -> Bytes {
     let layout = header.layout();
     let mut buffer = AlignedBuf::zeroed(header.height as usize * BLOCK_SIZE);

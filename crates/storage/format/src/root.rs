@@ -38,7 +38,6 @@ pub struct LogPosition {
     pub last_number: u64,
     /// Checksum of that batch's header.
     pub last_checksum: Crc32,
-    /// The positions of the heads.
     pub heads: [HeadPosition; HEADS],
 }
 
@@ -99,8 +98,6 @@ pub type RecoveryBoundary = LogPosition;
 pub const MAX_RECOVERY_BOUNDARIES: usize = 16;
 
 impl Root {
-    /// Encodes the root.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         bytes.put_u32(VERSION);
@@ -118,7 +115,6 @@ impl Root {
     }
 
     /// Decodes a root; `None` if it is not in this format.
-    #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() {
             return Some(Self::default());
@@ -129,7 +125,6 @@ impl Root {
     }
 
     /// Whether all segments and rows that it names exist in this geometry.
-    #[must_use]
     pub fn is_within(&self, geometry: &Geometry) -> bool {
         self.checkpoint.is_none_or(|checkpoint| checkpoint.first.is_within(geometry))
             && self.replay.iter().chain(&self.joints).all(|position| position.is_within(geometry))

@@ -9,7 +9,6 @@ use gemel_map::{MapEntry, MapExtent, MapValue};
 /// Consecutive blocks that one operation reads.
 #[derive(Clone)]
 pub struct Run {
-    /// The first block.
     pub first: BlockAddress,
     /// The number of blocks.
     pub count: u32,

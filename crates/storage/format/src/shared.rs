@@ -14,7 +14,6 @@ use crate::block::record_block;
 use crate::runs::{Run, Source};
 
 /// The log entries, with their records, that map these runs into another volume.
-#[must_use]
 pub fn log_entries(
     runs: &[Run],
     volume: VolumeId,
@@ -88,7 +87,6 @@ impl Record {
 }
 
 /// Decodes a record into consecutive extents of this version; `None` if it is invalid.
-#[must_use]
 pub fn extents(record: &[u8], blocks: u16, version: Version) -> Option<Vec<MapExtent>> {
     let (mut reader, mut all) = (Reader::new(record), Vec::new());
     while reader.remaining() > 0 {

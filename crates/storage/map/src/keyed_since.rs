@@ -19,13 +19,11 @@ pub struct KeyedSince {
 
 impl KeyedSince {
     /// Whether a row of a segment was written before the pool got its key.
-    #[must_use]
     pub fn is_before(&self, generation: u32, row: u32) -> bool {
         generation < self.generation && !self.heads.iter().any(|head| head.0 == generation && row >= head.1)
     }
 
     /// Whether `moved` replaces `old` with a keyed checksum. Their locations have generations in place of segments.
-    #[must_use]
     pub fn converts(&self, old: &MapValue, moved: &MapValue) -> bool {
         let is_before = |place: Location| self.is_before(place.segment().0, place.row());
         (old.place().map(is_before), moved.place().map(is_before)) == (Some(true), Some(false))

@@ -49,7 +49,6 @@ pub enum MapValue {
     Lost,
     /// Data in the log. Its location tells whether it is compressed.
     Data {
-        /// Its location.
         place: Location,
         /// Checksum bound to the block's identity.
         checksum: Crc32,
@@ -58,7 +57,6 @@ pub enum MapValue {
 
 impl MapValue {
     /// Whether the block counts as allocated.
-    #[must_use]
     pub fn is_mapped(&self) -> bool {
         !matches!(self, Self::Hole)
     }
@@ -88,7 +86,6 @@ impl MapValue {
     }
 
     /// The location of its data, if it has any.
-    #[must_use]
     pub fn place(&self) -> Option<Location> {
         match self {
             Self::Data { place, .. } => Some(*place),
@@ -134,7 +131,6 @@ pub struct MapExtent {
 
 impl MapExtent {
     /// How many blocks it has.
-    #[must_use]
     pub fn blocks(&self) -> u64 {
         self.checksums.len() as u64
     }
@@ -175,7 +171,6 @@ impl References for Uncounted {
 /// A volume at one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
-    /// The volume.
     pub volume: VolumeId,
     /// Newer versions are not visible.
     pub at: Version,
@@ -192,19 +187,16 @@ pub struct Lineage {
 
 impl Lineage {
     /// A volume's current contents, without ancestors.
-    #[must_use]
     pub fn newest(volume: VolumeId) -> Self {
         Self::new(View { volume, at: Version::GREATEST }, Vec::new())
     }
 
     /// A view with its ancestors, the nearest first.
-    #[must_use]
     pub fn new(view: View, ancestors: Vec<View>) -> Self {
         Self { view, ancestors, floors: Vec::new() }
     }
 
     /// The volume of the nearest view.
-    #[must_use]
     pub fn volume(&self) -> VolumeId {
         self.view.volume
     }
@@ -216,7 +208,6 @@ impl Lineage {
 }
 
 /// Whether `next` is the block after `one`, and has the same version.
-#[must_use]
 #[inline]
 pub fn is_next_in_extent(one: &BlockIdentity, next: &BlockIdentity) -> bool {
     one.address.0.checked_add(1) == Some(next.address.0)

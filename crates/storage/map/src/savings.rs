@@ -4,14 +4,12 @@ use gemel_array::Location;
 
 /// What a block at this location takes less than a plain one. A packed block has one unit in its batch's directory.
 #[inline]
-#[must_use]
 pub fn of(place: Location) -> u64 {
     if place.is_packed() { UNITS_PER_BLOCK - UNITS_PER_SECTOR * place.sectors().len() as u64 - 1 } else { 0 }
 }
 
 /// The whole blocks that savings make available to volumes. One in 64 is held back, because the blocks that take their place
 /// make the map larger.
-#[must_use]
 pub fn free_blocks(units: u64) -> u64 {
     units / UNITS_PER_BLOCK * 63 / 64
 }

@@ -46,7 +46,6 @@ pub struct Rollback {
 
 impl Snapshots {
     /// The rollback in progress.
-    #[must_use]
     pub fn rollback(&self) -> Option<Rollback> {
         let (_, newest) = self.rollbacks.last().filter(|_| !mutant::is(Mutant::RollbackNotShown))?;
         // A rollback has no effect without its target snapshot.
@@ -62,7 +61,6 @@ impl Snapshots {
     }
 
     /// The rollback that a view shows.
-    #[must_use]
     pub fn rollback_at(&self, at: Version) -> Option<Rollback> {
         match at {
             Version::GREATEST => self.rollback(),
@@ -71,13 +69,11 @@ impl Snapshots {
     }
 
     /// Their versions, ascending.
-    #[must_use]
     pub fn versions(&self) -> &[Version] {
         &self.versions
     }
 
     /// A shared list of the versions, excluding snapshots that are set aside.
-    #[must_use]
     pub fn listed_versions(&self) -> Rc<Vec<Version>> {
         if self.aside.is_empty() {
             return self.versions.clone();
@@ -92,7 +88,6 @@ impl Snapshots {
     }
 
     /// The snapshots that are set aside, ascending. Cheap if there are none.
-    #[must_use]
     pub fn set_aside(&self) -> Vec<SnapshotEntry> {
         let entry = |version| Some(SnapshotEntry { version, record: self.record(version)? });
         self.aside.iter().copied().filter_map(entry).collect()
@@ -103,7 +98,6 @@ impl Snapshots {
     }
 
     /// Cheap even with many recovery points.
-    #[must_use]
     pub fn summary(&self) -> SnapshotSummary {
         SnapshotSummary {
             records: self.others.iter().filter_map(|version| self.record(*version)).collect(),
@@ -115,14 +109,12 @@ impl Snapshots {
     }
 
     /// Whether a snapshot has settled.
-    #[must_use]
     pub fn contains(&self, snapshot: Version) -> bool {
         self.versions.binary_search(&snapshot).is_ok()
     }
 
     /// Whether a snapshot with this record fits within the limits, or already exists. Recovery points and other
     /// snapshots have separate limits.
-    #[must_use]
     pub fn has_room(&self, snapshot: Version, record: &[u8]) -> bool {
         if self.contains(snapshot) {
             return true;
@@ -145,13 +137,11 @@ impl Snapshots {
     }
 
     /// Whether a snapshot exists and no deletion is pending.
-    #[must_use]
     pub fn stays(&self, snapshot: Version) -> bool {
         self.contains(snapshot) && !self.dropping.contains(&snapshot)
     }
 
     /// The newest snapshot, including pending ones.
-    #[must_use]
     pub fn newest(&self) -> Option<Version> {
         self.versions.last().max(self.pending.iter().max()).copied()
     }
@@ -211,7 +201,6 @@ impl Snapshots {
     }
 
     /// About how many bytes a checkpoint needs for them.
-    #[must_use]
     pub fn saved_bytes(&self) -> u64 {
         self.record_bytes + self.versions.len() as u64 * SAVED_HEAD_BYTES
     }

@@ -42,7 +42,6 @@ pub enum Condition {
 pub struct Copies<'a, S> {
     /// The pool.
     pub store: &'a S,
-    /// The volume.
     pub volume: VolumeId,
 }
 
@@ -52,9 +51,7 @@ pub struct Copier<'a, S> {
     pub store: &'a S,
     /// Runs the work that costs by the byte.
     pub runtime: &'a dyn Runtime,
-    /// The volume.
     pub volume: VolumeId,
-    /// Its source.
     pub source: &'a dyn ForeignDisk,
     /// What to do.
     pub step: Step,
@@ -119,7 +116,6 @@ enum State {
 /// Whether a replica with this newest version may take copies. Otherwise its primary appends a mark first.
 ///
 /// The copies must not become the newest version, and a replica that disowns its last one after a crash must still cover them.
-#[must_use]
 pub fn may_copy(newest: Version) -> bool {
     newest.sequence > INHERITED.sequence + 1
 }

@@ -11,15 +11,12 @@ pub const REGION_BLOCKS: u64 = 256;
 /// [`REGION_BLOCKS`] blocks of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Region {
-    /// The volume.
     pub volume: VolumeId,
-    /// The first block.
     pub first: BlockAddress,
 }
 
 impl Region {
     /// The region of a block.
-    #[must_use]
     pub fn of(volume: VolumeId, address: BlockAddress) -> Self {
         Self { volume, first: BlockAddress(address.0 / REGION_BLOCKS * REGION_BLOCKS) }
     }

@@ -8,7 +8,6 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 /// A range of a volume's blocks, some of which are stored in a segment whose headers do not list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SharedRange {
-    /// The volume.
     pub volume: VolumeId,
     /// First block.
     pub address: BlockAddress,

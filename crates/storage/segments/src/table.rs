@@ -31,10 +31,8 @@ pub enum SegmentState {
     Table,
 }
 
-/// One segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// Its state.
     pub state: SegmentState,
     /// The generation of its current use; 0 before the first.
     pub generation: u64,
@@ -68,7 +66,6 @@ impl Segment {
 
     /// Whether it is sealed and has no live blocks. A checkpoint frees it once its last batch is durable and no read
     /// has it pinned.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.state == SegmentState::Sealed && (self.live_blocks == 0 || self.is_emptied)
     }
@@ -137,12 +134,10 @@ impl FreeList {
 /// Consecutive segments: [`CHUNK_SEGMENTS`], or fewer at the end. Each has the [savings] of its live blocks.
 pub type Chunk = Rc<Vec<(Segment, u32)>>;
 
-/// The segments of one [`Chunk`].
 pub const CHUNK_SEGMENTS: usize = 256;
 
 impl SegmentTable {
     /// A table of free segments.
-    #[must_use]
     pub fn new(geometry: &Geometry) -> Self {
         Self { counting: true, ..Self::restore(vec![Segment::FREE; geometry.segment_count as usize], 1) }
     }
@@ -212,7 +207,6 @@ impl SegmentTable {
         self.keyed_since.is_before(segment.generation as u32, 0)
     }
 
-    /// The tier of a segment.
     pub fn tier_of(&self, segment: SegmentIndex) -> Tier {
         self.layout.tier_of(segment)
     }
@@ -257,7 +251,6 @@ impl SegmentTable {
     }
 
     /// A live view of each segment's current generation.
-    #[must_use]
     pub fn uses(&self) -> SegmentGenerations {
         self.uses.clone()
     }
@@ -340,18 +333,15 @@ impl SegmentTable {
     }
 
     /// The number of segments of the capacity tier that are available for allocation.
-    #[must_use]
     pub fn free_count(&self) -> usize {
         self.free_of(Tier::Capacity)
     }
 
     /// Number of all segments.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// All segments.
     pub fn iter(&self) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
         (0u32..)
             .map(SegmentIndex)
@@ -389,8 +379,6 @@ impl SegmentTable {
         self.reclaimable.len() + 1
     }
 
-    /// One segment.
-    #[must_use]
     pub fn get(&self, segment: SegmentIndex) -> &Segment {
         &self.chunks[segment.index() / CHUNK_SEGMENTS][segment.index() % CHUNK_SEGMENTS].0
     }
@@ -427,7 +415,6 @@ impl SegmentTable {
     }
 
     /// The generation that the next allocated segment gets.
-    #[must_use]
     pub fn next_generation(&self) -> u64 {
         self.next_generation
     }
@@ -487,7 +474,6 @@ impl SegmentTable {
     }
 
     /// The number of segments of the capacity tier that hold SSTables.
-    #[must_use]
     pub fn table_count(&self) -> usize {
         self.tables_of(Tier::Capacity)
     }

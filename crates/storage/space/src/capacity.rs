@@ -14,7 +14,6 @@ pub struct PoolShape {
     pub slots: MemberSet,
     /// The array's.
     pub parity: Parity,
-    /// Its segments.
     pub segments: u32,
     /// The configured memory for the map. More than the default extends the sizes that get the share of small pools.
     pub map_memory_bytes: u64,

@@ -111,7 +111,6 @@ impl<P: PoolState> Space<P> {
 }
 
 /// The size of `blocks`.
-#[must_use]
 pub fn bytes(blocks: u64) -> u64 {
     blocks * BLOCK_SIZE as u64
 }

@@ -31,20 +31,17 @@ impl Extent {
     ///
     /// # Panics
     /// Unless it is from 1 to [`Self::MAX_BLOCKS`] whole blocks.
-    #[must_use]
     pub fn new(address: BlockAddress, data: Bytes) -> Self {
         Self::of_received(address, data, &KnownChecksums::default())
     }
 
     /// Like [`Self::new`], and computes only the checksums that are not `known`.
-    #[must_use]
     pub fn of_received(address: BlockAddress, data: Bytes, known: &KnownChecksums) -> Self {
         assert!(!data.is_empty() && data.len().is_multiple_of(BLOCK_SIZE), "an extent has whole blocks");
         Self { address, checksums: data.chunks(BLOCK_SIZE).map(|block| known.get(block)).collect(), data }
     }
 
     /// Like [`Self::new`], with checksums that are known.
-    #[must_use]
     pub fn with_checksums(address: BlockAddress, data: Bytes, known: &[Crc32]) -> Self {
         assert!(!known.is_empty(), "an extent has blocks");
         Self { address, data, checksums: known.iter().copied().collect() }
@@ -63,31 +60,25 @@ impl Extent {
     }
 
     /// Its first block.
-    #[must_use]
     pub fn address(&self) -> BlockAddress {
         self.address
     }
 
     /// The addresses of its blocks.
-    #[must_use]
     pub fn blocks(&self) -> Range<u64> {
         self.address.0..self.address.0.saturating_add(self.checksums.len() as u64)
     }
 
     /// `Crc32::of` each block, not yet bound to an identity.
-    #[must_use]
     pub fn checksums(&self) -> &[Crc32] {
         &self.checksums
     }
 
-    /// Its data.
-    #[must_use]
     pub fn data(&self) -> &Bytes {
         &self.data
     }
 
     /// The blocks with these indexes.
-    #[must_use]
     pub fn slice(&self, blocks: Range<usize>) -> Self {
         let data = self.data.slice(blocks.start * BLOCK_SIZE..blocks.end * BLOCK_SIZE);
         Self::with_checksums(self.address.offset(blocks.start as u64), data, &self.checksums()[blocks])

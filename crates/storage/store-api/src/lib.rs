@@ -51,13 +51,11 @@ pub struct SnapshotEntry {
 }
 
 /// The record of a rollback to the snapshot `to`, followed by the metadata `about`.
-#[must_use]
 pub fn rollback_record(to: Version, about: &[u8]) -> Vec<u8> {
     [&[ROLLBACK][..], &version_bytes(to), about].concat()
 }
 
 /// The target snapshot and the metadata of a rollback record. `None` for any other record.
-#[must_use]
 pub fn rollback_of(record: &[u8]) -> Option<(Version, &[u8])> {
     split_version(record.strip_prefix(&[ROLLBACK])?)
 }
@@ -66,13 +64,11 @@ pub fn rollback_of(record: &[u8]) -> Option<(Version, &[u8])> {
 const ROLLBACK: u8 = 2;
 
 /// The record of a snapshot that is taken during the rollback to `to` with the marker `mark`.
-#[must_use]
 pub fn overlay_record(to: Version, mark: Version, about: &[u8]) -> Vec<u8> {
     [&[OVERLAY][..], &version_bytes(to), &version_bytes(mark), about].concat()
 }
 
 /// The rollback's target and marker, and the metadata, of an [`overlay_record`] or a renewed marker. `None` for any other record.
-#[must_use]
 pub fn overlay_of(record: &[u8]) -> Option<(Version, Version, &[u8])> {
     let record = rollback_of(record).map_or(record, |(_, about)| about);
     let (to, rest) = split_version(record.strip_prefix(&[OVERLAY])?)?;
@@ -95,13 +91,11 @@ fn split_version(bytes: &[u8]) -> Option<(Version, &[u8])> {
 
 /// The record of a snapshot that is *set aside*: it no longer belongs to its volume, but this store still keeps it. It
 /// cannot be cloned, used for a rollback or sent to a replica.
-#[must_use]
 pub fn set_aside_record(about: &[u8]) -> Vec<u8> {
     [&[SET_ASIDE], about].concat()
 }
 
 /// The metadata of a snapshot that is set aside. `None` for any other record.
-#[must_use]
 pub fn set_aside_of(record: &[u8]) -> Option<&[u8]> {
     record.strip_prefix(&[SET_ASIDE])
 }
@@ -111,7 +105,6 @@ const SET_ASIDE: u8 = 4;
 
 /// The record of a *recovery point*: an automatic snapshot, taken about once a second and dropped when it expires. The
 /// record holds only timestamps.
-#[must_use]
 pub fn recovery_point_record(times: RecoveryPointTimes) -> Vec<u8> {
     let mut record = vec![RECOVERY_POINT];
     record.extend(times.taken_unix_ms.to_le_bytes());
@@ -120,7 +113,6 @@ pub fn recovery_point_record(times: RecoveryPointTimes) -> Vec<u8> {
 }
 
 /// The timestamps in a recovery point's record. `None` for any other record.
-#[must_use]
 pub fn recovery_point_of(record: &[u8]) -> Option<RecoveryPointTimes> {
     let (head, rest) = record.split_first_chunk::<9>()?;
     let [RECOVERY_POINT, taken @ ..] = *head else { return None };
@@ -142,7 +134,6 @@ pub struct RecoveryPointTimes {
 
 impl RecoveryPointTimes {
     /// Whether the time from this recovery point to the next one is not recoverable.
-    #[must_use]
     pub fn begins_gap(&self) -> bool {
         self.kept_since_unix_ms > self.taken_unix_ms
     }
@@ -150,7 +141,6 @@ impl RecoveryPointTimes {
 
 /// The start of the retention window in Unix milliseconds, given the existing recovery points in version order. The
 /// start that the newest point records may have been dropped since.
-#[must_use]
 pub fn kept_since(points: impl DoubleEndedIterator<Item = RecoveryPointTimes> + Clone) -> Option<u64> {
     let newest = points.clone().rev().find(|times| !times.begins_gap())?;
     let is_kept = |taken: &u64| (newest.kept_since_unix_ms..=newest.taken_unix_ms).contains(taken);
@@ -191,7 +181,6 @@ pub const MAX_RECOVERY_POINTS: usize = 1 << 15;
 
 /// Whether any snapshot shows a block's entry, that is, lies in `entry..next`, where `next` is the version of the
 /// block's next entry. `snapshots` must be in ascending order.
-#[must_use]
 pub fn is_shown(snapshots: &[Version], entry: Version, next: Version) -> bool {
     let first = snapshots.partition_point(|snapshot| *snapshot < entry);
     snapshots.get(first).is_some_and(|snapshot| *snapshot < next)
@@ -213,7 +202,6 @@ pub struct ChangedRun {
     pub address: BlockAddress,
     /// Number of blocks, at least one.
     pub count: u64,
-    /// Their version.
     pub version: Version,
     /// Whether they hold data; else they are holes.
     pub is_mapped: bool,
@@ -232,7 +220,6 @@ impl ChangedRun {
     }
 
     /// The address after the last block.
-    #[must_use]
     pub fn end(&self) -> BlockAddress {
         self.address.offset(self.count)
     }
@@ -327,7 +314,6 @@ pub enum BlockWrite {
     },
     /// The sender could not read this block from its disks. Reading it is a medium error until it is rewritten.
     Unreadable {
-        /// The block.
         address: BlockAddress,
         /// Its [`LocalStore::checksum`], if known: a replica that has matching data keeps it. Stores ignore this field.
         checksum: Option<Crc32>,
@@ -338,28 +324,22 @@ pub enum BlockWrite {
         record: Bytes,
     },
     /// Drops a snapshot. Has no effect if the snapshot does not exist.
-    SnapshotDropped {
-        /// Its version.
-        snapshot: Version,
-    },
+    SnapshotDropped { snapshot: Version },
 }
 
 impl BlockWrite {
     /// New contents of one block.
-    #[must_use]
     pub fn block(address: BlockAddress, data: Bytes) -> Self {
         Self::Data(Extent::new(address, data))
     }
 
     /// Its data, if it has any.
-    #[must_use]
     pub fn extent(&self) -> Option<&Extent> {
         if let Self::Data(extent) = self { Some(extent) } else { None }
     }
 
     /// The blocks whose visible contents this changes: all blocks for a rollback, none for taking or dropping a
     /// snapshot.
-    #[must_use]
     pub fn blocks(&self) -> Range<u64> {
         let (first, count) = match self {
             Self::Data(extent) => return extent.blocks(),
@@ -373,7 +353,6 @@ impl BlockWrite {
     }
 
     /// Whether this changes any of `blocks`.
-    #[must_use]
     pub fn touches(&self, blocks: &Range<u64>) -> bool {
         let changed = self.blocks();
         changed.start < blocks.end && blocks.start < changed.end
@@ -401,7 +380,6 @@ pub enum StoreError {
     Medium {
         /// Volume of the block.
         volume: VolumeId,
-        /// Address of the block.
         address: BlockAddress,
     },
     /// Too many disks are missing, or the pool was taken offline.
@@ -410,7 +388,6 @@ pub enum StoreError {
     NoSuchVolume(VolumeId),
     /// The volume has no such snapshot.
     NoSuchSnapshot {
-        /// The volume.
         volume: VolumeId,
         /// The requested version.
         snapshot: Version,
@@ -418,12 +395,7 @@ pub enum StoreError {
     /// The volume has reached its limit of snapshots or recovery points; nothing of the append was written.
     TooManySnapshots(VolumeId),
     /// The volume or its snapshot is the origin of a clone; nothing was dropped.
-    HasClones {
-        /// The volume.
-        volume: VolumeId,
-        /// A clone of it.
-        clone: VolumeId,
-    },
+    HasClones { volume: VolumeId, clone: VolumeId },
     /// The source blocks have changed or cannot be shared; nothing of the append was written.
     NotShared(VolumeId),
     /// A chain of clones has reached its maximum depth.

@@ -74,7 +74,6 @@ pub struct CompressionUsage {
 }
 
 /// The free space without which a retention window is closed, for a volume whose data takes `stored_bytes`.
-#[must_use]
 pub fn room_for_window(stored_bytes: u64) -> u64 {
     (stored_bytes / 16).min(4 << 30)
 }

@@ -44,13 +44,11 @@ pub struct SourceLink {
 impl SourceLink {
     /// The link that a clone's origin stands for, if any.
     #[inline]
-    #[must_use]
     pub fn of_origin((volume, at): (VolumeId, Version)) -> Option<Self> {
         (volume == SOURCE).then_some(Self { tag: at.epoch, blocks: at.sequence })
     }
 
     /// The origin that stands for it.
-    #[must_use]
     pub fn origin(self) -> (VolumeId, Version) {
         (SOURCE, Version { epoch: self.tag, sequence: self.blocks })
     }

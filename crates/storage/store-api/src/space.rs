@@ -14,14 +14,12 @@ pub struct SpaceRule {
 pub struct Headroom {
     /// Total, in bytes.
     pub capacity_bytes: u64,
-    /// Free, in bytes.
     pub free_bytes: u64,
 }
 
 /// All limits on the space of one volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceLimits {
-    /// The pool.
     pub pool: Headroom,
     /// The other node's pool, if the volume is on both nodes.
     pub peer: Option<Headroom>,
@@ -31,13 +29,11 @@ pub struct SpaceLimits {
 
 impl Headroom {
     /// The margin that a node leaves free in the other node's pool, because that pool's usage is reported with a delay.
-    #[must_use]
     pub fn margin_bytes(self) -> u64 {
         (self.capacity_bytes / 64).min(MAX_MARGIN_BYTES)
     }
 
     /// Whether free space is so low that host writes are rejected, or soon will be.
-    #[must_use]
     pub fn is_nearly_full(self) -> bool {
         self.free_bytes <= nearly_full_bytes(self)
     }
@@ -51,7 +47,6 @@ impl SpaceLimits {
 }
 
 /// The most free space that counts as nearly full.
-#[must_use]
 pub fn nearly_full_bytes(room: Headroom) -> u64 {
     room.margin_bytes() / 2 * 3
 }

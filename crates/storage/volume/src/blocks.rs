@@ -191,7 +191,6 @@ impl<'a> Cursor<'a> {
 pub(super) enum Source<'a> {
     /// These bytes, in order.
     Data(Cursor<'a>),
-    /// Zeros.
     Zeros,
     /// One repeated block. It consists of copies of a logical block, so any part that starts at a logical block
     /// boundary is valid at any position.

@@ -31,13 +31,11 @@ pub struct CutClock {
 
 impl CutClock {
     /// The clock of the first or the second node.
-    #[must_use]
     pub fn new(is_second: bool) -> Rc<Self> {
         Rc::new(Self { node: is_second.into(), known: Cell::default() })
     }
 
     /// What to tell the other node.
-    #[must_use]
     pub fn known(&self) -> CutNumbers {
         self.known.get()
     }

@@ -82,7 +82,6 @@ pub struct DeviceGeometry {
 
 impl DeviceGeometry {
     /// The geometry for `size_bytes`, which is a multiple of the logical block size.
-    #[must_use]
     pub fn of_bytes(size_bytes: u64, logical_block_bytes: u32) -> Self {
         Self { logical_block_bytes, block_count: size_bytes / u64::from(logical_block_bytes) }
     }

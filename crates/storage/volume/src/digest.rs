@@ -34,7 +34,6 @@ pub struct Digest {
 
 impl Digest {
     /// The digest of whole blocks starting at block `first`. Not for the ordering thread: it hashes every byte.
-    #[must_use]
     pub fn of(first: u64, data: &[u8]) -> Self {
         let mut digest = Self::default();
         for (number, block) in (first..).zip(data.chunks(BLOCK_SIZE)) {
@@ -44,7 +43,6 @@ impl Digest {
     }
 
     /// The same for the result of a read, whose pieces are whole blocks.
-    #[must_use]
     pub fn of_pieces(first: u64, pieces: &[Bytes]) -> Self {
         let mut digest = Self::default();
         for (number, block) in (first..).zip(pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))) {
@@ -54,19 +52,16 @@ impl Digest {
     }
 
     /// The value that identifies the contents.
-    #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         sha256(&[self.lanes.map(u64::to_le_bytes).as_flattened()])
     }
 
     /// The value that earlier releases compare.
-    #[must_use]
     pub fn crc_sum(&self) -> u64 {
         self.crc_sum
     }
 
     /// The byte 1 and the lanes, which are omitted if all are zero.
-    #[must_use]
     pub fn encode_lanes(&self) -> Vec<u8> {
         match *self.lanes == [0; WORDS] {
             true => vec![LANES_FORMAT],
@@ -75,7 +70,6 @@ impl Digest {
     }
 
     /// The digest with this CRC sum and this result of [`Self::encode_lanes`].
-    #[must_use]
     pub fn decode(crc_sum: u64, lanes: &[u8]) -> Option<Self> {
         let lanes =
             lanes.strip_prefix(&[LANES_FORMAT]).filter(|lanes| [0, WORDS * 8].contains(&lanes.len()))?;
@@ -146,7 +140,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 }
 
 /// The CRC sum of whole blocks starting at block `first`.
-#[must_use]
 pub fn of_data(first: u64, data: &[u8]) -> u64 {
     sum((first..).zip(data.chunks(BLOCK_SIZE).map(Crc32::of)))
 }

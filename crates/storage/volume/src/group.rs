@@ -43,7 +43,6 @@ pub struct GroupCoordinator {
 }
 
 /// Creates both ends of the barrier for one participant.
-#[must_use]
 pub fn group_barrier() -> (GroupParticipant, GroupCoordinator) {
     let ((arrived, arrivals), (go_on, goings)) = (mpsc::unbounded(), mpsc::unbounded());
     (GroupParticipant { arrived, go_on: goings }, GroupCoordinator { arrived: arrivals, go_on })

@@ -86,7 +86,6 @@ impl<S: BlockStore + 'static> Volume<S> {
     ///
     /// # Panics
     /// When the logical block is neither 512 nor 4096 bytes, or the size is not whole 4 KiB blocks.
-    #[must_use]
     pub fn open(parameters: VolumeParameters, services: impl Into<VolumeServices<S>>) -> Self {
         let VolumeParameters { id, epoch, next_sequence, geometry } = parameters;
         let logical_block_bytes = u64::from(geometry.logical_block_bytes);
@@ -132,19 +131,16 @@ impl<S: BlockStore + 'static> Volume<S> {
     }
 
     /// Which volume this is.
-    #[must_use]
     pub fn id(&self) -> VolumeId {
         self.shared.id
     }
 
     /// The current size in bytes.
-    #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.shared.size_bytes.get()
     }
 
     /// The version of the latest append, durable or not.
-    #[must_use]
     pub fn latest_version(&self) -> Version {
         Version {
             epoch: self.shared.epoch.get(),
@@ -176,13 +172,11 @@ impl<S: BlockStore + 'static> Volume<S> {
     }
 
     /// Operations in flight.
-    #[must_use]
     pub fn in_flight_count(&self) -> usize {
         self.shared.gate.in_flight()
     }
 
     /// Totals since the volume was opened.
-    #[must_use]
     pub fn statistics(&self) -> VolumeStatistics {
         self.shared.statistics.borrow().clone()
     }

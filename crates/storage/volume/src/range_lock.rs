@@ -41,7 +41,6 @@ impl RangeLock {
     }
 
     /// Number of claims, held and waiting.
-    #[must_use]
     pub fn claim_count(&self) -> usize {
         self.claims.borrow().count
     }

@@ -25,7 +25,6 @@ pub struct Candidate {
 }
 
 /// The newest recovery line, as an index into each volume's candidates, which are oldest first. `None` if there is none.
-#[must_use]
 pub fn recovery_line(volumes: &[&[Candidate]]) -> Option<Vec<usize>> {
     let horizons: Vec<_> = volumes.iter().map(|points| horizons(points)).collect();
     let mut line: Vec<usize> =

@@ -28,7 +28,6 @@ use gemel_store_api::{
     recovery_point_record,
 };
 
-/// A recovery point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveryPoint {
     /// Identifies it, like any snapshot.
@@ -57,14 +56,12 @@ pub enum PruneRule {
 
 /// The interval between recovery points: one second for windows of up to eight hours. That leaves a tenth of
 /// [`MAX_RECOVERY_POINTS`](gemel_store_api::MAX_RECOVERY_POINTS) for origins of clones and for points that are dropped late.
-#[must_use]
 pub fn recovery_point_interval_seconds(window_seconds: u64) -> u64 {
     window_seconds.div_ceil(8 * 3600).max(1)
 }
 
 /// The recovery point for a time: the newest one taken at or before it. `points` is the window, oldest first. `None`
 /// if the time is before the start of the window. If the result begins a gap, the state at that time is unknown.
-#[must_use]
 pub fn recovery_point_at(points: &[RecoveryPoint], at_unix_ms: u64) -> Option<RecoveryPoint> {
     let kept_since = kept_since(points.iter().map(|point| point.times))?;
     let newest = points.iter().rfind(|point| point.times.taken_unix_ms <= at_unix_ms);
@@ -75,7 +72,6 @@ pub fn recovery_point_at(points: &[RecoveryPoint], at_unix_ms: u64) -> Option<Re
 /// [`recovery_point_at`]. Returns the recovery point for the earlier occurrence, or the oldest point if that one is no longer
 /// kept. `None` if the clock was not set back. Timestamps in the future come from a clock that was ahead, and are
 /// ignored.
-#[must_use]
 pub fn ambiguous_recovery_point(
     points: &[RecoveryPoint],
     shown: RecoveryPoint,
@@ -91,7 +87,6 @@ pub fn ambiguous_recovery_point(
 
 /// The start of the newer half of a window, for dropping the older half with [`PruneRule::Before`]. No timestamp in the
 /// older half is later, except those from a clock that was ahead.
-#[must_use]
 pub fn newer_half_since(points: &[RecoveryPoint]) -> Option<u64> {
     let newest_ms = points.last()?.times.taken_unix_ms;
     let half = Some(points.len() / 2).filter(|half| *half > 0)?;
@@ -279,7 +274,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 
     /// The start of the window in Unix milliseconds, if there is one. `stored` is the store's value.
-    #[must_use]
     pub fn kept_since(&self, stored: Option<u64>) -> Option<u64> {
         let known = self.shared.last_point.get().map(|last| last.times.kept_since_unix_ms);
         known.or(stored).filter(|_| !self.shared.is_window_closed.get())

@@ -179,7 +179,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 
     /// The progress of a rollback: blocks scanned, and total blocks.
-    #[must_use]
     pub fn rollback_progress(&self) -> Option<(u64, u64)> {
         let shared = &self.shared;
         shared.is_restoring.get().then(|| (shared.restored_until.get(), self.size_bytes() / BLOCK_BYTES))

@@ -28,7 +28,6 @@ pub struct RollbackStatus {
 
 impl RollbackStatus {
     /// Tells the rollback from the volume's others.
-    #[must_use]
     pub fn run(&self) -> u64 {
         (u64::from(self.mark.epoch) << 44) ^ self.mark.sequence
     }
@@ -62,7 +61,6 @@ impl RollbackCursor {
 
 impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
     /// The state of the rollback in progress, if any.
-    #[must_use]
     pub fn rollback_status(&self) -> Option<RollbackStatus> {
         let (shared, (reached, _)) = (&self.shared, self.rollback_progress()?);
         let ((mark, cursor), error) =

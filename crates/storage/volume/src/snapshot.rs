@@ -90,14 +90,12 @@ impl ToMessage for SnapshotRecordError {
 
 impl SnapshotRecord {
     /// Whether a snapshot may have this name: 1 to 128 letters, digits, `.`, `_`, `-` or `:`, not beginning with `-`.
-    #[must_use]
     pub fn is_name(name: &str) -> bool {
         let is_usual = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | ':');
         (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.starts_with('-') && name.chars().all(is_usual)
     }
 
     /// Whether it is protected from deletion at this time.
-    #[must_use]
     pub fn is_protected(&self, now_unix_ms: u64) -> bool {
         self.protected_until_unix_ms.is_some_and(|until| now_unix_ms < until)
     }
@@ -106,7 +104,6 @@ impl SnapshotRecord {
     ///
     /// # Panics
     /// If the name is invalid, the id or group is zero, or a scheduled snapshot has a group.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(Self::is_name(&self.name) && self.id > 0 && self.group != Some(0), "{self:?}");
         let group = self.group.unwrap_or(0);
@@ -189,7 +186,6 @@ impl SnapshotRecord {
 
     /// The record under which a store sets aside this snapshot, taken in `epoch`. It is renamed, because another
     /// snapshot may reuse its name.
-    #[must_use]
     pub fn encode_aside(&self, epoch: u32) -> Vec<u8> {
         let mut name = format!("kept-{epoch}-{}", self.name);
         name.truncate(MAX_NAME_BYTES);
@@ -197,14 +193,12 @@ impl SnapshotRecord {
     }
 
     /// Decodes the result of [`Self::encode_aside`]; `None` for any other record.
-    #[must_use]
     pub fn decode_aside(bytes: &[u8]) -> Option<Self> {
         Self::decode(set_aside_of(bytes)?).ok()
     }
 
     /// Whether this record belongs to an unlisted snapshot: one that is internal to a replica or a rollback, or a
     /// recovery point.
-    #[must_use]
     pub fn is_hidden(bytes: &[u8]) -> bool {
         let is_hidden =
             |record: Self| matches!(record.kind, SnapshotKind::BeforeResync | SnapshotKind::Rollback { .. });
@@ -214,7 +208,6 @@ impl SnapshotRecord {
     }
 
     /// Whether this record belongs to a replica's snapshot from before a resync.
-    #[must_use]
     pub fn is_before_resync(bytes: &[u8]) -> bool {
         Self::decode(bytes).is_ok_and(|record| record.kind == SnapshotKind::BeforeResync)
     }

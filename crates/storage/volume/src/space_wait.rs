@@ -61,7 +61,6 @@ impl SpaceWait {
 impl<S: BlockStore + 'static> VolumeControl<'_, S> {
     /// Whether a write is waiting for space, or has failed for lack of it since the last call. While the calls go on, such writes wait for the caller to
     /// delete snapshots.
-    #[must_use]
     pub fn poll_starved(&self) -> bool {
         self.shared.space_wait.poll(self.shared.services.runtime.now())
     }

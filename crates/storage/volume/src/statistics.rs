@@ -7,7 +7,6 @@ use gemel_base::histogram::Histogram;
 /// The kinds of operation that are counted separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationKind {
-    /// Reads.
     Read,
     /// Writes of data.
     Write,
@@ -27,7 +26,6 @@ impl OperationKind {
         [Self::Read, Self::Write, Self::WriteSame, Self::CompareAndWrite, Self::Unmap, Self::Flush];
 
     /// The kind in metrics and JSON.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -48,7 +46,6 @@ pub struct VolumeStatistics {
 
 impl VolumeStatistics {
     /// Totals of one kind of operation.
-    #[must_use]
     pub fn of(&self, kind: OperationKind) -> &OperationStatistics {
         &self.kinds[kind as usize]
     }

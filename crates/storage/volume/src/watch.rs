@@ -12,7 +12,6 @@ pub struct Watch(Rc<Cell<bool>>);
 
 impl Watch {
     /// Whether any watched block may have changed.
-    #[must_use]
     pub fn has_changed(&self) -> bool {
         self.0.get()
     }

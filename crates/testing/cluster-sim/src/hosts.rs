@@ -34,7 +34,6 @@ pub(super) const MAX_COMMAND_BLOCKS: u64 = 24;
 const UNIT_ATTENTION: u8 = 6;
 const MEDIUM_ERROR: u8 = 3;
 
-/// All hosts.
 pub(super) struct Hosts {
     is_ending: Rc<Cell<bool>>,
     working: Rc<Cell<usize>>,

@@ -531,5 +531,4 @@ impl Cluster {
     }
 }
 
-/// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(60);

@@ -78,14 +78,12 @@ impl Report {
     }
 
     /// The names of the cases that [`Self::check`] refuses.
-    #[must_use]
     pub fn failing(self, recorded: &str) -> Vec<String> {
         let alone = self.0.into_iter().map(|case| (case.name.clone(), Self(vec![case])));
         alone.filter(|(_, report)| report.check(recorded).is_err()).map(|(name, _)| name).collect()
     }
 
     /// The recorded counts, with these in the place of their cases' earlier ones.
-    #[must_use]
     pub fn updated(&self, recorded: &str) -> String {
         let is_kept =
             |line: &&str| line.contains('/') && self.rows().all(|(name, _)| values_of(line, &name).is_none());

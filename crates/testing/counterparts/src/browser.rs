@@ -163,7 +163,6 @@ impl Browser {
         self.devtools("Emulation.setDeviceMetricsOverride", &size);
     }
 
-    /// Ends the phone emulation.
     pub fn end_phone_emulation(&self) {
         self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
     }

@@ -1,6 +1,6 @@
 //! What the system tests put opposite the programs: clients, servers and disks. None of it uses gemel's own code.
 
-#![allow(missing_docs, clippy::unwrap_used)] // what fails here fails the test
+#![allow(clippy::unwrap_used)] // what fails here fails the test
 
 pub mod browser;
 pub mod conformance;

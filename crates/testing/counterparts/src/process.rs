@@ -7,9 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The CPU of the targets.
 pub const TARGET_CPU: usize = 0;
-/// The CPU of the load.
 pub const LOAD_CPU: usize = 1;
 
 /// A child on the targets' CPU that is killed when it goes out of scope.

@@ -20,7 +20,6 @@ pub struct Web {
     pub cookie: Option<String>,
 }
 
-/// A response.
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,

@@ -55,7 +55,6 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     })
 }
 
-/// The cost of a copy.
 struct CopyCost {
     elapsed: Duration,
     usage: Usage,

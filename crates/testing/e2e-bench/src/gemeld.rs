@@ -156,7 +156,6 @@ pub fn before() -> Option<PathBuf> {
     std::env::var_os("BEFORE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Creates a volume.
 pub fn volume(node: &Node, name: &str, bytes: u64) -> Portal {
     let target_name = node.create_volume(name, &format!("{}M", bytes >> 20));
     Portal {

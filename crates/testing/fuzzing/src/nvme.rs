@@ -1,7 +1,5 @@
 //! The target for NVMe, and the node in memory that it shares with the tests of `gemel-nvme`.
 
-#![allow(missing_docs)] // the members are named after the `Node` and `Connection` methods that they serve
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::IoSlice;

@@ -26,7 +26,6 @@ use gemel_counterparts::rooms::Rooms;
 
 /// The data nodes.
 pub const NODES: [&str; 2] = ["a", "b"];
-/// All members.
 pub const MEMBERS: [&str; 3] = ["a", "b", "w"];
 
 /// Settings of a test cluster.

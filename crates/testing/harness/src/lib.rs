@@ -1,6 +1,6 @@
 //! Runs gemel's programs and the servers around them as real processes, for the system tests and the benchmarks of the root package.
 
-#![allow(missing_docs, clippy::unwrap_used)] // what fails here fails the test
+#![allow(clippy::unwrap_used)] // what fails here fails the test
 
 pub mod cluster;
 pub mod demo;

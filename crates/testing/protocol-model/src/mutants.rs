@@ -19,7 +19,6 @@ pub enum Mutant {
     NoCompareAndSwap,
     /// Depose without waiting for the lease.
     NoLeaseWait,
-    /// Serve without a lease.
     ServeWithoutLease,
     /// Count the lease from the arrival of the grant.
     LeaseFromArrival,

@@ -67,7 +67,6 @@ impl Kind {
 }
 
 /// The disk and offset of each block of a kind.
-#[must_use]
 pub fn places_of(images: &[Image], kind: Kind) -> Vec<(usize, u64)> {
     let all = || {
         images

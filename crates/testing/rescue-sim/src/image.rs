@@ -25,7 +25,6 @@ pub struct Image {
 
 impl Image {
     /// A copy of `medium`.
-    #[must_use]
     pub fn of(medium: &SimulatedMedium) -> Self {
         let (path, size_bytes) = (medium.name().to_owned(), medium.size_bytes());
         let block = |offset| (offset, Bytes::from(medium.peek(offset..offset + BLOCK_SIZE as u64)));

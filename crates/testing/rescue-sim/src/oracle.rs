@@ -33,7 +33,6 @@ pub struct Verdict {
 /// # Panics
 /// If a block is wrong although it is not listed as lost and no warning says that the pool is partial, or if the
 /// inspection disagrees with the reads.
-#[must_use]
 pub fn check(images: &[Image], expected: &BTreeMap<String, Contents>, trust: Trust) -> Verdict {
     let survey = survey(images);
     let inspection = inspect(&survey, None, Depth::Data).unwrap();
@@ -65,7 +64,6 @@ pub fn check(images: &[Image], expected: &BTreeMap<String, Contents>, trust: Tru
 }
 
 /// The part of a pool's report for `VOLUME[@SNAPSHOT]`. Recovery points have none.
-#[must_use]
 pub fn view_report<'r>(pool: &'r Value, name: &str) -> Option<&'r Value> {
     let named = |list: &'r Value, name: &str| list.as_array()?.iter().find(|item| item["name"] == name);
     match name.split_once('@') {

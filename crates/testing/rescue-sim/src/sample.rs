@@ -34,12 +34,10 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// All shapes.
     pub const ALL: [Self; 5] =
         [Self::MapInMemory, Self::MapOnDisk, Self::Expanded, Self::LogOnly, Self::Converted];
 
     /// The sample, which is written once.
-    #[must_use]
     pub fn sample(self) -> &'static Sample {
         static SAMPLES: LazyLock<[Sample; 5]> = LazyLock::new(|| Shape::ALL.map(|shape| shape.write(false)));
         &SAMPLES[self as usize]

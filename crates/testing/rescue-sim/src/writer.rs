@@ -48,7 +48,6 @@ pub struct Writer {
 
 impl Writer {
     /// Formats and opens the pool of a node.
-    #[must_use]
     pub fn new(node: char, disk_count: usize, options: StoreOptions) -> Self {
         let executor = Executor::new(1);
         let (world, mut media) = (executor.world("node"), Vec::new());
@@ -203,7 +202,6 @@ impl Writer {
     }
 
     /// The disks as a crash would leave them, after a later batch has proven the last write.
-    #[must_use]
     pub fn images(&self) -> Vec<Image> {
         self.run(self.world.sleep(Duration::from_millis(50)));
         self.media.iter().map(|medium| Image::of(medium)).collect()
@@ -233,7 +231,6 @@ impl Writer {
 }
 
 /// The data that write `number` puts at `address`.
-#[must_use]
 pub fn block(address: u64, number: u64) -> Vec<u8> {
     let mut data = vec![0; BLOCK_SIZE];
     data[STAMP].copy_from_slice(&[address.to_le_bytes(), number.to_le_bytes()].concat());

@@ -26,7 +26,6 @@ pub(crate) struct Token {
 
 impl Act {
     /// Reads a saved walk. Lines that start with `#` are comments.
-    #[must_use]
     pub fn parse_list(text: &str) -> Vec<Self> {
         let lines = text.lines().map(str::trim);
         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(Self::new).collect()

@@ -42,7 +42,6 @@ pub struct Counts {
 
 impl Report {
     /// The finding with this signature.
-    #[must_use]
     pub fn finding(&self, signature: &str) -> Option<&Finding> {
         self.findings.iter().find(|finding| finding.signature == signature)
     }
@@ -50,14 +49,12 @@ impl Report {
 
 impl Finding {
     /// The text of a saved walk that leads to it.
-    #[must_use]
     pub fn saved_walk(&self, origin: &str, acts: &[Act]) -> String {
         acts.iter()
             .fold(format!("# {origin}\n# {}\n", self.signature), |text, act| text + &act.to_string() + "\n")
     }
 
     /// The same as commands for a shell, followed by what was seen.
-    #[must_use]
     pub fn script(&self, acts: &[Act]) -> String {
         let commands = acts.iter().fold(String::new(), |text, act| text + "    " + &act.for_shell() + "\n");
         format!("{commands}    # {}: {}", self.signature, self.detail)
@@ -81,7 +78,6 @@ impl Counts {
     }
 
     /// Whether most acts were accepted. A product that refuses everything breaks no rule.
-    #[must_use]
     pub fn is_mostly_accepted(&self) -> bool {
         let [accepted, others @ ..] = self.totals();
         accepted > others.iter().sum()

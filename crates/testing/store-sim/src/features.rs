@@ -5,7 +5,6 @@ use super::{Report, Theme};
 
 /// What a seed switches on, whatever its theme. `Plan::new` draws the pool's size and the workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // the fields of `Plan` describe them
 pub enum Feature {
     TinyTree,
     OlderMember,
@@ -30,7 +29,6 @@ pub enum Feature {
 
 impl Feature {
     /// The features of a seed.
-    #[must_use]
     pub fn of(seed: u64) -> Vec<Self> {
         let mut features = gemel_testkit::features::draw(seed, &Self::CHANCES);
         let bits = [

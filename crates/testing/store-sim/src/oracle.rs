@@ -41,7 +41,6 @@ pub(super) enum Link {
 pub(super) enum VolumeState {
     /// Its creation was not acknowledged.
     Creating,
-    /// It exists.
     Exists,
     /// Its deletion was requested but not acknowledged.
     Dropping,

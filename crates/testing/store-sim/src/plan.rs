@@ -50,7 +50,6 @@ impl Theme {
     ];
 
     /// The theme of a seed. Most runs use [`Self::OneFault`].
-    #[must_use]
     pub fn of(seed: u64) -> Self {
         match seed % 16 {
             1 => Self::NoFault,
@@ -326,7 +325,6 @@ fn small_tree(random: &Random) -> TreeOptions {
 }
 
 /// The store options for a node in a simulated pair. Seeds with the [`super::TREE_SEEDS`] bit have a tiny tree.
-#[must_use]
 pub fn options_in_a_pair(seed: u64, random: &Random) -> gemel_store::StoreOptions {
     let mut options = gemel_store::StoreOptions {
         checkpoint_log_bytes: 1 << 18,

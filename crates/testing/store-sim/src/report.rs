@@ -2,7 +2,6 @@
 
 /// What happened in a run. Used for totals, and to prove that rare paths were reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)] // the names are self-explanatory
 pub struct Report {
     pub writes: u64,
     pub reads: u64,
@@ -69,7 +68,6 @@ pub struct Report {
 
 impl Report {
     /// Every counter with its name, except the trace hash.
-    #[must_use]
     pub fn counts(&self) -> [(&'static str, u64); 50] {
         [
             ("writes", self.writes),
@@ -126,7 +124,6 @@ impl Report {
     }
 
     /// The counters of runs whose pool grows.
-    #[must_use]
     pub fn growth_counts(&self) -> [(&'static str, u64); 6] {
         [
             ("expansions", self.expansions),

@@ -27,7 +27,6 @@ struct Snapshot {
 pub(super) enum SnapshotState {
     /// It was not acknowledged.
     Taking,
-    /// It exists.
     Exists,
     /// Its deletion was requested but not acknowledged.
     Dropping,
@@ -212,7 +211,6 @@ pub(super) fn record(snapshot: Version) -> Vec<u8> {
     format!("snapshot {} of life {}", snapshot.sequence, snapshot.epoch).into_bytes()
 }
 
-/// The record of a rollback.
 pub(super) fn rollback_record(mark: Version, to: Version) -> Vec<u8> {
     gemel_store_api::rollback_record(to, &record(mark))
 }

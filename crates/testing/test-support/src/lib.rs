@@ -13,7 +13,6 @@ pub mod sources;
 pub use skip::skip;
 
 /// The offset that random runs add to their seeds. `make test` derives `SEED_OFFSET` from the committed code.
-#[must_use]
 pub fn seed_offset() -> u64 {
     std::env::var("SEED_OFFSET").map_or(0, |offset| offset.parse().unwrap())
 }

@@ -60,7 +60,6 @@ impl Search {
     }
 
     /// Runs `seeds`, and prints the report. Returns the reasons why the search fails.
-    #[must_use]
     pub fn problems(&self, seeds: Range<u64>, must_cover: bool) -> Vec<String> {
         let totals = Mutex::new(Totals::default());
         let next = || {

@@ -15,13 +15,11 @@ pub struct Source {
 
 impl Source {
     /// Package and path, as in `store/map/mod.rs`.
-    #[must_use]
     pub fn name(&self) -> String {
         format!("{}/{}", self.package, self.path)
     }
 
     /// The contents before the test module at the end.
-    #[must_use]
     pub fn code(&self) -> &str {
         let inline = self.text.match_indices("\n#[cfg(test)]\n").map(|(place, _)| place).find(|place| {
             let declaration = self.text[*place..].lines().nth(2).unwrap_or_default();
@@ -32,13 +30,11 @@ impl Source {
 }
 
 /// The root of the workspace.
-#[must_use]
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).unwrap()
 }
 
 /// Name and folder of every package: the root package, and those in the groups under `crates`.
-#[must_use]
 pub fn packages() -> Vec<(String, PathBuf)> {
     let entries = |folder: PathBuf| fs::read_dir(folder).unwrap().map(Result::unwrap);
     let folders = entries(root().join("crates")).flat_map(|group| entries(group.path()));
@@ -53,7 +49,6 @@ pub fn packages() -> Vec<(String, PathBuf)> {
 ///
 /// # Panics
 /// If a package has none: a test that reads them would pass without seeing it.
-#[must_use]
 pub fn all() -> Vec<Source> {
     let mut sources = Vec::new();
     for (package, folder) in packages() {
@@ -70,7 +65,6 @@ pub fn all() -> Vec<Source> {
 }
 
 /// The files with this extension below a folder, sorted.
-#[must_use]
 pub fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {

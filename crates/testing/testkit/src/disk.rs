@@ -29,13 +29,11 @@ pub struct SimulatedDisk {
 
 impl SimulatedDisk {
     /// Opens `medium` in the world of `runtime`, with the delays of an ordinary SSD.
-    #[must_use]
     pub fn open(medium: &Rc<SimulatedMedium>, runtime: RuntimeHandle) -> Rc<Self> {
         Self::open_with(medium, runtime, Latency::default())
     }
 
     /// Opens `medium` in the world of `runtime`.
-    #[must_use]
     pub fn open_with(medium: &Rc<SimulatedMedium>, runtime: RuntimeHandle, latency: Latency) -> Rc<Self> {
         let properties = DiskProperties {
             path: medium.name().to_owned(),
@@ -49,7 +47,6 @@ impl SimulatedDisk {
     }
 
     /// Opens `medium` in the world of `runtime`, with the timing of a hard disk.
-    #[must_use]
     pub fn open_hard_disk(
         medium: &Rc<SimulatedMedium>,
         runtime: RuntimeHandle,
@@ -61,7 +58,6 @@ impl SimulatedDisk {
     }
 
     /// The medium under this handle.
-    #[must_use]
     pub fn medium(&self) -> &Rc<SimulatedMedium> {
         &self.handle.medium
     }
@@ -184,7 +180,6 @@ impl Disk for SimulatedDisk {
 /// Operation latencies: uniformly distributed in each range, and occasionally ten times as long.
 #[derive(Clone, Debug)]
 pub struct Latency {
-    /// Reads.
     pub read: Range<Duration>,
     /// Writes and discards.
     pub write: Range<Duration>,

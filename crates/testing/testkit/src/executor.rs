@@ -28,7 +28,6 @@ pub struct Executor {
 
 impl Executor {
     /// An empty simulation at time zero whose decisions follow from `seed`.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         let random = Random::new(seed);
         let state = State {
@@ -117,19 +116,16 @@ impl Executor {
     }
 
     /// The current virtual time.
-    #[must_use]
     pub fn now(&self) -> Instant {
         self.shared.now.get()
     }
 
     /// The seed that decides this run.
-    #[must_use]
     pub fn seed(&self) -> u64 {
         self.shared.seed
     }
 
     /// Tasks alive in all worlds.
-    #[must_use]
     pub fn task_count(&self) -> usize {
         self.shared.state.borrow().tasks.len()
     }
@@ -140,7 +136,6 @@ impl Executor {
     }
 
     /// Hash of every decision and every traced value so far.
-    #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.shared.trace.get()
     }
@@ -202,14 +197,11 @@ impl World {
         self.has_io_threads.set(true);
     }
 
-    /// Whether it is paused.
-    #[must_use]
     pub fn is_paused(&self) -> bool {
         self.shared.state.borrow().worlds[self.id].held.is_some()
     }
 
     /// Whether the world has not crashed.
-    #[must_use]
     pub fn is_alive(&self) -> bool {
         self.shared.state.borrow().worlds[self.id].alive
     }

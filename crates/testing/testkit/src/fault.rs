@@ -24,13 +24,11 @@ pub struct Fault {
 
 impl Fault {
     /// A fault that affects the next operation of this kind, at any offset.
-    #[must_use]
     pub fn once(operation: Operation, effect: Effect) -> Self {
         Self { operation, range: None, frequency: Frequency::Once, effect }
     }
 
     /// A fault that affects every operation of this kind, at any offset.
-    #[must_use]
     pub fn always(operation: Operation, effect: Effect) -> Self {
         Self { operation, range: None, frequency: Frequency::Always, effect }
     }
@@ -135,7 +133,6 @@ pub(super) struct Strike {
 
 /// Counts the operations and triggered faults of one medium. A simulation asserts on these to prove its coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)] // self-explanatory
 pub struct Counters {
     pub reads: u64,
     pub writes: u64,

@@ -10,7 +10,6 @@ use super::random::{Random, mix};
 ///
 /// # Panics
 /// If `SIM_FEATURES` names a feature that is not listed.
-#[must_use]
 pub fn draw<F: Copy + Debug>(seed: u64, chances: &[(F, u64)]) -> Vec<F> {
     if let Ok(names) = std::env::var("SIM_FEATURES") {
         let named = |name: &str| {

@@ -64,7 +64,6 @@ impl Step for Action {
 }
 
 /// Whether `events`, given in any order, are linearizable from the state `initial`.
-#[must_use]
 pub fn is_linearizable<A: Step>(initial: A::State, events: &[Event<A>]) -> bool {
     first_contradiction(initial, events).is_none()
 }
@@ -73,7 +72,6 @@ pub fn is_linearizable<A: Step>(initial: A::State, events: &[Event<A>]) -> bool 
 ///
 /// # Panics
 /// When more than 128 operations are open at a time.
-#[must_use]
 pub fn first_contradiction<A: Step>(initial: A::State, events: &[Event<A>]) -> Option<usize> {
     let mut endpoints = Vec::with_capacity(2 * events.len());
     for (index, event) in events.iter().enumerate() {

@@ -36,7 +36,6 @@ pub struct MediumCopy(HashMap<u64, Rc<Page>>);
 
 impl SimulatedMedium {
     /// An empty medium of `size_bytes` (rounded down to pages), alone in its flush group.
-    #[must_use]
     pub fn new(name: &str, size_bytes: u64, seed: u64) -> Rc<Self> {
         Self::in_group(name, size_bytes, seed, &FlushGroup::alone())
     }
@@ -57,13 +56,11 @@ impl SimulatedMedium {
     }
 
     /// Name, for messages.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Size in bytes, a multiple of 4096.
-    #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes.get()
     }
@@ -74,7 +71,6 @@ impl SimulatedMedium {
     }
 
     /// The operations and faults counted so far.
-    #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters.get()
     }
@@ -90,7 +86,6 @@ impl SimulatedMedium {
     }
 
     /// Whether any injected fault is pending.
-    #[must_use]
     pub fn has_faults(&self) -> bool {
         !self.state.borrow().faults.is_empty()
     }
@@ -150,7 +145,6 @@ impl SimulatedMedium {
     }
 
     /// Copies the currently visible contents.
-    #[must_use]
     pub fn copy(&self) -> MediumCopy {
         let state = self.state.borrow();
         let cached = state
@@ -216,7 +210,6 @@ impl SimulatedMedium {
     }
 
     /// The visible bytes, for inspection in tests. Triggers no faults and takes no time.
-    #[must_use]
     pub fn peek(&self, range: Range<u64>) -> Vec<u8> {
         let state = self.state.borrow();
         let mut bytes = Vec::new();
@@ -234,7 +227,6 @@ impl SimulatedMedium {
     }
 
     /// Writes to cache that no flush has covered yet, in pages.
-    #[must_use]
     pub fn unflushed_pages(&self) -> usize {
         self.state.borrow().cache.values().map(Vec::len).sum()
     }
@@ -438,7 +430,6 @@ pub struct FlushGroup {
 
 impl FlushGroup {
     /// A group that media may join. `number` distinguishes it from other groups.
-    #[must_use]
     pub fn shared(number: u64) -> Rc<Self> {
         Rc::new(Self { number: Some(number), members: RefCell::default() })
     }

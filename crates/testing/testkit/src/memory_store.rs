@@ -39,7 +39,6 @@ pub struct MemoryStore {
 
 impl MemoryStore {
     /// An empty store whose operations each take up to `max_delay`. With zero they complete immediately.
-    #[must_use]
     pub fn new(runtime: RuntimeHandle, max_delay: Duration) -> Self {
         Self {
             shared: Rc::new(Shared {
@@ -175,43 +174,36 @@ impl MemoryStore {
     }
 
     /// Blocks that hold data in all volumes, excluding those that only snapshots use.
-    #[must_use]
     pub fn mapped_block_count(&self) -> u64 {
         self.shared.mapped_counts.borrow().values().sum()
     }
 
     /// Blocks that hold data in one volume, excluding those that only snapshots use.
-    #[must_use]
     pub fn mapped_block_count_of(&self, volume: VolumeId) -> u64 {
         self.shared.mapped_counts.borrow().get(&volume).copied().unwrap_or(0)
     }
 
     /// All data blocks, including those that only snapshots use.
-    #[must_use]
     pub fn used_block_count(&self) -> u64 {
         self.shared.data_count.get()
     }
 
     /// Data blocks that only snapshots use, in all volumes.
-    #[must_use]
     pub fn held_block_count(&self) -> u64 {
         self.shared.data_count.get() - self.mapped_block_count()
     }
 
     /// Reads so far.
-    #[must_use]
     pub fn read_count(&self) -> u64 {
         self.shared.read_count.get()
     }
 
     /// Change list queries so far.
-    #[must_use]
     pub fn look_count(&self) -> u64 {
         self.shared.look_count.get()
     }
 
     /// Appends so far.
-    #[must_use]
     pub fn append_count(&self) -> u64 {
         self.shared.append_count.get()
     }

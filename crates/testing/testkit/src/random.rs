@@ -13,7 +13,6 @@ pub struct Random {
 
 impl Random {
     /// The stream of `seed`.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { state: Cell::new(seed) }
     }
@@ -56,7 +55,6 @@ impl Random {
     }
 
     /// An independent stream, for a component that must not affect the numbers that others get.
-    #[must_use]
     pub fn fork(&self) -> Self {
         Self::new(self.next())
     }

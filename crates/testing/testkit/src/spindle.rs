@@ -22,7 +22,6 @@ impl Spindle {
     pub const RATE: f64 = 180e6;
 
     /// A disk whose longest seek is across `stroke_bytes`.
-    #[must_use]
     pub fn new(stroke_bytes: u64) -> Self {
         Self { stroke_bytes, head: Cell::new(0), free_at: Cell::default() }
     }

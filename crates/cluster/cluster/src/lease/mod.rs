@@ -37,7 +37,6 @@ impl LeaseTerms {
     pub const LAN: Self = Self { duration_ms: 2000, renewal_ms: 300, drift_parts: 100 };
 
     /// How long a voter is bound, on its own clock. Allows for a slow holder clock and a fast voter clock.
-    #[must_use]
     pub fn bound_ms(&self) -> u64 {
         let margin = if mutant::is(Mutant::NoDriftMargin) {
             0
@@ -85,7 +84,6 @@ pub struct Holder {
 
 impl Holder {
     /// A holder without a lease. `incarnation` must be a new incarnation number.
-    #[must_use]
     pub fn new(terms: LeaseTerms, incarnation: u64) -> Self {
         Self {
             terms,
@@ -124,13 +122,11 @@ impl Holder {
     }
 
     /// Whether the node may serve now.
-    #[must_use]
     pub fn is_held(&self, now_ms: u64) -> bool {
         !self.has_stopped && now_ms < self.held_until_ms
     }
 
     /// When the lease granted so far expires; zero if there is none.
-    #[must_use]
     pub fn held_until_ms(&self) -> u64 {
         if self.has_stopped { 0 } else { self.held_until_ms }
     }
@@ -167,7 +163,6 @@ struct Binding {
 
 impl Voter {
     /// A voter that has just started, with the term from its Raft log.
-    #[must_use]
     pub fn new(terms: LeaseTerms, now_ms: u64, term: u64) -> Self {
         let term = if mutant::is(Mutant::TermForgotten) { 0 } else { term };
         let wait_ms = if mutant::is(Mutant::RestartedVoterDoesNotWait) { 0 } else { terms.bound_ms() };
@@ -205,7 +200,6 @@ impl Voter {
 
     /// Tells the leader of `term` how long this voter remains bound to `holder`. `None` if the voter is in another
     /// term.
-    #[must_use]
     pub fn bound_for(&self, now_ms: u64, term: u64, holder: &NodeName) -> Option<u64> {
         if term != self.term {
             return None;
@@ -237,7 +231,6 @@ pub struct Granter {
 
 impl Granter {
     /// A granter for the leader of `term`. No entry of an earlier term may be undecided.
-    #[must_use]
     pub fn new(term: u64, voters: BTreeSet<MemberId>) -> Self {
         Self { term, voters, confirming: BTreeMap::new(), deposing: BTreeMap::new() }
     }
@@ -250,7 +243,6 @@ impl Granter {
     }
 
     /// The term to use in requests to voters.
-    #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }

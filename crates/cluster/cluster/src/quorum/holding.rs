@@ -17,7 +17,6 @@ pub struct Lease {
 
 impl Lease {
     /// Whether a caller that has seen the control state through `seen_index` may serve now.
-    #[must_use]
     pub fn is_held(&self, now_ms: u64, seen_index: u64) -> bool {
         now_ms < self.held_until_ms && seen_index >= self.from_index
     }

@@ -14,10 +14,7 @@ pub enum Message {
     /// A message of [`crate::raft`].
     Raft(Vec<u8>),
     /// To the leader: propose an entry encoded by [`encode_entry`].
-    Propose {
-        /// The entry.
-        entry: Vec<u8>,
-    },
+    Propose { entry: Vec<u8> },
     /// From the leader: the entry was not proposed and had no effect.
     NotProposed {
         /// The receiver's proposal.
@@ -41,7 +38,6 @@ pub enum Message {
         term: u64,
         /// The requesting node.
         holder: NodeName,
-        /// The request.
         request: LeaseRequest,
     },
     /// A voter's reply to [`Self::LeaseConfirm`].
@@ -50,12 +46,10 @@ pub enum Message {
         term: u64,
         /// The requesting node.
         holder: NodeName,
-        /// The request.
         request: LeaseRequest,
     },
     /// From the leader: the lease is granted.
     LeaseGrant {
-        /// The request.
         request: LeaseRequest,
         /// The lease is valid once the holder has applied the log through this index.
         from_index: u64,
@@ -110,8 +104,6 @@ pub enum MessageError {
 }
 
 impl Message {
-    /// Encodes the message.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![MESSAGE_VERSION];
         match self {
@@ -217,7 +209,6 @@ impl Message {
 ///
 /// # Panics
 /// Never: commands always encode.
-#[must_use]
 pub fn encode_entry(proposal: ProposalId, command: &Command) -> Vec<u8> {
     let mut bytes = vec![ENTRY_VERSION];
     bytes.put_u64(proposal.life);

@@ -92,7 +92,6 @@ pub struct Setup {
 pub enum SeatKind {
     /// A node, which stores data and requests leases.
     Node,
-    /// The witness.
     Witness,
 }
 
@@ -123,10 +122,8 @@ pub enum Effect {
     Send {
         /// The recipient.
         to: NodeName,
-        /// The message.
         message: Message,
     },
-    /// The control state has changed.
     StateChanged(Arc<ControlState>),
     /// This node's lease has changed.
     LeaseChanged(Lease),
@@ -134,7 +131,6 @@ pub enum Effect {
     Decided {
         /// The number that [`Quorum::propose`] returned.
         number: u64,
-        /// The result.
         result: Result<Outcome, ProposalError>,
     },
 }
@@ -188,19 +184,16 @@ pub struct View {
 
 impl View {
     /// Whether this member's current incarnation has a vote.
-    #[must_use]
     pub fn is_voter(&self) -> bool {
         self.voters.contains_key(&self.member)
     }
 
     /// Whether the cluster has quorum, as far as this member knows.
-    #[must_use]
     pub fn has_majority(&self) -> bool {
         self.leadership.leader.is_some() && self.failure.is_none()
     }
 
     /// The leader's name.
-    #[must_use]
     pub fn leader(&self) -> Option<&str> {
         self.leadership.leader.and_then(|leader| self.voters.get(&leader)).map(String::as_str)
     }
@@ -266,7 +259,6 @@ impl<M: Medium> Quorum<M> {
     /// Whether this member has a link to a node other than `beside`, for reporting to `beside`. A leading witness
     /// counts only a node that is able to serve. A witness that does not lead may be made leader because of this
     /// report, so it counts only a node that reports its own links.
-    #[must_use]
     pub fn sees_node_beside(&self, beside: &NodeName) -> bool {
         let counts = |name: &NodeName| match (self.setup.kind, &self.leading) {
             (SeatKind::Node, _) => true,
@@ -353,13 +345,11 @@ impl<M: Medium> Quorum<M> {
     }
 
     /// The control state as applied on this member.
-    #[must_use]
     pub fn state(&self) -> &Arc<ControlState> {
         &self.state
     }
 
     /// The member's status.
-    #[must_use]
     pub fn view(&self) -> View {
         View {
             member: self.member.identity().member,
@@ -374,7 +364,6 @@ impl<M: Medium> Quorum<M> {
 
     /// The store health to report to the other members, given the actual one. A node that has dropped out of the quorum
     /// gets no lease, so its peer must serve. It still works as a replica, so it reports `Stuck` rather than `Gone`.
-    #[must_use]
     pub fn reported_health(&self, store: StoreHealth) -> StoreHealth {
         match store {
             StoreHealth::Well if self.failure.is_some() => StoreHealth::Stuck,

@@ -85,7 +85,6 @@ impl ToMessage for LogError {
 pub struct Identity {
     /// The member's current incarnation.
     pub member: MemberId,
-    /// The cluster.
     pub cluster: [u8; 16],
 }
 
@@ -245,7 +244,6 @@ impl<M: Medium> Log<M> {
 }
 
 impl LogImage {
-    /// An empty log.
     pub(super) fn empty(identity: Identity) -> Self {
         Self {
             identity,

@@ -127,31 +127,26 @@ impl<M: Medium> Member<M> {
     }
 
     /// The identity of the current incarnation.
-    #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
     /// The voters according to the applied entries.
-    #[must_use]
     pub fn voters(&self) -> &Voters {
         &self.voters
     }
 
     /// Whether a change of voters is in progress. Losing another log during it may cost the quorum.
-    #[must_use]
     pub fn is_changing_voters(&self) -> bool {
         self.node.raft.has_pending_conf() || !self.members.voters_outgoing.is_empty()
     }
 
     /// Index of the last entry delivered.
-    #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.applied.index
     }
 
     /// Whether this leader's whole log is committed and `voter` has all of it.
-    #[must_use]
     pub fn is_level_with(&self, voter: MemberId) -> bool {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
@@ -160,7 +155,6 @@ impl<M: Medium> Member<M> {
     }
 
     /// Number of entries that a snapshot would replace.
-    #[must_use]
     pub fn log_length(&self) -> usize {
         self.node.store().entries.len()
     }

@@ -100,12 +100,10 @@ pub enum Effect {
     Send {
         /// The recipient.
         to: MemberId,
-        /// The message.
         message: Vec<u8>,
     },
     /// Apply an entry.
     Committed {
-        /// Its position in the log.
         place: LogPosition,
         /// The proposed entry.
         entry: Vec<u8>,
@@ -124,7 +122,6 @@ pub enum Effect {
     },
     /// The leader, the term or the right to decide has changed.
     LeadershipChanged(Leadership),
-    /// Voters changed.
     VotersChanged(Voters),
 }
 
@@ -162,12 +159,7 @@ pub enum ConsensusError {
     Busy,
     /// The entry is too large.
     #[error("an entry of {size_bytes} bytes exceeds the limit of {limit_bytes} bytes")]
-    TooLarge {
-        /// Its size.
-        size_bytes: usize,
-        /// The limit.
-        limit_bytes: usize,
-    },
+    TooLarge { size_bytes: usize, limit_bytes: usize },
     /// An invalid change of voters.
     #[error("invalid change of voters")]
     BadChange,

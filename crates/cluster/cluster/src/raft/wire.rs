@@ -25,8 +25,6 @@ pub enum WireError {
     Trailing,
 }
 
-/// Encodes a message.
-#[must_use]
 pub fn encode_message(message: &Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     bytes.put_u8(VERSION);

@@ -50,16 +50,12 @@ pub enum RoleChange {
     /// Start serving this epoch. If it is not settled, each block is reconciled with the peer before it is read or
     /// written.
     Begin {
-        /// The epoch.
         epoch: u32,
         /// The replicas cannot differ.
         is_settled: bool,
     },
     /// Continue serving in this epoch. Writes in flight are resent, and the peer's older acknowledgements do not count.
-    Continue {
-        /// The epoch.
-        epoch: u32,
-    },
+    Continue { epoch: u32 },
     /// Do not serve. A node that was serving drains its writes and drops the unacknowledged ones (I7).
     Follow {
         /// The lowest epoch from which writes are still accepted. The node must promise it durably.
@@ -92,7 +88,6 @@ impl Role {
     /// under which this process proposes. `promised_before` is the newest promised epoch found on disk; earlier
     /// incarnations served no handed-over epoch beyond it. (The first state that a process sees may be older than the
     /// last one that its predecessor saw.)
-    #[must_use]
     pub fn new(own: NodeName, incarnation: u64, promised_before: u32) -> Self {
         Self { own, incarnation, promised_before, view: None, serving: None, undecided: Vec::new() }
     }
@@ -124,13 +119,11 @@ impl Role {
     }
 
     /// The epoch that this node serves.
-    #[must_use]
     pub fn serving(&self) -> Option<u32> {
         self.serving
     }
 
     /// Whether the outcome of a proposal is still unknown.
-    #[must_use]
     pub fn is_undecided(&self) -> bool {
         !self.undecided.is_empty()
     }
@@ -142,13 +135,11 @@ impl Role {
 
     /// Whether commands, including reads, may be executed (I5). The node needs a lease, unless it is the only member of
     /// the committed in-sync set and has no pending proposal.
-    #[must_use]
     pub fn may_serve(&self, has_lease: bool) -> bool {
         self.serving.is_some() && (has_lease || (self.is_alone() && self.undecided.is_empty()))
     }
 
     /// Whether a write of the served epoch may be acknowledged (I1, I2).
-    #[must_use]
     pub fn may_acknowledge(&self, durable: Durable) -> bool {
         let Some(epoch) = self.serving else { return false };
         let is_larger_proposed = self.undecided.iter().any(|proposed| proposed.in_sync.len() > 1);

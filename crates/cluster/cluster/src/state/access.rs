@@ -18,7 +18,6 @@ use crate::name::{HostGroupName, HostName, InitiatorName, NameError, VolumeName}
 pub enum AllowedInitiator {
     /// Every initiator that reaches the portal: written `*`.
     Everyone,
-    /// One initiator.
     Named(InitiatorName),
     /// The members of a host group: written `group:NAME`. Since format 9.
     Group(HostGroupName),
@@ -69,7 +68,6 @@ impl fmt::Display for AllowedInitiator {
 pub struct ChapCredentials {
     /// User name.
     pub user: String,
-    /// Secret.
     pub secret: Secret,
 }
 
@@ -85,7 +83,6 @@ pub struct InitiatorChap {
 
 impl ControlState {
     /// Whether `initiator` may see and use the volume.
-    #[must_use]
     pub fn may_access(&self, volume: &VolumeName, initiator: &InitiatorName) -> bool {
         self.volume(volume).is_some_and(|record| {
             let names = self.let_in(record);
@@ -95,7 +92,6 @@ impl ControlState {
 
     /// The initiators of [`Self::let_in`], each with whether it may write. An initiator's own entry takes precedence
     /// over its host's, and that over its groups, of which any one can allow writing.
-    #[must_use]
     pub fn write_access(&self, record: &VolumeRecord) -> BTreeMap<String, bool> {
         let precedence = |entry: &AllowedInitiator| {
             let is_group = matches!(entry, AllowedInitiator::Group(_));
@@ -114,14 +110,12 @@ impl ControlState {
     }
 
     /// Whether one of [`Self::accepted_single_paths`] covers `initiator`.
-    #[must_use]
     pub fn is_single_path_accepted(&self, initiator: &str) -> bool {
         let mut names = self.accepted_single_paths().flat_map(|entry| self.expand(entry));
         names.any(|name| name == initiator || name == EVERYONE)
     }
 
     /// The CHAP credentials of `initiator`.
-    #[must_use]
     pub fn chap(&self, initiator: &InitiatorName) -> Option<&InitiatorChap> {
         self.chap.get(initiator)
     }
@@ -171,7 +165,6 @@ impl ControlState {
     }
 
     /// Whether the volume holds nothing but what an unfinished formatting has written.
-    #[must_use]
     pub fn is_formatting(&self, volume: &VolumeName) -> bool {
         self.volume(volume).is_some_and(|record| self.formatting.contains(&record.id))
     }

@@ -8,12 +8,10 @@ use crate::name::NodeName;
 
 impl ControlState {
     /// Whether the identities with this name are revoked.
-    #[must_use]
     pub fn is_revoked(&self, administrator: &str) -> bool {
         self.revoked_administrators.iter().any(|name| name.as_str() == administrator)
     }
 
-    /// Names of the revoked administrators.
     pub fn revoked_administrators(&self) -> impl Iterator<Item = &NodeName> {
         self.revoked_administrators.iter()
     }

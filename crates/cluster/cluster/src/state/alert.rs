@@ -43,7 +43,6 @@ pub enum Channel {
     Mail {
         /// Name or address of the mail server.
         server: String,
-        /// Its port.
         port: u16,
         /// How the connection is protected.
         security: MailSecurity,
@@ -96,7 +95,6 @@ impl fmt::Display for Channel {
 
 /// The part of a URL that is safe to show: scheme and host. Some services use the user info or the rest of the URL as a
 /// credential.
-#[must_use]
 pub fn without_credentials(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return String::new() };
     let authority = rest.split(['/', '?', '#', '\\']).next().unwrap_or_default();
@@ -165,7 +163,6 @@ const MAX_TEXT: usize = 1024;
 const MAX_RECIPIENTS: usize = 32;
 const MAX_ALERTS: usize = 32;
 const MAX_REPEAT_HOURS: u32 = 24 * 366;
-/// Minutes in a day.
 pub const MINUTES_PER_DAY: u32 = 24 * 60;
 
 #[cfg(test)]

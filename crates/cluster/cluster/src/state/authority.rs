@@ -93,7 +93,6 @@ pub struct Issued {
 pub struct Grant {
     /// Its certificate, as PEM.
     pub certificate: String,
-    /// The key in that.
     pub key: KeyFingerprint,
     /// For a node, the CA's key, sealed for it alone.
     pub authority_key: Option<Secret>,
@@ -117,7 +116,6 @@ pub enum AuthorityCommand {
 
 impl AuthorityCommand {
     /// The command for `generation`.
-    #[must_use]
     pub fn toward(self, generation: u32) -> Command {
         Command::Authority(generation, Box::new(self))
     }
@@ -125,7 +123,6 @@ impl AuthorityCommand {
 
 impl AuthorityState {
     /// A member's progress, if its next step is due. Its certificate has `generation`, which may be newer than this state.
-    #[must_use]
     pub fn due(&self, member: &NodeName, generation: u32) -> Option<&Progress> {
         let (rotation, next) = (self.rotation.as_ref()?, self.generation + 1);
         rotation.members.get(member).filter(|progress| {
@@ -137,7 +134,6 @@ impl AuthorityState {
 
 impl Rotation {
     /// The step that is due.
-    #[must_use]
     pub fn step(&self) -> Step {
         self.members.values().map(|own| own.step).min().unwrap_or_default()
     }
@@ -145,7 +141,6 @@ impl Rotation {
 
 impl ControlState {
     /// The CA's generation and rotation.
-    #[must_use]
     pub fn authority(&self) -> &AuthorityState {
         &self.work.authority
     }

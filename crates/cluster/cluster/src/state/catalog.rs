@@ -87,7 +87,6 @@ pub struct DiskSettings {
 
 impl DiskSettings {
     /// Those of a volume.
-    #[must_use]
     pub fn of(state: &ControlState, record: &VolumeRecord) -> Self {
         let VolumeLimits { iops, bytes_per_second, quota_bytes, .. } = record.limits;
         let compress = state.compressed_volumes().get(&record.id).copied();
@@ -102,7 +101,6 @@ impl DiskSettings {
 
     /// The commands that give them to a volume that is called `name` by then. A remote has chosen the values, so those that this
     /// cluster would reject are left out.
-    #[must_use]
     pub fn commands(&self, state: &ControlState, record: &VolumeRecord, name: &VolumeName) -> Vec<Command> {
         let (&Self { iops, bytes_per_second, quota_bytes, .. }, own) = (self, Self::of(state, record));
         let (limits, mut commands) =
@@ -142,11 +140,9 @@ pub enum Departure {
 pub enum CatalogCommand {
     /// Records an announcement. Does nothing unless the catalogue still has the digest `expected`.
     Update {
-        /// The remote.
         remote: RemoteName,
         /// The digest from which the changes were computed.
         expected: u64,
-        /// The new digest.
         digest: u64,
         /// The entries to replace or remove.
         changes: BTreeMap<ClusterUuid, Option<Entry>>,
@@ -169,7 +165,6 @@ impl From<CatalogCommand> for Command {
 
 impl Catalog {
     /// What the remote had said about a volume at this time, or first.
-    #[must_use]
     pub fn entry_at(&self, id: ClusterUuid, unix_ms: u64) -> Option<&Entry> {
         let earlier = self.history.get(&id).into_iter().flatten().find(|(until_ms, _)| unix_ms < *until_ms);
         earlier.map(|(_, entry)| entry).or_else(|| self.entries.get(&id))
@@ -196,13 +191,11 @@ impl Catalog {
 
 impl Entry {
     /// Whether the source has deleted the volume.
-    #[must_use]
     pub fn is_deleted(&self) -> bool {
         matches!(self.departure, Some((Departure::Deleted, _)))
     }
 
     /// Whether a volume of this cluster could have these labels and this description.
-    #[must_use]
     pub fn is_valid(&self) -> bool {
         self.labels.len() <= MAX_LABELS
             && self.labels.iter().all(|(key, value)| !value.is_empty() && is_label(key, value))
@@ -217,7 +210,6 @@ impl Entry {
     }
 
     /// Only the labels and the description that a volume lacks, and has room for. A mark that ends its protection stays if both have it.
-    #[must_use]
     pub fn additions_to(&self, record: &VolumeRecord) -> Self {
         let new = self.labels.clone().into_iter().filter(|(key, _)| !record.labels.contains_key(key));
         let marks = marks(record).filter(|(key, value)| self.labels.get(*key) == Some(*value));
@@ -233,7 +225,6 @@ impl Entry {
     ///
     /// The hosts of its platform lose their access. The platform does not see a replica, so it cannot have revoked that itself, and
     /// the hosts' caches are outdated.
-    #[must_use]
     pub fn commands(&self, state: &ControlState, record: &VolumeRecord, name: &VolumeName) -> Vec<Command> {
         let own = record.labels.keys().filter(|key| !self.labels.contains_key(*key));
         let surplus =
@@ -265,7 +256,6 @@ impl Entry {
 
 impl ControlState {
     /// A remote's catalogue.
-    #[must_use]
     pub fn catalog(&self, remote: &RemoteName) -> &Catalog {
         static EMPTY: Catalog =
             Catalog { digest: 0, entries: BTreeMap::new(), departures: Vec::new(), history: BTreeMap::new() };
@@ -273,7 +263,6 @@ impl ControlState {
     }
 
     /// What the remote has said about the other end of a replication.
-    #[must_use]
     pub fn catalog_entry(&self, own: &Replication) -> Option<&Entry> {
         self.catalog(&own.remote).entries.get(&own.id?)
     }

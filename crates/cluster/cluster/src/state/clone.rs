@@ -22,17 +22,14 @@ use gemel_volume::snapshot::SnapshotRecord;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Origin {
-    /// The volume.
     pub volume: VolumeId,
     /// The snapshot's epoch and sequence number, which identify it within the volume.
     pub snapshot: Watermark,
-    /// The snapshot's name.
     pub snapshot_name: String,
 }
 
 impl Origin {
     /// The snapshot's version.
-    #[must_use]
     pub fn version(&self) -> Version {
         self.snapshot.into()
     }
@@ -62,7 +59,6 @@ impl ControlState {
     }
 
     /// The snapshots of a volume that have clones, including deleted clones that some node has not purged yet.
-    #[must_use]
     pub fn cloned_snapshots(&self, volume: VolumeId) -> Vec<Version> {
         let present = self.volumes_of(VolumeKind::Clone).filter_map(|record| record.origin.as_ref());
         let deleted = self.tombstones().filter_map(|(_, tombstone)| tombstone.origin.as_ref());
@@ -70,7 +66,6 @@ impl ControlState {
     }
 
     /// A clone that pins a snapshot: its name, and whether it is deleted and waiting to be purged.
-    #[must_use]
     pub fn clone_of_snapshot(&self, volume: VolumeId, snapshot: Version) -> Option<(&VolumeName, bool)> {
         let is_of = |origin: &Option<Origin>| {
             origin.as_ref().is_some_and(|origin| (origin.volume, origin.version()) == (volume, snapshot))
@@ -85,7 +80,6 @@ impl ControlState {
     }
 
     /// The number of ancestors of a volume.
-    #[must_use]
     pub fn ancestor_count(&self, record: &VolumeRecord) -> usize {
         depth(&self.volumes, record)
     }

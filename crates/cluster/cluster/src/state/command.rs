@@ -43,7 +43,6 @@ use gemel_base::units::VolumeId;
 pub enum Command {
     /// Creates the cluster. This is always the first command.
     CreateCluster {
-        /// Its name.
         name: ClusterName,
         /// Its random identity.
         uuid: ClusterUuid,
@@ -52,12 +51,10 @@ pub enum Command {
     },
     /// Adds a node that holds data. Adding it again changes nothing.
     AddNode {
-        /// Its name.
         name: NodeName,
     },
     /// Sets a node's addresses and key, replacing the previous description.
     DescribeNode {
-        /// Its name.
         name: NodeName,
         /// The complete description.
         description: Description,
@@ -69,16 +66,13 @@ pub enum Command {
     },
     /// Removes a node that no volume uses.
     RemoveNode {
-        /// Its name.
         name: NodeName,
     },
-    /// Removes the witness.
     RemoveWitness {},
     /// Sets a member's key and revokes its previous one.
     SetKey {
         /// The node, or `None` for the witness.
         node: Option<NodeName>,
-        /// The key.
         key: KeyFingerprint,
         /// Set the key only if none is known yet.
         is_first: bool,
@@ -89,7 +83,6 @@ pub enum Command {
         name: VolumeName,
         /// Its size: up to 64 TiB, a multiple of 4 KiB.
         size_bytes: u64,
-        /// Its sector size.
         sector: SectorSize,
         /// Whether it is local or mirrored.
         redundancy: Redundancy,
@@ -108,23 +101,19 @@ pub enum Command {
         expected_epoch: u32,
         /// Epoch and sequence number of the snapshot.
         snapshot: Watermark,
-        /// The snapshot's name.
         snapshot_name: String,
         /// The time, in milliseconds since the Unix epoch.
         created_unix_ms: u64,
     },
     /// Changes a volume's size. The same size again changes nothing.
     ResizeVolume {
-        /// The volume.
         name: VolumeName,
-        /// New size.
         size_bytes: u64,
         /// Whether to allow shrinking, which loses data.
         may_shrink: bool,
     },
     /// Deletes and purges a volume.
     DeleteVolume {
-        /// The volume.
         name: VolumeName,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
@@ -133,7 +122,6 @@ pub enum Command {
     },
     /// Deletes a volume, but keeps it so that this can be undone. Since format 18.
     TrashVolume {
-        /// The volume.
         name: VolumeName,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
@@ -142,12 +130,10 @@ pub enum Command {
     },
     /// Restores a deleted volume that is still kept. Since format 18.
     UndeleteVolume {
-        /// The volume.
         name: VolumeName,
     },
     /// Purges a deleted volume and its clones. Idempotent. Since format 18.
     PurgeDeletedVolume {
-        /// The volume.
         volume: VolumeId,
         /// When it was deleted, so that a late command does not affect a later deletion.
         deleted_unix_ms: u64,
@@ -155,7 +141,6 @@ pub enum Command {
     /// Deletes a volume although it may have clones. Since format 21.
     #[serde(rename(serialize = "delete_volume"))]
     DeferDeletion {
-        /// The volume.
         name: VolumeName,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
@@ -167,7 +152,6 @@ pub enum Command {
     /// Sets how long a deleted volume stays. The first belongs in one batch with the deletion. Since format 22.
     #[serde(rename = "retain")]
     RetainVolume {
-        /// The volume.
         volume: VolumeId,
         /// When it was deleted. A command for another deletion changes nothing.
         deleted_unix_ms: u64,
@@ -176,21 +160,18 @@ pub enum Command {
     },
     /// Hides a snapshot, which the volume's primary drops later. Idempotent. Since format 21.
     DeleteSnapshot {
-        /// The volume.
         volume: VolumeId,
         /// The ID in the snapshot's record.
         snapshot: u64,
     },
     /// The primary has dropped a deleted snapshot. Idempotent. Since format 21.
     SnapshotDropped {
-        /// The volume.
         volume: VolumeId,
         /// The ID in the snapshot's record.
         snapshot: u64,
     },
     /// Records how far a rollback has come. Since format 22.
     SaveRollback {
-        /// The volume.
         volume: VolumeId,
         /// The epoch in which the sender serves it.
         expected_epoch: u32,
@@ -201,14 +182,12 @@ pub enum Command {
     },
     /// Renames a volume. Its target name stays. Since format 18.
     RenameVolume {
-        /// The volume.
         name: VolumeName,
         /// Its new name, which must be unused.
         new_name: VolumeName,
     },
     /// Changes a volume's description and labels. Idempotent. Since format 18.
     DescribeVolume {
-        /// The volume.
         volume: VolumeName,
         /// The description, if it changes.
         description: Option<String>,
@@ -226,21 +205,16 @@ pub enum Command {
     ReportDetach {
         /// The clone.
         volume: VolumeId,
-        /// The node.
         node: NodeName,
-        /// The step.
         step: DetachStep,
     },
     /// Records that a node has freed the space of a deleted volume.
     VolumePurged {
-        /// The volume.
         volume: VolumeId,
-        /// The node.
         node: NodeName,
     },
     /// Starts a new epoch of a volume, if it is still in `expected_epoch`.
     BeginEpoch {
-        /// The volume.
         volume: VolumeId,
         /// Epoch that the proposer knows.
         expected_epoch: u32,
@@ -258,63 +232,53 @@ pub enum Command {
     },
     /// Sets or clears a mirrored volume's home node, to which it fails back automatically once it is in sync.
     SetHome {
-        /// The volume.
         volume: VolumeName,
         /// The home node, if any.
         home: Option<NodeName>,
     },
     /// Replaces all snapshot schedules of a volume with one schedule, or with none.
     SetSnapshotSchedule {
-        /// The volume.
         volume: VolumeName,
         /// The schedule, if any.
         schedule: Option<SnapshotSchedule>,
     },
     /// Adds a snapshot schedule to a volume, replacing one with the same interval. Idempotent. Since format 13.
     AddSnapshotSchedule {
-        /// The volume.
         volume: VolumeName,
-        /// The schedule.
         schedule: SnapshotSchedule,
     },
     /// Removes one of a volume's schedules. Idempotent. Since format 13.
     RemoveSnapshotSchedule {
-        /// The volume.
         volume: VolumeName,
         /// The schedule's interval.
         every_seconds: u64,
     },
     /// Sets or clears a volume's retention window. Idempotent. Since format 10.
     SetRetentionWindow {
-        /// The volume.
         volume: VolumeName,
         /// The length of the window.
         seconds: Option<RetentionSeconds>,
     },
     /// Sets a volume's limits, quota and reserved space. Idempotent.
     SetVolumeLimits {
-        /// The volume.
         volume: VolumeName,
         /// The complete limits.
         limits: VolumeLimits,
     },
     /// Sets a volume's tier policy. Idempotent. Since format 17.
     SetVolumeTier {
-        /// The volume.
         volume: VolumeName,
         /// The policy.
         tier: Tier,
     },
     /// Turns maintenance mode on or off. A node in maintenance hands its volumes to its peer. Idempotent.
     SetMaintenance {
-        /// The node.
         node: NodeName,
         /// Whether maintenance mode is on.
         is_on: bool,
     },
     /// Replaces a node's iSCSI portals. Idempotent. Since format 14.
     SetPortals {
-        /// The node.
         node: NodeName,
         /// The complete list.
         portals: Vec<NodePortal>,
@@ -323,19 +287,16 @@ pub enum Command {
     SetRoom {
         /// The member's name. It need not have joined yet.
         member: NodeName,
-        /// The room.
         room: Option<RoomName>,
     },
     /// Gives an initiator, or all initiators, access to a volume. Idempotent.
     AllowInitiator {
-        /// The volume.
         volume: VolumeName,
         /// The access list entry.
         initiator: AllowedInitiator,
     },
     /// Like [`Command::AllowInitiator`], for reading only. Idempotent. Since format 18.
     AllowReading {
-        /// The volume.
         volume: VolumeName,
         /// The access list entry.
         initiator: AllowedInitiator,
@@ -347,21 +308,18 @@ pub enum Command {
     },
     /// Turns the alert about hosts that reach only one node off or on. Idempotent. Since format 18.
     AcceptSinglePath {
-        /// The hosts.
         host: AllowedInitiator,
         /// True to turn the alert off.
         is_accepted: bool,
     },
     /// Removes an entry from a volume's access list. Idempotent.
     DenyInitiator {
-        /// The volume.
         volume: VolumeName,
         /// The access list entry.
         initiator: AllowedInitiator,
     },
     /// Changes the members of a host group, and creates the group if necessary. Idempotent.
     ChangeHostGroup {
-        /// Its name.
         name: HostGroupName,
         /// Initiators to add.
         added: BTreeSet<InitiatorName>,
@@ -370,7 +328,6 @@ pub enum Command {
     },
     /// Removes a host group that is on no access list. Idempotent.
     RemoveHostGroup {
-        /// Its name.
         name: HostGroupName,
     },
     /// Revokes all administrator identities with this name. Idempotent.
@@ -382,7 +339,6 @@ pub enum Command {
     /// Writes that it lacks are discarded (the exception to I3). The proposer must ensure that the current primary is
     /// fenced.
     ForcePrimary {
-        /// The volume.
         volume: VolumeId,
         /// The volume's current epoch.
         expected_epoch: u32,
@@ -395,7 +351,6 @@ pub enum Command {
     },
     /// A node reports the contents of its pool ([`super::recovery`]). Since format 16.
     ReportPool {
-        /// The node.
         node: NodeName,
         /// Identity of its pool.
         pool: ClusterUuid,
@@ -410,21 +365,18 @@ pub enum Command {
     AdoptVolume {
         /// Its number in the pool.
         volume: VolumeId,
-        /// Its label.
         label: VolumeLabel,
         /// A node that may hold it.
         primary: NodeName,
     },
     /// An administrator ends a volume's recovery with one node's copy, discarding the other. Since format 16.
     ForceRecovery {
-        /// The volume.
         volume: VolumeId,
         /// The node whose copy is kept. It must have reported.
         node: NodeName,
     },
     /// Begins, advances or ends an import. Since format 16.
     SetImport {
-        /// The volume.
         volume: VolumeId,
         /// The import that must currently be recorded.
         expected: Option<Import>,
@@ -443,7 +395,6 @@ pub enum Command {
     },
     /// Sets or replaces the CHAP credentials of an initiator.
     SetChap {
-        /// The initiator.
         initiator: InitiatorName,
         /// Authenticates the initiator to the target.
         incoming: ChapCredentials,
@@ -462,12 +413,10 @@ pub enum Command {
     },
     /// Removes the CHAP credentials of an initiator. Idempotent.
     ClearChap {
-        /// The initiator.
         initiator: InitiatorName,
     },
     /// Replaces the persistent reservations of a volume, on behalf of its primary in `epoch`.
     SaveReservations {
-        /// The volume.
         volume: VolumeId,
         /// Epoch of the primary that proposes it.
         epoch: u32,
@@ -494,19 +443,16 @@ pub enum Command {
     },
     /// Upgrades the state and the commands to a newer format, which every voter supports. Idempotent.
     RaiseFormat {
-        /// The new format.
         format: u32,
     },
     /// Adds an alert recipient, or replaces the one with that name.
     SetAlert {
-        /// Its name.
         name: AlertName,
         /// The recipient.
         target: AlertTarget,
     },
     /// Removes an alert recipient. Idempotent.
     RemoveAlert {
-        /// Its name.
         name: AlertName,
     },
     /// Adds a console user.
@@ -515,28 +461,22 @@ pub enum Command {
         name: UserName,
         /// The user's role.
         role: Role,
-        /// The password hash.
         password: Option<PasswordHash>,
         /// A link with which the user can set a password.
         invitation: Option<Invitation>,
     },
     /// Removes a user and their tokens. Idempotent.
     RemoveUser {
-        /// The user.
         name: UserName,
     },
     /// Changes a user's role.
     SetUserRole {
-        /// The user.
         name: UserName,
-        /// The new role.
         role: Role,
     },
     /// Sets a user's password and invalidates their password link.
     SetPassword {
-        /// The user.
         name: UserName,
-        /// The password hash.
         password: PasswordHash,
         /// The key of the link used, which must be the user's current one. `None` if an administrator or the signed-in
         /// user sets the password.
@@ -546,25 +486,19 @@ pub enum Command {
     },
     /// Gives a user a link for setting a password, replacing any earlier link.
     InviteUser {
-        /// The user.
         name: UserName,
         /// The link.
         invitation: Invitation,
     },
     /// Gives a user an API token.
     AddToken {
-        /// The user.
         user: UserName,
-        /// The token's name.
         name: TokenName,
-        /// The token.
         token: ApiToken,
     },
     /// Removes an API token. Idempotent.
     RemoveToken {
-        /// The user.
         user: UserName,
-        /// The token's name.
         name: TokenName,
     },
     /// Changes remotes or replications. Since format 19.
@@ -595,7 +529,6 @@ pub enum Command {
     Scopes(ScopeCommand),
     /// Sets or clears a user's second factor. Idempotent. Since format 21.
     SetSecondFactor {
-        /// The user.
         user: UserName,
         /// The TOTP secret, in base32.
         secret: Option<Secret>,
@@ -603,7 +536,6 @@ pub enum Command {
     /// Records that a user has used the one-time code of a period. The outcome is `Unchanged` if that or a later one was
     /// used before. Since format 21.
     UseCode {
-        /// The user.
         user: UserName,
         /// The number of the period.
         step: u64,

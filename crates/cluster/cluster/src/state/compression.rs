@@ -19,19 +19,16 @@ pub(super) struct Compression {
 
 impl ControlState {
     /// Whether new volumes are compressed.
-    #[must_use]
     pub fn compresses_new_volumes(&self) -> bool {
         self.compression.is_default
     }
 
     /// The volumes that have ever been compressed, and whether each still is.
-    #[must_use]
     pub fn compressed_volumes(&self) -> &BTreeMap<VolumeId, bool> {
         &self.compression.volumes
     }
 
     /// Whether a volume's new data is compressed.
-    #[must_use]
     pub fn is_compressed(&self, volume: VolumeId) -> bool {
         self.compression.volumes.get(&volume) == Some(&true)
     }

@@ -26,25 +26,21 @@ pub struct Retained {
 
 impl ControlState {
     /// The IDs of a volume's snapshots that are deleted but not dropped yet.
-    #[must_use]
     pub fn deleted_snapshots(&self, volume: VolumeId) -> BTreeSet<u64> {
         self.work.snapshots.get(&volume).cloned().unwrap_or_default()
     }
 
     /// Whether a deleted volume is to be purged as soon as no clone needs it.
-    #[must_use]
     pub fn is_purge_deferred(&self, volume: VolumeId) -> bool {
         self.work.purged.contains(&volume)
     }
 
     /// How long a deleted volume stays for its snapshots, if it does.
-    #[must_use]
     pub fn retained(&self, volume: VolumeId) -> Option<Retained> {
         self.work.retained.get(&volume).copied()
     }
 
     /// Whether a deleted volume is held for protected snapshots.
-    #[must_use]
     pub fn is_held(&self, volume: VolumeId) -> bool {
         self.retained(volume).is_some_and(|own| own.protected_until_ms.is_some())
     }
@@ -55,13 +51,11 @@ impl ControlState {
     }
 
     /// The volume with this name, if its snapshots can be listed and cloned: it is not deleted, or is retained.
-    #[must_use]
     pub fn snapshot_source(&self, name: &VolumeName) -> Option<&VolumeRecord> {
         self.volume(name).or_else(|| self.retained_volumes().find(|record| record.name == *name))
     }
 
     /// The deleted volumes that cannot be purged, each with a descendant in use, or else with itself if it is held.
-    #[must_use]
     pub fn needed_volumes(&self) -> BTreeMap<VolumeId, &VolumeRecord> {
         let mut needed = self.ancestors_in_use();
         needed.retain(|id, _| self.volume_by_id(*id).is_some_and(VolumeRecord::is_deleted));
@@ -98,14 +92,12 @@ impl ControlState {
     }
 
     /// A volume that descends from this one, and is held or not deleted.
-    #[must_use]
     pub fn descendant_in_use(&self, volume: VolumeId) -> Option<&VolumeRecord> {
         self.ancestors_in_use().remove(&volume)
     }
 
     /// Whether a volume is held, is an ancestor of one in use, or may turn out to be: the origin of a volume in recovery
     /// is not known.
-    #[must_use]
     pub fn may_be_needed(&self, id: VolumeId) -> bool {
         self.is_held(id) || self.last_in_recovery() > Some(id) || self.ancestors_in_use().contains_key(&id)
     }

@@ -38,13 +38,11 @@ pub struct Tombstone {
 
 impl VolumeRecord {
     /// Whether its claim is deleted and no host has access, so that it exists only for its snapshots.
-    #[must_use]
     pub fn is_retired(&self) -> bool {
         self.access.is_empty() && self.labels.contains_key(RETIRED_LABEL)
     }
 
     /// Whether the volume is deleted and only kept for a while.
-    #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.deleted_unix_ms.is_some()
     }
@@ -62,13 +60,11 @@ impl ControlState {
     }
 
     /// The deleted volume with this name.
-    #[must_use]
     pub fn deleted_volume(&self, name: &VolumeName) -> Option<&VolumeRecord> {
         self.deleted_volumes().find(|record| record.name == *name)
     }
 
     /// The volume that was deleted first.
-    #[must_use]
     pub fn oldest_deleted_volume(&self) -> Option<&VolumeRecord> {
         self.deleted_volumes().min_by_key(|record| record.deleted_unix_ms)
     }

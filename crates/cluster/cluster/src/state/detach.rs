@@ -56,7 +56,6 @@ impl Detach {
 
 impl VolumeRecord {
     /// The step that is due on `node`. Copying waits while a mirrored volume is out of sync.
-    #[must_use]
     pub fn detach_step(&self, node: &NodeName) -> Option<DetachStep> {
         match self.detach.as_ref().filter(|_| self.recovery.is_none())? {
             Detach::Copying { epoch, done } => {
@@ -70,14 +69,12 @@ impl VolumeRecord {
     }
 
     /// The origin that a new replica must be linked to.
-    #[must_use]
     pub fn inherited_origin(&self) -> Option<&Origin> {
         self.origin.as_ref().filter(|_| !matches!(self.detach, Some(Detach::Unlinking { .. })))
     }
 
     /// Whether a replica that still has a link must remove it before it takes part in the volume. This is so for a pool
     /// that has gone back in time: a resync from a replica without a link would not report unmapped inherited blocks.
-    #[must_use]
     pub fn must_unlink_first(&self, is_exported: bool) -> bool {
         self.origin.is_none() || (!is_exported && self.inherited_origin().is_none())
     }

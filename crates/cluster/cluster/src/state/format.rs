@@ -57,26 +57,21 @@ pub const JOBS_FORMAT: u32 = 23;
 const OLDEST_WRITTEN: u32 = 8;
 
 /// The newest format supported by a release with this control protocol version.
-#[must_use]
 pub fn of_version(control_version: u32) -> u32 {
     control_version.saturating_add(OLDEST_WRITTEN - 1)
 }
 
 /// The oldest control protocol version that supports this format.
-#[must_use]
 pub fn version_of(format: u32) -> u32 {
     format.saturating_sub(OLDEST_WRITTEN - 1).max(1)
 }
 
 impl ControlState {
-    /// Its format.
-    #[must_use]
     pub fn format(&self) -> u32 {
         self.format
     }
 
     /// The initial state of a cluster whose founder supports formats up to `newest_known`.
-    #[must_use]
     pub fn in_format(newest_known: u32) -> Self {
         Self { format: newest_known.clamp(OLDEST_WRITTEN, NEWEST_FORMAT), ..Self::new() }
     }
@@ -106,7 +101,6 @@ impl ControlState {
 
 impl Command {
     /// The oldest format that can express this command.
-    #[must_use]
     pub fn format(&self) -> u32 {
         match self {
             Self::RaiseFormat { format } => *format,

@@ -35,11 +35,9 @@ pub enum FormerChapCommand {
     Keep(BTreeMap<InitiatorName, BTreeMap<NodeName, u32>>),
     /// Sets the sessions that a node waits for.
     Await {
-        /// Their initiator.
         initiator: InitiatorName,
         /// The change that the node has seen. The command has no effect on a later one.
         since_index: u64,
-        /// The node.
         node: NodeName,
         /// Zero if all use the new credentials.
         sessions: u32,
@@ -50,7 +48,6 @@ pub enum FormerChapCommand {
 
 impl ControlState {
     /// The changes of credentials that are in progress.
-    #[must_use]
     pub fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap> {
         &self.hosts.former_chap
     }

@@ -54,13 +54,11 @@ impl FormerPolicies {
 
 impl ControlState {
     /// What volumes keep of their former policies.
-    #[must_use]
     pub fn former_policies(&self) -> &BTreeMap<VolumeId, FormerPolicies> {
         &self.former_policies
     }
 
     /// How long a volume's recovery points are kept: for its retention window, or that of a former policy.
-    #[must_use]
     pub fn window_in_effect(&self, record: &VolumeRecord) -> Option<RetentionSeconds> {
         let former = self.former_policies.get(&record.id).and_then(|former| former.window);
         self.retention_of(record)

@@ -81,7 +81,6 @@ pub enum Ending {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum GroupCommand {
-    /// Begins a rollback.
     Begin(u64, RollbackPlan),
     /// These volumes have completed a phase, each in this epoch. A report from an earlier epoch is ignored, because the
     /// next primary may be repeating the work.
@@ -98,7 +97,6 @@ pub enum GroupCommand {
 
 impl GroupCommand {
     /// As a command of the control state.
-    #[must_use]
     pub fn into_command(self) -> Command {
         Command::Group(self)
     }
@@ -120,13 +118,11 @@ impl GroupRollback {
 
 impl ControlState {
     /// The group rollbacks in progress.
-    #[must_use]
     pub fn group_rollbacks(&self) -> &BTreeMap<u64, GroupRollback> {
         &self.work.groups.rollbacks
     }
 
     /// The number of the group rollback that a volume is part of.
-    #[must_use]
     pub fn group_rollback_of(&self, volume: VolumeId) -> Option<u64> {
         self.group_rollbacks()
             .iter()
@@ -135,7 +131,6 @@ impl ControlState {
     }
 
     /// How a recent group rollback has ended.
-    #[must_use]
     pub fn ending_of(&self, rollback: u64) -> Option<&Ending> {
         self.work.groups.ended.iter().find(|(id, _)| *id == rollback).map(|(_, ending)| ending)
     }
@@ -146,7 +141,6 @@ impl ControlState {
     }
 
     /// Whether any snapshot or recovery point of a volume may be about to get a clone.
-    #[must_use]
     pub fn is_being_cloned(&self, volume: VolumeId) -> bool {
         self.work.groups.holds.values().any(|held| held.contains(&volume))
     }

@@ -25,7 +25,6 @@ use gemel_base::units::Version;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeptThrough {
-    /// Epoch.
     pub epoch: u32,
     /// Sequence number.
     pub sequence: u64,
@@ -56,7 +55,6 @@ pub enum CommonPoint {
 
 impl VolumeRecord {
     /// Where a replica whose newest version is `newest` diverges from the current history.
-    #[must_use]
     pub fn common_point(&self, newest: KeptThrough) -> CommonPoint {
         if self.epoch_starts.keys().next().is_some_and(|first| newest.epoch < *first) && newest.epoch > 0 {
             return CommonPoint::Unknown;
@@ -73,7 +71,6 @@ impl VolumeRecord {
     }
 
     /// Whether a force, or a failover recorded like one, discarded this version. It may have been acknowledged.
-    #[must_use]
     pub fn has_given_up(&self, version: Version) -> bool {
         self.forks_after(version.epoch).any(|kept| !version.is_covered_by((*kept).into()))
     }

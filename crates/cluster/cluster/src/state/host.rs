@@ -46,7 +46,6 @@ pub(super) struct Hosts {
 pub enum HostCommand {
     /// Changes the initiators of a host, and creates the host if necessary.
     Change {
-        /// Its name.
         name: HostName,
         /// Initiators to add.
         added: BTreeSet<InitiatorName>,
@@ -54,13 +53,9 @@ pub enum HostCommand {
         removed: BTreeSet<InitiatorName>,
     },
     /// Removes a host that is in no group and on no access list.
-    Remove {
-        /// Its name.
-        name: HostName,
-    },
+    Remove { name: HostName },
     /// Changes the members of a group, and creates the group if necessary.
     ChangeGroup {
-        /// Its name.
         name: HostGroupName,
         /// Initiators and hosts to add.
         added: BTreeSet<AllowedInitiator>,
@@ -78,11 +73,9 @@ pub enum HostCommand {
     FormerChap(FormerChapCommand),
     /// Gives a host or group access to a volume, and chooses the volume's LUN in its target.
     Map {
-        /// The volume.
         volume: VolumeName,
         /// The host or group.
         owner: AllowedInitiator,
-        /// The LUN.
         lun: LunChoice,
         /// Whether it may only read.
         is_read_only: bool,
@@ -94,7 +87,6 @@ pub enum HostCommand {
     },
     /// Revokes access like `DenyInitiator`. The hosts have removed the disk, so its LUN is free at once.
     Release {
-        /// The volume.
         volume: VolumeName,
         /// The host or group.
         owner: AllowedInitiator,
@@ -108,35 +100,30 @@ pub enum HostCommand {
     },
     /// Refuses if another entry of a volume's access list may write. It belongs in one batch with `Map`.
     CheckExclusive {
-        /// The volume.
         volume: VolumeName,
         /// The host or group.
         owner: AllowedInitiator,
     },
     /// Refuses if a host or group may still know a volume by a retired LUN. It belongs in one batch with `Map`.
     CheckReleased {
-        /// The volume.
         volume: VolumeName,
         /// The host or group.
         owner: AllowedInitiator,
     },
     /// Records that a host formats a blank volume, or has finished.
     SetFormatting {
-        /// The volume.
         volume: VolumeName,
         /// The host, which must be the only one that may write. `None` ends the formatting.
         owner: Option<AllowedInitiator>,
     },
     /// Chooses the protocol by which hosts use a volume.
     SetProtocol {
-        /// The volume.
         volume: VolumeName,
         /// NVMe/TCP, or else iSCSI.
         is_nvme: bool,
     },
     /// Publishes a node's NVMe/TCP portals.
     SetNvmePortals {
-        /// The node.
         node: NodeName,
         /// All of them.
         portals: Vec<NodePortal>,
@@ -145,41 +132,33 @@ pub enum HostCommand {
     RestoreTarget {
         /// The host or group.
         owner: AllowedInitiator,
-        /// Its target.
         target: SharedTarget,
     },
 }
 
 impl ControlState {
-    /// All hosts, by name.
     pub fn hosts(&self) -> impl Iterator<Item = (&HostName, &BTreeSet<InitiatorName>)> {
         self.hosts.initiators.iter()
     }
 
-    /// The initiators of a host.
-    #[must_use]
     pub fn host(&self, name: &HostName) -> Option<&BTreeSet<InitiatorName>> {
         self.hosts.initiators.get(name)
     }
 
     /// The host that has this initiator.
-    #[must_use]
     pub fn host_of(&self, initiator: &InitiatorName) -> Option<&HostName> {
         self.hosts().find(|(_, own)| own.contains(initiator)).map(|(name, _)| name)
     }
 
-    /// The hosts in a group.
     pub fn hosts_of_group(&self, group: &HostGroupName) -> impl Iterator<Item = &HostName> + use<'_> {
         self.hosts.groups.get(group).into_iter().flatten()
     }
 
-    /// The groups that a host is in.
     pub fn groups_of_host<'a>(&'a self, host: &'a HostName) -> impl Iterator<Item = &'a HostGroupName> {
         self.hosts.groups.iter().filter(|(_, hosts)| hosts.contains(host)).map(|(group, _)| group)
     }
 
     /// The initiators that an access list entry names. None for `*`.
-    #[must_use]
     pub fn members<'a>(&'a self, entry: &'a AllowedInitiator) -> BTreeSet<&'a InitiatorName> {
         let of_host = |host| self.host(host).into_iter().flatten();
         match entry {
@@ -199,7 +178,6 @@ impl ControlState {
     }
 
     /// The credentials that each initiator must use, with their owner: its own, else its host's, else its group's.
-    #[must_use]
     pub fn chap_in_force(&self) -> BTreeMap<&InitiatorName, (AllowedInitiator, &InitiatorChap)> {
         let (of_hosts, of_groups): (Vec<_>, Vec<_>) =
             self.shared_chap().partition(|(owner, _)| matches!(owner, AllowedInitiator::Host(_)));
@@ -211,7 +189,6 @@ impl ControlState {
     }
 
     /// The commands that recreate the hosts, their groups' members and their credentials, once the groups exist.
-    #[must_use]
     pub fn host_commands(&self) -> Vec<Command> {
         let hosts = self.hosts().map(|(name, added)| HostCommand::Change {
             name: name.clone(),
@@ -240,7 +217,6 @@ impl ControlState {
     }
 
     /// Whether both states have the same hosts, groups, CHAP credentials and protocols of volumes.
-    #[must_use]
     pub fn has_same_hosts(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.hosts, &other.hosts);
         own.former_chap == theirs.former_chap

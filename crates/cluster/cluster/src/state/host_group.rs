@@ -10,13 +10,11 @@ use super::{ControlState, Outcome, Rejection};
 use crate::name::{HostGroupName, InitiatorName, VolumeName};
 
 impl ControlState {
-    /// All groups, by name.
     pub fn host_groups(&self) -> impl Iterator<Item = (&HostGroupName, &BTreeSet<InitiatorName>)> {
         self.host_groups.iter()
     }
 
     /// The initiators of a group, without those of its hosts.
-    #[must_use]
     pub fn host_group(&self, name: &HostGroupName) -> Option<&BTreeSet<InitiatorName>> {
         self.host_groups.get(name)
     }
@@ -28,7 +26,6 @@ impl ControlState {
     }
 
     /// A volume's access list with groups expanded: initiator names, and `*` for all initiators.
-    #[must_use]
     pub fn let_in(&self, record: &VolumeRecord) -> BTreeSet<String> {
         record.access.iter().flat_map(|entry| self.expand(entry)).collect()
     }

@@ -18,7 +18,6 @@ pub struct Import {
     pub phase: ImportPhase,
 }
 
-/// The phase of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ImportPhase {
@@ -32,7 +31,6 @@ pub enum ImportPhase {
 
 impl VolumeRecord {
     /// Whether an import blocks host access.
-    #[must_use]
     pub fn is_being_imported(&self) -> bool {
         self.import.is_some_and(|import| import.phase != ImportPhase::CleaningUp)
     }

@@ -8,7 +8,6 @@ use gemel_base::units::VolumeId;
 /// A kind of work that outlasts its call. Those up to `Unmirror` belong to a volume, and those from `Resync` to `Compression` to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the manual describes them")]
 pub enum JobKind {
     Migration,
     Detach,
@@ -33,7 +32,6 @@ pub enum JobKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JobId {
-    /// Its kind.
     pub kind: JobKind,
     /// The number of its volume or group, or the portal group of its node.
     pub subject: u64,
@@ -45,7 +43,6 @@ pub struct JobId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pace {
-    /// Whether it is paused.
     pub is_paused: bool,
     /// Zero for no limit.
     pub bytes_per_second: u64,
@@ -53,13 +50,11 @@ pub struct Pace {
 
 impl JobKind {
     /// The job of this kind for a volume.
-    #[must_use]
     pub fn of(self, volume: VolumeId, run: u64) -> JobId {
         JobId { kind: self, subject: volume.0.into(), run }
     }
 
     /// The job of this kind on the node with this portal group.
-    #[must_use]
     pub fn on(self, portal_group: u16, run: u64) -> JobId {
         JobId { kind: self, subject: portal_group.into(), run }
     }
@@ -67,7 +62,6 @@ impl JobKind {
 
 impl JobId {
     /// Its volume, for a kind that has one.
-    #[must_use]
     pub fn volume(self) -> VolumeId {
         VolumeId(self.subject as u32)
     }
@@ -75,7 +69,6 @@ impl JobId {
 
 impl ControlState {
     /// How fast a job may go.
-    #[must_use]
     pub fn pace(&self, job: JobId) -> Pace {
         let mut pace =
             self.work.paces.iter().find(|(id, _)| *id == job).map(|(_, pace)| *pace).unwrap_or_default();

@@ -41,7 +41,6 @@ pub struct SharedTarget {
 pub enum LunChoice {
     /// The one that it has or had, else the lowest that is free.
     Auto,
-    /// This one.
     Number(u16),
     /// None: only the volume's own target leads to it.
     None,
@@ -54,7 +53,6 @@ impl SharedTarget {
     }
 
     /// The LUN of a volume.
-    #[must_use]
     pub fn lun_of(&self, volume: VolumeId) -> Option<u16> {
         self.luns().find(|(_, own)| *own == volume).map(|(lun, _)| lun)
     }
@@ -83,13 +81,11 @@ impl ControlState {
     }
 
     /// The target of a host or group.
-    #[must_use]
     pub fn shared_target(&self, owner: &AllowedInitiator) -> Option<&SharedTarget> {
         self.hosts.targets.get(owner).map(Arc::as_ref)
     }
 
     /// The iSCSI name of that target.
-    #[must_use]
     pub fn shared_target_name(&self, owner: &AllowedInitiator) -> Option<String> {
         let (cluster, target) = (self.cluster.as_ref()?, self.shared_target(owner)?);
         Some(format!("{TARGET_NAME_PREFIX}{}:{owner}.{:08x}", cluster.name, target.tag))

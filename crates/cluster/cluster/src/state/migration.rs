@@ -88,7 +88,6 @@ pub struct MigrationSettings {
 pub struct SourceIdentity {
     /// Its WWID, or a file's inode number.
     pub identifier: String,
-    /// Its size.
     pub size_bytes: u64,
     /// Its logical sector size.
     pub sector_bytes: u32,
@@ -131,35 +130,24 @@ pub struct Position {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MigrationCommand {
     /// Begins a migration, in one batch with the volume's creation, or changes its settings.
-    Set {
-        /// The volume.
-        volume: VolumeName,
-        /// The settings.
-        settings: Box<MigrationSettings>,
-    },
+    Set { volume: VolumeName, settings: Box<MigrationSettings> },
     /// Records a node's progress. Has no effect unless the step is still due.
     Advance {
-        /// The volume.
         volume: VolumeId,
-        /// The node.
         node: NodeName,
         /// The phase that it works on.
         phase: Phase,
-        /// Its new position.
         position: Position,
     },
     /// Stops a migration whose source has changed.
     Differs {
-        /// The volume.
         volume: VolumeId,
         /// The first block that was found to differ.
         block: u64,
     },
     /// Records the unreadable area that stops a node. Since format 23.
     BadArea {
-        /// The volume.
         volume: VolumeId,
-        /// The node.
         node: NodeName,
         /// The area.
         blocks: Range<u64>,
@@ -255,19 +243,16 @@ impl ControlState {
 
 impl Migration {
     /// Whether it has not ended.
-    #[must_use]
     pub fn is_active(&self) -> bool {
         self.phase != Phase::Done
     }
 
     /// The size of the source.
-    #[must_use]
     pub fn blocks(&self) -> u64 {
         self.settings.identity.link().blocks
     }
 
     /// How far a node has come in the current phase.
-    #[must_use]
     pub fn position(&self, record: &VolumeRecord, node: &NodeName) -> Position {
         let epoch = if self.phase == Phase::Checking { record.epoch } else { 0 };
         let saved = self.positions.get(node).filter(|own| own.epoch == epoch);
@@ -275,13 +260,11 @@ impl Migration {
     }
 
     /// Whether it has ended, and may have left blocks that cannot be read.
-    #[must_use]
     pub fn has_left_errors(&self) -> bool {
         !self.is_active() && self.unreadable_blocks > 0 && !self.is_repaired
     }
 
     /// Whether a node has met bad sectors in the source.
-    #[must_use]
     pub fn has_unreadable_blocks(&self) -> bool {
         self.unreadable_blocks > 0 || self.positions.values().any(|own| own.unreadable_blocks > 0)
     }
@@ -313,7 +296,6 @@ impl Migration {
 
 impl MigrationSettings {
     /// Whether the copy goes on despite this sign of another user.
-    #[must_use]
     pub fn accepts_user(&self, sign: &Message) -> bool {
         self.accepted_user.as_ref().map_or(self.is_forced, |accepted| accepted == sign.id())
     }
@@ -331,7 +313,6 @@ impl MigrationSettings {
 
 impl SourceIdentity {
     /// What a pool records of it.
-    #[must_use]
     pub fn link(&self) -> SourceLink {
         SourceLink {
             tag: Crc32::of(self.identifier.as_bytes()).0,
@@ -340,14 +321,12 @@ impl SourceIdentity {
     }
 
     /// Whether both are of one disk, whatever its contents.
-    #[must_use]
     pub fn is_same_disk(&self, other: &Self) -> bool {
         (&self.identifier, self.size_bytes, self.sector_bytes)
             == (&other.identifier, other.size_bytes, other.sector_bytes)
     }
 
     /// Whether that disk was written between the two.
-    #[must_use]
     pub fn was_written(&self, other: &Self) -> bool {
         self.modified != other.modified
             || self.fingerprint.as_ref().zip(other.fingerprint.as_ref()).is_some_and(|(a, b)| a != b)
@@ -380,7 +359,6 @@ impl OutdatedLinks {
 
     /// Whether its link must be removed now. It stays while the replica might be served. Without a record of the migration, the other
     /// copy may be incomplete too, so it stays until a resync has succeeded.
-    #[must_use]
     pub fn must_unlink(&self, state: &ControlState, record: &VolumeRecord, node: &NodeName) -> bool {
         let is_resynced =
             record.began_by == Some(super::volume::Transition::Expand) && record.primary != *node;
@@ -532,7 +510,6 @@ impl ControlState {
 }
 
 /// Why work that reads the whole volume has to wait, if it does.
-#[must_use]
 pub fn waits_for_migration(state: &ControlState, record: &VolumeRecord) -> Option<Message> {
     (!state.has_all_data(record))
         .then(|| message!("migration-not-finished", volume = state.root_of(record).name))

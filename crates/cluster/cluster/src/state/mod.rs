@@ -172,7 +172,6 @@ pub struct ControlState {
 
 impl ControlState {
     /// The state before the first command.
-    #[must_use]
     pub fn new() -> Self {
         Self {
             format: NEWEST_FORMAT,
@@ -263,43 +262,35 @@ impl ControlState {
     }
 
     /// Index of the last entry applied.
-    #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.applied_index
     }
 
     /// The cluster, once it has been created.
-    #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref()
     }
 
-    /// The settings.
-    #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
     /// Whether mirrored volumes that are out of sync must still fit the other node's pool.
-    #[must_use]
     pub fn has_resync_reserve(&self) -> bool {
         !self.is_resync_reserve_off
     }
 
     /// Whether volumes are rebalanced when a node is back.
-    #[must_use]
     pub fn is_rebalancing(&self) -> bool {
         self.is_rebalancing
     }
 
     /// Grows whenever a volume leaves a node that fails, stops or is in maintenance, if rebalancing is on.
-    #[must_use]
     pub fn displacements(&self) -> u64 {
         self.displacements
     }
 
     /// Encodes the state; equal states give equal bytes. On a single node, the result contains unencrypted secrets.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("maps with text keys and plain values always encode")
     }
@@ -435,7 +426,6 @@ pub struct Settings {
 
 impl Settings {
     /// The warning and error thresholds of pool usage. The error threshold is never the lower one.
-    #[must_use]
     pub fn space_thresholds_percent(&self) -> (u8, u8) {
         let error = self.space_error_percent.unwrap_or(SPACE_ERROR_PERCENT);
         (self.space_warning_percent, error.max(self.space_warning_percent))
@@ -467,10 +457,7 @@ impl Default for Settings {
 #[error("{}", self.to_message())]
 pub enum DecodeError {
     /// A newer release wrote it.
-    Newer {
-        /// Its format.
-        format: u32,
-    },
+    Newer { format: u32 },
     /// It is well-formed but violates an invariant.
     Inconsistent {
         /// The violation, as a keyword that the message catalogue describes.

@@ -11,7 +11,6 @@ use gemel_base::units::VolumeId;
 
 impl VolumeRecord {
     /// The last part of its target name.
-    #[must_use]
     pub fn target_suffix(&self) -> &VolumeName {
         self.target.as_ref().unwrap_or(&self.name)
     }
@@ -19,14 +18,12 @@ impl VolumeRecord {
 
 impl ControlState {
     /// The iSCSI target name of the volume with this name; `None` before the cluster exists.
-    #[must_use]
     pub fn target_name(&self, volume: &VolumeName) -> Option<String> {
         let suffix = self.volume(volume).map_or(volume, VolumeRecord::target_suffix);
         self.cluster.as_ref().map(|cluster| target_name(&cluster.name, suffix))
     }
 
     /// The iSCSI target name of a volume.
-    #[must_use]
     pub fn target_of(&self, record: &VolumeRecord) -> String {
         self.cluster
             .as_ref()

@@ -49,8 +49,6 @@ pub struct Description {
 pub struct KeyFingerprint(#[serde(with = "super::hexadecimal")] pub Vec<u8>);
 
 impl KeyFingerprint {
-    /// Whether it is known.
-    #[must_use]
     pub fn is_known(&self) -> bool {
         !self.0.is_empty()
     }
@@ -101,7 +99,6 @@ impl ControlState {
     }
 
     /// The witness, once there is one.
-    #[must_use]
     pub fn witness(&self) -> Option<&Description> {
         self.witness.as_ref()
     }
@@ -144,7 +141,6 @@ impl ControlState {
     }
 
     /// The room of a node or the witness, if set.
-    #[must_use]
     pub fn room(&self, member: &NodeName) -> Option<&RoomName> {
         self.rooms.get(member)
     }
@@ -196,7 +192,6 @@ impl ControlState {
     }
 
     /// The key of a node, or of the witness. It is empty while unknown, and `None` if there is no such member.
-    #[must_use]
     pub fn key_of(&self, node: Option<&NodeName>) -> Option<&KeyFingerprint> {
         let description = match node {
             Some(name) => self.nodes.get(name).map(|node| &node.description),

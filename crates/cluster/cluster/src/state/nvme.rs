@@ -30,7 +30,6 @@ pub(super) struct Nvme {
 
 impl ControlState {
     /// The volumes that an NVMe host has in several subsystems, each with that host and the owners of two of them.
-    #[must_use]
     pub fn duplicate_namespaces(&self) -> BTreeMap<(VolumeId, &InitiatorName), [&AllowedInitiator; 2]> {
         let mut subsystems: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (owner, target) in self.shared_targets() {
@@ -55,38 +54,32 @@ impl ControlState {
 
 impl ControlState {
     /// Whether hosts use a volume over NVMe/TCP, and not over iSCSI.
-    #[must_use]
     pub fn is_nvme(&self, volume: VolumeId) -> bool {
         self.hosts.nvme.volumes.contains(&volume)
     }
 
     /// The name of the subsystem of a host or group.
-    #[must_use]
     pub fn subsystem_name(&self, owner: &AllowedInitiator) -> Option<String> {
         self.shared_target_name(owner).as_deref().map(nqn::of_target)
     }
 
     /// Whether an entry stands for NVMe hosts, and for no others.
-    #[must_use]
     pub fn has_only_nvme(&self, entry: &AllowedInitiator) -> bool {
         let members = self.members(entry);
         !members.is_empty() && members.iter().all(|name| nqn::is_nqn(name.as_str()))
     }
 
     /// The name of the shared target of a host or group, or of its subsystem if it can use only that.
-    #[must_use]
     pub fn shared_name(&self, owner: &AllowedInitiator) -> Option<String> {
         if self.has_only_nvme(owner) { self.subsystem_name(owner) } else { self.shared_target_name(owner) }
     }
 
     /// The name of the subsystem or the shared target through which a host or group reaches a volume.
-    #[must_use]
     pub fn shared_name_for(&self, owner: &AllowedInitiator, volume: VolumeId) -> Option<String> {
         if self.is_nvme(volume) { self.subsystem_name(owner) } else { self.shared_target_name(owner) }
     }
 
     /// The portals that a node has published.
-    #[must_use]
     pub fn nvme_portals(&self, node: &NodeName) -> &[NodePortal] {
         self.hosts.nvme.portals.get(node).map_or(&[], Vec::as_slice)
     }

@@ -25,10 +25,7 @@ pub enum Outcome {
         epoch: u32,
     },
     /// Reservations were saved.
-    ReservationsSaved {
-        /// Their new revision.
-        revision: u64,
-    },
+    ReservationsSaved { revision: u64 },
     /// The volume is open to all initiators. The caller should warn about that.
     OpenToEveryone {
         /// Whether this command opened it.

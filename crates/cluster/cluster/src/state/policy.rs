@@ -79,7 +79,6 @@ pub struct PolicySchedule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyReplication {
-    /// The remote.
     pub remote: RemoteName,
     /// The interval.
     pub every_seconds: Option<u64>,
@@ -93,21 +92,15 @@ pub struct PolicyReplication {
 pub enum PolicyCommand {
     /// Sets a policy's rules, and creates the policy if necessary.
     Set {
-        /// Its name.
         name: PolicyName,
         /// The complete rules.
         rules: PolicyRules,
     },
     /// Removes a policy that is attached to nothing.
-    Remove {
-        /// Its name.
-        name: PolicyName,
-    },
+    Remove { name: PolicyName },
     /// Attaches or detaches a policy.
     Attach {
-        /// Its name.
         name: PolicyName,
-        /// Volumes.
         volumes: BTreeSet<VolumeId>,
         /// Labels, as key and value.
         labels: BTreeSet<(String, String)>,
@@ -116,7 +109,6 @@ pub enum PolicyCommand {
     },
     /// Replaces what a volume keeps of its former policies, unless that has changed. Since format 22.
     ReplaceFormer {
-        /// The volume.
         volume: VolumeId,
         /// What the proposer has seen.
         expected: FormerPolicies,
@@ -127,7 +119,6 @@ pub enum PolicyCommand {
 
 impl VolumeRecord {
     /// Whether its contents need no protection.
-    #[must_use]
     pub fn is_scratch(&self) -> bool {
         is_scratch(&self.labels)
     }
@@ -148,13 +139,11 @@ impl PolicyCommand {
 
 impl PolicySchedule {
     /// What tells a policy's schedules apart. A schedule keeps its snapshots when anything else changes.
-    #[must_use]
     pub fn frequency(&self) -> (u64, u8, u8) {
         (self.interval.every_seconds, self.weekdays, self.day_of_month)
     }
 
     /// The number that marks this schedule's snapshots, in place of a group number. It is stored, so this must not change.
-    #[must_use]
     pub fn mark(&self, policy: &PolicyName) -> u64 {
         let (every_seconds, weekdays, day) = self.frequency();
         let fnv = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
@@ -167,7 +156,6 @@ impl PolicySchedule {
     }
 
     /// A schedule with even intervals that keeps as many snapshots as this one, and reaches back no further.
-    #[must_use]
     pub fn rotation(&self) -> SnapshotSchedule {
         let (spacing, times) = (self.spacing(), self.minutes().count() as u32);
         SnapshotSchedule {
@@ -178,7 +166,6 @@ impl PolicySchedule {
     }
 
     /// A schedule whose interval is the shortest time between two snapshots of this one, for one time of day.
-    #[must_use]
     pub fn spacing(&self) -> SnapshotSchedule {
         let days = match self.frequency() {
             (DAY_SECONDS, _, 1..) => 28,
@@ -235,13 +222,11 @@ impl PolicyRules {
 
 impl Policy {
     /// Whether it is attached to a volume, by name or by label.
-    #[must_use]
     pub fn covers(&self, record: &VolumeRecord) -> bool {
         !record.is_snapshot_export && (self.volumes.contains(&record.id) || self.label_of(record).is_some())
     }
 
     /// The first of its labels that a volume has.
-    #[must_use]
     pub fn label_of(&self, record: &VolumeRecord) -> Option<&(String, String)> {
         self.labels_among(&record.labels).next()
     }
@@ -253,14 +238,11 @@ impl Policy {
 }
 
 /// Whether these are the labels of a scratch volume.
-#[must_use]
 pub fn is_scratch(labels: &BTreeMap<String, String>) -> bool {
     labels.get(SCRATCH_KEY).is_some_and(|value| value == "yes")
 }
 
 impl ControlState {
-    /// The policies, by name.
-    #[must_use]
     pub fn policies(&self) -> &BTreeMap<PolicyName, Policy> {
         &self.policies
     }
@@ -274,7 +256,6 @@ impl ControlState {
     }
 
     /// A volume's retention window: the longest of its own and those of its policies.
-    #[must_use]
     pub fn retention_of(&self, record: &VolumeRecord) -> Option<RetentionSeconds> {
         let windows = self.policies_of(record).map(|(_, policy)| policy.rules.retention_seconds);
         windows.fold(record.retention_seconds, Option::max)
@@ -282,7 +263,6 @@ impl ControlState {
 
     /// Whether a volume has a schedule, a retention window or replication that is not paused, of its own or by a policy, or
     /// needs none.
-    #[must_use]
     pub fn is_protected(&self, record: &VolumeRecord) -> bool {
         let is_replicated = self
             .replication(record.id)
@@ -297,7 +277,6 @@ impl ControlState {
     }
 
     /// The schedule whose snapshots have this mark, and its policy.
-    #[must_use]
     pub fn policy_schedule(&self, mark: u64) -> Option<(PolicyName, PolicySchedule)> {
         self.policies.iter().find_map(|(name, policy)| {
             let schedule = policy.rules.schedules.iter().find(|schedule| schedule.mark(name) == mark)?;
@@ -399,7 +378,6 @@ impl ControlState {
 }
 
 /// The rejection for an unknown policy.
-#[must_use]
 pub fn no_such_policy(policy: &PolicyName) -> Rejection {
     Category::NotFound.because(message!("policy-not-found", policy))
 }

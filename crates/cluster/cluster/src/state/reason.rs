@@ -10,7 +10,6 @@ use crate::name::NodeName;
 
 impl VolumeRecord {
     /// Why the current epoch began, for administrators; empty if no reason was recorded.
-    #[must_use]
     pub fn reason_message(&self) -> Message {
         match self.reason.as_str() {
             FORCED_PRIMARY => message!("epoch-reason-forced-primary"),

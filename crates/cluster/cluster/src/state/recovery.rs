@@ -27,15 +27,12 @@ pub const IDENTITY_FORMAT: u32 = 16;
 /// What a pool stores about a volume, so that it can be recovered from the disks alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeLabel {
-    /// Its name.
     pub name: VolumeName,
     /// The identity from which its WWID is derived.
     pub uuid: ClusterUuid,
     /// When it was created, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
-    /// Its size.
     pub size_bytes: u64,
-    /// Its sector size.
     pub sector: SectorSize,
     /// Whether it is local or mirrored.
     pub redundancy: Redundancy,
@@ -50,7 +47,6 @@ pub struct VolumeLabel {
 
 impl VolumeLabel {
     /// Whether both labels belong to the same volume, possibly at different times.
-    #[must_use]
     pub fn is_same_volume(&self, other: &Self) -> bool {
         (self.uuid, self.created_unix_ms) == (other.uuid, other.created_unix_ms)
     }
@@ -102,33 +98,27 @@ pub struct Inventory {
     pub last_volume_id: u32,
     /// Whether it is an older copy that an administrator has accepted.
     pub is_rolled_back: bool,
-    /// Its volumes.
     pub volumes: BTreeMap<VolumeId, StoredVolume>,
 }
 
 impl ControlState {
     /// The identity of a volume: the cluster's UUID combined with the volume's number, unless it was adopted with
     /// another one.
-    #[must_use]
     pub fn volume_uuid(&self, record: &VolumeRecord) -> ClusterUuid {
         record.uuid.unwrap_or_else(|| self.derived_uuid(record.id))
     }
 
     /// The identity that this cluster gives to the volume with this number.
-    #[must_use]
     pub fn derived_uuid(&self, id: VolumeId) -> ClusterUuid {
         let cluster = self.cluster.as_ref().map_or(0, |cluster| u128::from_be_bytes(cluster.uuid.0));
         ClusterUuid((cluster ^ u128::from(id.0)).to_be_bytes())
     }
 
     /// The highest volume number assigned so far.
-    #[must_use]
     pub fn last_volume_id(&self) -> u32 {
         self.last_volume_id
     }
 
-    /// The label of a volume.
-    #[must_use]
     pub fn label(&self, record: &VolumeRecord) -> VolumeLabel {
         VolumeLabel {
             name: record.name.clone(),
@@ -144,7 +134,6 @@ impl ControlState {
     }
 
     /// The command with which `node` reports its pool.
-    #[must_use]
     pub fn pool_report(&self, node: &NodeName, inventory: &Inventory) -> Command {
         Command::ReportPool {
             node: node.clone(),
@@ -156,7 +145,6 @@ impl ControlState {
     }
 
     /// The copies on `node` that must be reported to this state.
-    #[must_use]
     pub fn copies_to_report(&self, node: &NodeName, inventory: &Inventory) -> BTreeMap<VolumeId, StoredCopy> {
         let report = |record: &VolumeRecord| {
             let is_same = |stored: &&StoredVolume| {
@@ -173,7 +161,6 @@ impl ControlState {
     }
 
     /// Whether a volume with this number exists, or is deleted and waiting to be purged.
-    #[must_use]
     pub fn knows_volume(&self, id: VolumeId) -> bool {
         self.volumes.contains_key(&id) || self.tombstones.contains_key(&id)
     }
@@ -372,14 +359,12 @@ impl ControlState {
 
 impl VolumeRecord {
     /// Whether the volume is in recovery and waiting for the report of `node`.
-    #[must_use]
     pub fn awaits_report_of(&self, node: &NodeName) -> bool {
         self.may_be_on(node) && self.recovery.as_ref().is_some_and(|copies| !copies.contains_key(node))
     }
 
     /// Whether an administrator has forced the volume to use the copy on `node`, without any history. Even an empty
     /// copy then counts as complete.
-    #[must_use]
     pub fn is_forced_onto(&self, node: &NodeName) -> bool {
         let keeps_nothing = self.forks.get(&self.epoch) == Some(&Version::default().into());
         self.began_by == Some(Transition::Force) && self.primary == *node && keeps_nothing

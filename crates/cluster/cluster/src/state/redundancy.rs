@@ -28,7 +28,6 @@ pub enum RedundancyCommand {
     },
     /// A node has freed its former replica.
     Freed {
-        /// The volume.
         volume: VolumeId,
         /// The epoch in which it became local.
         epoch: u32,

@@ -22,22 +22,16 @@ pub enum Rejection {
         /// The state's current format.
         present: u32,
     },
-    /// No host group has this name.
     NoSuchHostGroup(HostGroupName),
     /// An access list names the host group.
     HostGroupInUse {
-        /// The group.
         group: HostGroupName,
-        /// One of the volumes.
         volume: VolumeName,
     },
-    /// No remote has this name.
     NoSuchRemote(RemoteName),
     /// A volume is replicated to the remote.
     RemoteInUse {
-        /// The remote.
         remote: RemoteName,
-        /// One of the volumes.
         volume: VolumeName,
     },
     /// The cluster is already a remote, under this name.
@@ -57,16 +51,12 @@ pub enum Rejection {
     NoCluster,
     /// The cluster already exists.
     ClusterExists {
-        /// Its name.
         name: String,
     },
-    /// No node has this name.
     NoSuchNode(NodeName),
     /// A volume still needs the node.
     NodeInUse {
-        /// The node.
         node: NodeName,
-        /// One of the volumes.
         volume: VolumeName,
     },
     /// A mirrored volume was requested, but the cluster does not have two nodes.
@@ -74,9 +64,7 @@ pub enum Rejection {
         /// The number of nodes.
         node_count: usize,
     },
-    /// A volume of that name exists.
     VolumeExists(VolumeName),
-    /// No volume has this name.
     NoSuchVolume(VolumeName),
     /// No volume has this number.
     NoSuchVolumeId(VolumeId),
@@ -86,7 +74,6 @@ pub enum Rejection {
     OriginDeleted {
         /// The clone.
         volume: VolumeName,
-        /// Its origin.
         origin: VolumeName,
     },
     /// A volume's description is too long, or is not one line.
@@ -96,7 +83,6 @@ pub enum Rejection {
     },
     /// A label's key or value is invalid.
     BadLabel {
-        /// The key.
         key: String,
     },
     /// Write access to the export of a snapshot was requested.
@@ -108,7 +94,6 @@ pub enum Rejection {
     },
     /// The volume would become smaller.
     WouldShrink {
-        /// The volume.
         volume: VolumeName,
         /// The current size.
         from_bytes: u64,
@@ -117,7 +102,6 @@ pub enum Rejection {
     },
     /// The operation requires a mirrored volume.
     NotMirrored(VolumeName),
-    /// The volume is in recovery.
     InRecovery(VolumeName),
     /// The recorded import is not the expected one.
     OtherImport(VolumeName),
@@ -125,30 +109,24 @@ pub enum Rejection {
     VolumeIdTaken(VolumeId),
     /// Hosts have reservations or registrations on the volume.
     VolumeReserved {
-        /// The volume.
         volume: VolumeName,
         /// The number of registrations.
         registration_count: u32,
     },
     /// Clones depend on the volume.
     HasClones {
-        /// The volume.
         volume: VolumeName,
-        /// One of its clones.
         clone: VolumeName,
     },
     /// The chain of clones has reached its maximum depth.
     LineageTooLong {
-        /// The volume.
         volume: VolumeName,
-        /// The limit.
         limit: usize,
     },
     /// The snapshot name is invalid.
     BadSnapshotName,
     /// The volume is not in the epoch that the proposal expects.
     StaleEpoch {
-        /// The volume.
         volume: VolumeName,
         /// The expected epoch.
         expected: u32,
@@ -157,7 +135,6 @@ pub enum Rejection {
     },
     /// The reservations have been saved since the proposal was made.
     StaleReservations {
-        /// The volume.
         volume: VolumeName,
         /// The expected revision.
         expected: u64,
@@ -166,19 +143,15 @@ pub enum Rejection {
     },
     /// A node that lacks acknowledged data cannot become primary.
     NotInSync {
-        /// The volume.
         volume: VolumeName,
-        /// The node.
         node: NodeName,
     },
     /// The transition does not allow the new in-sync set.
     BadTransition {
-        /// The volume.
         volume: VolumeName,
     },
     /// The new epoch's sequence numbers would start before those of an older epoch.
     SequenceWentBack {
-        /// The volume.
         volume: VolumeName,
         /// First number proposed for the new epoch.
         first_sequence: u64,
@@ -196,14 +169,11 @@ pub enum Rejection {
     VoidKey,
     /// The reservations exceed any realistic size.
     ReservationsTooLarge {
-        /// Their size.
         size_bytes: usize,
-        /// The limit.
         limit_bytes: usize,
     },
     /// A CHAP secret is too short or too long.
     SecretLength {
-        /// Its length.
         length_bytes: usize,
     },
     /// Using the same secret in both directions allows a reflection attack.
@@ -231,18 +201,14 @@ pub enum Rejection {
     },
     /// The volume has the maximum number of schedules.
     TooManySchedules {
-        /// The volume.
         volume: VolumeName,
-        /// The limit.
         limit: usize,
     },
     /// The schedules would keep too many snapshots.
     TooManyScheduled {
-        /// The volume.
         volume: VolumeName,
         /// The number that they would keep.
         held: u64,
-        /// The limit.
         limit: u64,
     },
     /// A limit is so low that hosts would time out.
@@ -256,9 +222,7 @@ pub enum Rejection {
     QuotaBelowReservation,
     /// The alert recipient is invalid.
     BadAlert,
-    /// A user of that name exists.
     UserExists(UserName),
-    /// No user has this name.
     NoSuchUser(UserName),
     /// The user has a token of that name.
     TokenExists(TokenName),
@@ -270,7 +234,6 @@ pub enum Rejection {
     LimitReached {
         /// The kind of object, as a keyword such as `nodes`.
         what: &'static str,
-        /// The limit.
         limit: usize,
     },
     /// A reason that the message's identifier names.
@@ -293,7 +256,6 @@ pub enum Category {
 
 impl Category {
     /// The rejection of this kind with this reason.
-    #[must_use]
     pub fn because(self, reason: Message) -> Rejection {
         Rejection::Other(self, reason)
     }

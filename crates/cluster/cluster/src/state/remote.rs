@@ -76,7 +76,6 @@ pub(super) struct Remotes {
 
 impl RemotePolicy {
     /// The rate limit in a minute of the day, if there is one.
-    #[must_use]
     pub fn bytes_per_second_at(&self, minute: u32) -> Option<u64> {
         let applies = |limit: &&BandwidthLimit| match limit.from_minute < limit.to_minute {
             true => (limit.from_minute..limit.to_minute).contains(&minute),
@@ -108,12 +107,10 @@ impl Default for RemotePolicy {
 
 impl ControlState {
     /// The private key with which this cluster authenticates to remotes, once it has one.
-    #[must_use]
     pub fn remote_identity(&self) -> Option<&Secret> {
         self.remotes.identity.as_ref()
     }
 
-    /// All remotes, by name.
     pub fn remotes(&self) -> impl Iterator<Item = (&RemoteName, &Remote)> {
         self.remotes.known.iter()
     }
@@ -126,8 +123,6 @@ impl ControlState {
         self.remotes.known.get(name).ok_or_else(|| Rejection::NoSuchRemote(name.clone()))
     }
 
-    /// The name of the remote with this key.
-    #[must_use]
     pub fn remote_with_key(&self, key: &KeyFingerprint) -> Option<&RemoteName> {
         self.remotes().find(|(_, remote)| remote.key == *key).map(|(name, _)| name)
     }
@@ -149,7 +144,6 @@ impl ControlState {
     }
 
     /// Whether the key for remotes is older than the certificate authority, so that it may have leaked with the former one.
-    #[must_use]
     pub fn is_remote_identity_outdated(&self) -> bool {
         self.remotes.identity.is_some() && self.remotes.identity_generation < self.authority().generation
     }

@@ -38,7 +38,6 @@ pub struct Replication {
     pub objective_seconds: u64,
     /// When the volume took its role, in milliseconds since the Unix epoch.
     pub since_unix_ms: u64,
-    /// Its role.
     pub role: ReplicationRole,
 }
 
@@ -56,7 +55,6 @@ pub enum ReplicationRole {
     Promoted,
 }
 
-/// The state of a source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SourceState {
@@ -92,7 +90,6 @@ pub struct Cut {
     pub verifies: bool,
 }
 
-/// The state of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ReplicaState {
@@ -143,15 +140,12 @@ pub enum ReplicationCommand {
     },
     /// Adds or replaces a remote.
     SetRemote(RemoteName, Remote),
-    /// Removes a remote.
     RemoveRemote(RemoteName),
     /// Creates an empty replica. In a pair it is mirrored.
     CreateReplica {
         /// Its name, which no volume may have, deleted or not.
         name: VolumeName,
-        /// Its size.
         size_bytes: u64,
-        /// Its sector size.
         sector: SectorSize,
         /// Its initial primary.
         primary: NodeName,
@@ -164,19 +158,16 @@ pub enum ReplicationCommand {
 
 impl Replication {
     /// The source's state, if that is its role.
-    #[must_use]
     pub fn source(&self) -> Option<&SourceState> {
         if let ReplicationRole::Source(source) = &self.role { Some(source) } else { None }
     }
 
     /// The replica's state, if that is its role.
-    #[must_use]
     pub fn replica(&self) -> Option<&ReplicaState> {
         if let ReplicationRole::Replica(replica) = &self.role { Some(replica) } else { None }
     }
 
     /// Whether the two volumes are replicated at one cut.
-    #[must_use]
     pub fn is_in_group_with(&self, other: &Self) -> bool {
         self.group == other.group
             && self.remote == other.remote
@@ -184,13 +175,11 @@ impl Replication {
     }
 
     /// Whether only replication may write to the volume.
-    #[must_use]
     pub fn is_read_only(&self) -> bool {
         matches!(self.role, ReplicationRole::Replica(_) | ReplicationRole::Promoting(_))
     }
 
     /// The recovery point that hosts read instead of the volume's current contents.
-    #[must_use]
     pub fn shown(&self) -> Option<&ReceivedPoint> {
         match &self.role {
             ReplicationRole::Replica(replica) => replica.shown.as_ref(),
@@ -200,7 +189,6 @@ impl Replication {
     }
 
     /// Whether the replica needs this snapshot.
-    #[must_use]
     pub fn needs(&self, snapshot: Watermark) -> bool {
         let received = self.replica().and_then(|replica| replica.received.as_ref());
         self.shown().into_iter().chain(received).any(|point| point.version == snapshot)
@@ -220,7 +208,6 @@ impl ControlState {
     }
 
     /// A volume's replication record.
-    #[must_use]
     pub fn replication(&self, volume: VolumeId) -> Option<&Replication> {
         self.replications.get(&volume)
     }
@@ -236,7 +223,6 @@ impl ControlState {
     }
 
     /// Whether a volume is a replica that has not been promoted.
-    #[must_use]
     pub fn is_replica(&self, volume: VolumeId) -> bool {
         self.replication(volume).is_some_and(Replication::is_read_only)
     }

@@ -29,7 +29,6 @@ impl ControlState {
     }
 
     /// Whether a roster differs from the last of its series.
-    #[must_use]
     pub fn is_new_roster(&self, new: &Roster) -> bool {
         let is_related = |own: &&Roster| {
             own.series == new.series && own.members.keys().any(|id| new.members.contains_key(id))

@@ -27,21 +27,18 @@ pub struct SnapshotSchedule {
 impl SnapshotSchedule {
     /// Whether a snapshot is due, given the time of this schedule's last one. A last snapshot dated beyond the next
     /// period came from a wrong clock and is ignored.
-    #[must_use]
     pub fn is_due(self, last_unix_ms: Option<u64>, now_unix_ms: u64) -> bool {
         let now = self.period(now_unix_ms);
         last_unix_ms.is_none_or(|last| !(now..=now + 1).contains(&self.period(last)))
     }
 
     /// When the protection of a snapshot taken now ends, in milliseconds since the Unix epoch.
-    #[must_use]
     pub fn protected_until_unix_ms(self, now_unix_ms: u64) -> Option<u64> {
         let protect_ms = self.protect_seconds.saturating_mul(1000);
         (protect_ms > 0).then(|| now_unix_ms.saturating_add(protect_ms))
     }
 
     /// The minimum age of a snapshot that has `keep` newer ones: `keep - 1` whole periods.
-    #[must_use]
     pub fn span_ms(self) -> u64 {
         self.every_ms().saturating_mul(u64::from(self.keep.saturating_sub(1)))
     }
@@ -94,19 +91,16 @@ impl SnapshotSchedules {
     }
 
     /// Whether there are no schedules.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The schedule with this interval.
-    #[must_use]
     pub fn every(&self, seconds: u64) -> Option<SnapshotSchedule> {
         self.iter().find(|schedule| schedule.every_seconds == seconds)
     }
 
     /// A copy with this schedule added, replacing one with the same interval.
-    #[must_use]
     pub fn with(&self, schedule: SnapshotSchedule) -> Self {
         let mut all = self.without(schedule.every_seconds).0;
         all.push(schedule);
@@ -115,20 +109,17 @@ impl SnapshotSchedules {
     }
 
     /// A copy without the schedule that has this interval.
-    #[must_use]
     pub fn without(&self, every_seconds: u64) -> Self {
         Self(self.iter().filter(|schedule| schedule.every_seconds != every_seconds).collect())
     }
 
     /// When the next snapshot is due after a check at `now_unix_ms`, in milliseconds since the Unix epoch.
-    #[must_use]
     pub fn next_unix_ms(&self, now_unix_ms: u64) -> u64 {
         self.iter().map(|schedule| schedule.next_unix_ms(now_unix_ms)).min().unwrap_or(u64::MAX)
     }
 
     /// Whether it is too early for the check planned at `next_unix_ms`. False if that is more than a period ahead,
     /// which means that the clock was set back.
-    #[must_use]
     pub fn is_early(&self, next_unix_ms: u64, now_unix_ms: u64) -> bool {
         let min_interval_ms = self.0.first().map_or(u64::MAX, |schedule| schedule.every_ms());
         now_unix_ms < next_unix_ms && next_unix_ms - now_unix_ms <= min_interval_ms
@@ -195,7 +186,6 @@ pub enum ScheduleChange {
 impl ControlState {
     /// The command for a change to a volume's schedules. While a member may run a release with one schedule per volume,
     /// this returns that release's command whenever it is sufficient.
-    #[must_use]
     pub fn schedule_command(&self, volume: VolumeName, change: ScheduleChange) -> Command {
         let is_alone = |every_seconds| {
             let record = self.volume(&volume);

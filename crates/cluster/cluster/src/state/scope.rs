@@ -72,14 +72,7 @@ pub struct Claim {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ScopeCommand {
     /// Restricts a token. It belongs in one batch with the token's creation.
-    Restrict {
-        /// The user.
-        user: UserName,
-        /// The token.
-        name: TokenName,
-        /// Its scope.
-        scope: Scope,
-    },
+    Restrict { user: UserName, name: TokenName, scope: Scope },
     /// Gives a host or group that does not exist yet to a scope. It belongs in one batch with its creation.
     Own {
         /// The host or group.
@@ -91,7 +84,6 @@ pub enum ScopeCommand {
     Claim {
         /// A random number.
         id: u64,
-        /// The claim.
         claim: Claim,
         /// What the scope stores beyond its sizes: [`ControlState::scope_extra_bytes`].
         snapshot_bytes: u64,
@@ -128,13 +120,11 @@ pub struct Usage {
 
 impl Scope {
     /// Whether a volume has the label.
-    #[must_use]
     pub fn contains(&self, record: &VolumeRecord) -> bool {
         record.labels.get(&self.key) == Some(&self.value)
     }
 
     /// The label as `KEY=VALUE`.
-    #[must_use]
     pub fn label(&self) -> String {
         format!("{}={}", self.key, self.value)
     }
@@ -157,7 +147,6 @@ impl Scope {
 
 impl ControlState {
     /// A token's scope, if it has one.
-    #[must_use]
     pub fn scope_of(&self, user: &UserName, token: &TokenName) -> Option<&Scope> {
         self.scopes.tokens.get(user)?.get(token)
     }
@@ -168,19 +157,16 @@ impl ControlState {
     }
 
     /// The label of the scope that has created a host or group.
-    #[must_use]
     pub fn owner_of(&self, entry: &AllowedInitiator) -> Option<&String> {
         self.scopes.owners.get(entry)
     }
 
     /// Whether the CHAP credentials of a scope's host were last set from outside the scope.
-    #[must_use]
     pub fn has_foreign_chap(&self, entry: &AllowedInitiator) -> bool {
         self.scopes.foreign_chap.contains(entry)
     }
 
     /// Whether a volume is in a scope. The export of a snapshot belongs to its volume's scope. A replica belongs to none.
-    #[must_use]
     pub fn is_in_scope(&self, scope: &Scope, record: &VolumeRecord) -> bool {
         let origin = record.origin.as_ref().filter(|_| record.is_snapshot_export);
         let record = origin.and_then(|origin| self.volume_by_id(origin.volume)).unwrap_or(record);
@@ -188,14 +174,12 @@ impl ControlState {
     }
 
     /// The limit that an administrator has set for the number of a scope's volumes.
-    #[must_use]
     pub fn volume_limit_of(&self, label: &str) -> Option<u32> {
         self.scopes.volume_limits.get(label).copied()
     }
 
     /// The number of volumes that count towards a scope's limit, and that limit. One that an administrator has set does not
     /// count deleted volumes, so that a disk can be replaced.
-    #[must_use]
     pub fn scope_volumes(&self, scope: &Scope) -> (usize, usize) {
         let Some(limit) = self.volume_limit_of(&scope.label()) else { return self.scope_kept_volumes(scope) };
         (self.live_volumes().filter(|record| self.is_in_scope(scope, record)).count(), limit as usize)
@@ -203,7 +187,6 @@ impl ControlState {
 
     /// The number of a scope's volumes, with deleted ones and exports, and its bound. Unless the scope's limit is higher, that
     /// is seven eighths of what the others leave, so some always remain for them.
-    #[must_use]
     pub fn scope_kept_volumes(&self, scope: &Scope) -> (usize, usize) {
         let count = self.volumes().filter(|record| self.is_in_scope(scope, record)).count();
         let default = MAX_VOLUMES.saturating_sub(self.volumes.len() - count) * 7 / 8;
@@ -224,7 +207,6 @@ impl ControlState {
     }
 
     /// Whether `entry` names a host or group that exists.
-    #[must_use]
     pub fn has_entry(&self, entry: &AllowedInitiator) -> bool {
         match entry {
             AllowedInitiator::Host(host) => self.host(host).is_some(),
@@ -243,7 +225,6 @@ impl ControlState {
     }
 
     /// The sum of the sizes in a scope, with its claims. Before format 22, deleted volumes that clones need count too.
-    #[must_use]
     pub fn scope_bytes(&self, scope: &Scope) -> u64 {
         let own = self.volumes_in_use().filter(|record| {
             scope.contains(record) && !self.is_replica(record.id) && self.counts_by_size(record)
@@ -260,7 +241,6 @@ impl ControlState {
     /// What a scope stores beyond [`Self::scope_bytes`]: snapshots, and the data of volumes that stay only for their clones or
     /// snapshots. A clone's size pays for what it may inherit from those. `heir` is a volume whose data is about to be
     /// paid for by a claim, and that claim's size.
-    #[must_use]
     pub fn scope_extra_bytes(
         &self,
         scope: &Scope,

@@ -36,13 +36,11 @@ pub enum Secret {
 
 impl Secret {
     /// An unencrypted secret. The command that sets it checks its length.
-    #[must_use]
     pub fn new(secret: String) -> Self {
         Self::Clear(secret)
     }
 
     /// The secret itself, unless it is sealed.
-    #[must_use]
     pub fn clear(&self) -> Option<&str> {
         match self {
             Self::Clear(text) => Some(text),
@@ -50,8 +48,6 @@ impl Secret {
         }
     }
 
-    /// Whether it is sealed.
-    #[must_use]
     pub fn is_sealed(&self) -> bool {
         matches!(self, Self::Sealed { .. })
     }
@@ -85,27 +81,23 @@ impl SecretContext {
     }
 
     /// The context of the key with which the cluster authenticates to remotes.
-    #[must_use]
     pub fn remote_identity() -> Self {
         Self::new(&["remote-identity"])
     }
 
     /// The context of a user's TOTP secret.
     #[doc(hidden)]
-    #[must_use]
     pub fn second_factor(user: &UserName) -> Self {
         Self::new(&["totp", user.as_str()])
     }
 
     /// The encoded context.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
 /// The context of a new CA's key, on its way to a node.
-#[must_use]
 pub fn authority_key_context() -> SecretContext {
     SecretContext::new(&["authority-key"])
 }
@@ -170,7 +162,6 @@ impl AlertTarget {
     }
 
     /// Its password or token, if it has one.
-    #[must_use]
     pub fn secret(&self) -> Option<&Secret> {
         match &self.channel {
             Channel::Mail { credentials, .. } => credentials.as_ref().map(|(_, secret)| secret),
@@ -221,7 +212,6 @@ impl Command {
 
 impl ControlState {
     /// A copy with transformed secrets, for reading them or for founding a cluster.
-    #[must_use]
     pub fn with_secrets(&self, change: impl FnMut(SecretWithContext<'_>)) -> Self {
         let mut copy = self.clone();
         copy.change_secrets(change);
@@ -251,7 +241,6 @@ impl ControlState {
     }
 
     /// Whether unencrypted secrets remain that the state's format could seal.
-    #[must_use]
     pub fn has_secrets_to_seal(&self) -> bool {
         self.format >= SEALING_FORMAT
             && (self.chap.values().any(|chap| !chap.is_sealed())

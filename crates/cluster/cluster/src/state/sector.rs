@@ -17,7 +17,6 @@ pub enum SectorSize {
 
 impl SectorSize {
     /// Bytes of a logical block.
-    #[must_use]
     pub fn bytes(self) -> u32 {
         match self {
             Self::Emulated512 | Self::Native512 => 512,
@@ -26,7 +25,6 @@ impl SectorSize {
     }
 
     /// Bytes of a physical block.
-    #[must_use]
     pub fn physical_bytes(self) -> u32 {
         match self {
             Self::Native512 => 512,

@@ -109,7 +109,6 @@ pub struct RoleHistory {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RehearsalRecord {
-    /// Its schedule.
     pub schedule: Option<RehearsalSchedule>,
     /// When the last one began, and whether it has passed.
     pub last: Option<(u64, bool)>,
@@ -161,19 +160,16 @@ impl From<ThirdSiteCommand> for Command {
 
 impl Switch {
     /// Whether it has not ended.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.phase < SwitchPhase::Done
     }
 
     /// Whether it runs, and the machines leave this site.
-    #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.phase <= SwitchPhase::HandedOver
     }
 
     /// Whether it moves the volume with this record.
-    #[must_use]
     pub fn moves(&self, volume: VolumeId, own: Option<&Replication>) -> bool {
         let is_received = own.is_some_and(|own| {
             own.remote == self.remote && own.id.is_some_and(|id| self.disks.contains(&id))
@@ -182,7 +178,6 @@ impl Switch {
     }
 
     /// The command that saves it in this phase.
-    #[must_use]
     pub fn enter(&self, label: &str, phase: SwitchPhase) -> Command {
         ThirdSiteCommand::Switch(label.to_owned(), Box::new(Self { phase, ..self.clone() })).into()
     }
@@ -190,13 +185,11 @@ impl Switch {
 
 impl ControlState {
     /// The switches that run and the last that have ended, by label.
-    #[must_use]
     pub fn switches(&self) -> &BTreeMap<String, Switch> {
         &self.work.third_site.switches
     }
 
     /// The running switch that moves a volume.
-    #[must_use]
     pub fn switch_of(&self, volume: VolumeId) -> Option<(&String, &Switch)> {
         self.switches()
             .iter()
@@ -204,7 +197,6 @@ impl ControlState {
     }
 
     /// Whether a switch has ended the hosts' access to a volume that is still the source.
-    #[must_use]
     pub fn is_closed_by_switch(&self, volume: VolumeId) -> bool {
         self.closed_volumes().any(|all| all.contains(&volume))
     }
@@ -214,19 +206,16 @@ impl ControlState {
     }
 
     /// What a volume's earlier roles have left.
-    #[must_use]
     pub fn role_history(&self, volume: VolumeId) -> RoleHistory {
         self.work.third_site.histories.get(&volume).cloned().unwrap_or_default()
     }
 
     /// Whether this cluster has issued the token with which a remote was paired.
-    #[must_use]
     pub fn is_third_site_of(&self, remote: &RemoteName) -> bool {
         self.remote(remote).is_ok_and(|own| own.addresses.is_empty())
     }
 
     /// A volume's objective. The source of a replica can tighten it, but cannot loosen it.
-    #[must_use]
     pub fn objective_seconds(&self, volume: VolumeId, own: &Replication) -> u64 {
         let limit = self
             .work
@@ -239,7 +228,6 @@ impl ControlState {
     }
 
     /// A volume's quota, or zero. A replica is bound by its remote's quota instead.
-    #[must_use]
     pub fn quota_in_effect(&self, record: &VolumeRecord) -> u64 {
         match record.limits.quota_bytes {
             quota if quota == 0 || self.is_replica(record.id) => 0,
@@ -248,7 +236,6 @@ impl ControlState {
     }
 
     /// The records of rehearsals, by label.
-    #[must_use]
     pub fn rehearsals(&self) -> &BTreeMap<String, RehearsalRecord> {
         &self.work.third_site.rehearsals
     }

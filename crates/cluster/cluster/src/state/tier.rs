@@ -24,7 +24,6 @@ pub enum Tier {
 
 impl Tier {
     /// Its name in the API and on the command line.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",

@@ -38,11 +38,9 @@ impl ToMessage for UnknownRole {
 }
 
 impl Role {
-    /// All roles.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Administrator];
 
     /// The role's name.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -75,17 +73,14 @@ impl FromStr for Role {
     }
 }
 
-/// A user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct User {
-    /// The user's role.
     pub role: Role,
     /// The password hash; `None` until a password is set.
     pub password: Option<PasswordHash>,
     /// A link with which the user can set a password.
     pub invitation: Option<Invitation>,
-    /// The user's API tokens.
     pub tokens: BTreeMap<TokenName, ApiToken>,
 }
 
@@ -96,13 +91,11 @@ pub struct PasswordHash(String);
 
 impl PasswordHash {
     /// Wraps a PHC string.
-    #[must_use]
     pub fn new(phc: String) -> Self {
         Self(phc)
     }
 
     /// The PHC string.
-    #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -155,7 +148,6 @@ pub struct Invitation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApiToken {
-    /// Digest of the key in the token.
     pub key: KeyDigest,
     /// The token's role. It never grants more than its user's role.
     pub role: Role,
@@ -166,13 +158,10 @@ pub struct ApiToken {
 }
 
 impl ControlState {
-    /// The users, by name.
     pub fn users(&self) -> impl Iterator<Item = (&UserName, &User)> {
         self.users.iter()
     }
 
-    /// A user.
-    #[must_use]
     pub fn user(&self, name: &UserName) -> Option<&User> {
         self.users.get(name)
     }
@@ -205,7 +194,6 @@ impl ControlState {
     }
 
     /// A user's TOTP secret, if they have a second factor.
-    #[must_use]
     pub fn second_factor(&self, name: &UserName) -> Option<&Secret> {
         self.second_factors.get(name)
     }
@@ -312,7 +300,6 @@ const MAX_TOKENS: usize = 64;
 
 /// Whether the one-time code of `step` is no longer valid after that of `last`. A `last` that is further ahead than codes are
 /// accepted comes from a wrong clock.
-#[must_use]
 pub fn is_code_used(last: Option<&u64>, step: u64) -> bool {
     last.is_some_and(|last| (step..=step.saturating_add(3)).contains(last))
 }

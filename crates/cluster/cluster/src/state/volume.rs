@@ -34,16 +34,12 @@ pub const MIN_VOLUME_BYTES: u64 = 1 << 20;
 /// Largest volume: 64 TiB, the largest that every supported hypervisor can use.
 pub const MAX_VOLUME_BYTES: u64 = 64 << 40;
 
-/// A volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
     /// Its number.
     pub id: VolumeId,
-    /// Its name.
     pub name: VolumeName,
-    /// Its size.
     pub size_bytes: u64,
-    /// Its sector size.
     pub sector: SectorSize,
     /// Whether it is local or mirrored.
     pub redundancy: Redundancy,
@@ -80,7 +76,6 @@ pub struct VolumeRecord {
     /// The epoch in which it was last started after a clean stop; zero if never.
     #[serde(default)]
     pub started_in: u32,
-    /// Its snapshot schedules.
     #[serde(default, rename = "snapshot_schedule")]
     pub snapshot_schedules: SnapshotSchedules,
     /// The incarnation that proposed the current epoch, so that no other one mistakes the epoch for its own (I8). Zero
@@ -141,7 +136,6 @@ pub struct VolumeRecord {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Watermark {
-    /// Epoch.
     pub epoch: u32,
     /// Sequence number.
     pub sequence: u64,
@@ -230,13 +224,11 @@ pub(super) struct Proposal {
 
 impl ControlState {
     /// The volume with this name, unless it is deleted.
-    #[must_use]
     pub fn volume(&self, name: &VolumeName) -> Option<&VolumeRecord> {
         self.volumes.called(name).find(|record| record.name == *name && !record.is_deleted())
     }
 
     /// The volume with this number.
-    #[must_use]
     pub fn volume_by_id(&self, id: VolumeId) -> Option<&VolumeRecord> {
         self.volumes.get(&id).map(Arc::as_ref)
     }
@@ -528,13 +520,11 @@ impl VolumeRecord {
 
     /// Whether the primary of the current epoch may serve immediately: no writes were in flight when it began, or it
     /// runs solo. Otherwise it first reconciles each block with the other replica (I10).
-    #[must_use]
     pub fn is_settled(&self) -> bool {
         self.in_sync.len() == 1 || matches!(self.began_by, Some(Transition::Move | Transition::Start))
     }
 
     /// Whether the volume was stopped cleanly with identical replicas, and has not been served since.
-    #[must_use]
     pub fn is_certified(&self) -> bool {
         let is_kept = || mutant::is(Mutant::CertificateKept) && self.began_by == Some(Transition::Start);
         self.began_by == Some(Transition::Stop) || is_kept()
@@ -542,7 +532,6 @@ impl VolumeRecord {
 
     /// The sequence number through which the clean-stop certificate proves both replicas complete. Defined in the epoch
     /// of the stop and in the epoch started from it.
-    #[must_use]
     pub fn certified_through(&self) -> Option<u64> {
         let epoch = match self.began_by? {
             Transition::Stop => self.epoch,
@@ -555,7 +544,6 @@ impl VolumeRecord {
     /// The epoch in which `node` now decides for the volume, given that it has been serving `epoch`. That is `epoch`
     /// itself, or the next epoch if `incarnation` proposed it and only the in-sync set changed; the process
     /// learns of that change slightly after the cluster does. No other process can have decided anything in between.
-    #[must_use]
     pub fn epoch_of_server(&self, epoch: u32, node: &NodeName, incarnation: Option<u64>) -> Option<u32> {
         let is_other_set = matches!(self.began_by, Some(Transition::Shrink | Transition::Expand));
         let goes_on = is_other_set
@@ -565,7 +553,6 @@ impl VolumeRecord {
     }
 
     /// First sequence number of the current epoch; zero before the first one.
-    #[must_use]
     pub fn latest_start(&self) -> u64 {
         self.epoch_starts.values().next_back().copied().unwrap_or(0)
     }

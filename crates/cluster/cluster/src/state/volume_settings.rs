@@ -43,7 +43,6 @@ pub struct VolumeSettings {
 
 impl VolumeSettings {
     /// The settings of a volume. If they exceed 2800 bytes, the description is left out, and then the longest labels.
-    #[must_use]
     pub fn of(state: &ControlState, record: &VolumeRecord) -> Self {
         let mut settings = Self {
             compress: state.compressed_volumes().get(&record.id).copied(),
@@ -67,7 +66,6 @@ impl VolumeSettings {
     }
 
     /// The commands that give these settings to a volume that has just been recorded.
-    #[must_use]
     pub fn commands(self, state: &ControlState, name: &VolumeName) -> Vec<Command> {
         let Self { compress, is_nvme, limits, tier, home, retention_seconds, schedules, description, labels } =
             self;
@@ -95,7 +93,6 @@ impl VolumeSettings {
     }
 
     /// The volumes whose settings differ between two states, although their records may be equal.
-    #[must_use]
     pub fn changed_between(before: &ControlState, after: &ControlState) -> BTreeSet<VolumeId> {
         let protocols = before.hosts.nvme.volumes.symmetric_difference(&after.hosts.nvme.volumes);
         let compressed = after

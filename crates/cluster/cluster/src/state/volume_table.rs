@@ -46,7 +46,6 @@ impl ControlState {
 
     /// The volumes whose record or replication differs in `before`, or that only one of the states has. Without `before`, all
     /// volumes.
-    #[must_use]
     pub fn changed_volumes(&self, before: Option<&Self>) -> BTreeSet<VolumeId> {
         let Some(before) = before else { return self.volumes.keys().copied().collect() };
         let mut changed = BTreeSet::new();
@@ -66,7 +65,6 @@ impl ControlState {
     }
 
     /// A record that later states share while it does not change.
-    #[must_use]
     pub fn shared_volume(&self, id: VolumeId) -> Option<&Arc<VolumeRecord>> {
         self.volumes.get(&id)
     }
@@ -155,7 +153,6 @@ struct Chunk {
 struct Index {
     /// The hashes of the names and target suffixes.
     names: Vec<(Crc32, VolumeId)>,
-    /// By [`VolumeKind`].
     kinds: [Vec<VolumeId>; 4],
 }
 

@@ -56,7 +56,6 @@ pub(super) struct Work {
 
 impl ControlState {
     /// The marker and the cursor of a volume's last long rollback, which may have ended.
-    #[must_use]
     pub fn saved_rollback(&self, volume: VolumeId) -> Option<(Watermark, u64)> {
         self.work.rollbacks.get(&volume).copied()
     }

@@ -63,7 +63,6 @@ pub struct Mirror<S> {
 impl<S: BlockStore + 'static> Mirror<S> {
     /// Creates the mirror of `volume`, starting in `epoch`. `held` describes what `local` contains. Nothing is sent
     /// before [`Mirror::connected`].
-    #[must_use]
     pub fn new(
         local: Rc<S>,
         runtime: RuntimeHandle,
@@ -76,7 +75,6 @@ impl<S: BlockStore + 'static> Mirror<S> {
     }
 
     /// Like [`Mirror::new`], with custom window limits.
-    #[must_use]
     pub fn with_limits(
         local: Rc<S>,
         runtime: RuntimeHandle,
@@ -145,13 +143,11 @@ impl<S: BlockStore + 'static> Mirror<S> {
     }
 
     /// Whether a stream exists or is starting.
-    #[must_use]
     pub fn is_connected(&self) -> bool {
         !matches!(*self.shared.stream.borrow(), Stream::None)
     }
 
     /// The coverage of a replica that is [`MirrorEvent::Behind`].
-    #[must_use]
     pub fn behind(&self) -> Option<Vec<CoverageStep>> {
         match &*self.shared.stream.borrow() {
             Stream::Behind { durable, coverage, .. } => Some(coverage.steps(*durable)),
@@ -160,7 +156,6 @@ impl<S: BlockStore + 'static> Mirror<S> {
     }
 
     /// The latest version of a replica that is [`MirrorEvent::Behind`].
-    #[must_use]
     pub fn latest_behind(&self) -> Option<Version> {
         match &*self.shared.stream.borrow() {
             Stream::Behind { durable, .. } => Some(*durable),
@@ -169,7 +164,6 @@ impl<S: BlockStore + 'static> Mirror<S> {
     }
 
     /// Start time of the oldest request that the replica has not answered, such as the start of a stream or an append.
-    #[must_use]
     pub fn silent_since(&self) -> Option<Instant> {
         let shared = &self.shared;
         let begun = shared.stream.borrow().beginning_since();
@@ -181,7 +175,6 @@ impl<S: BlockStore + 'static> Mirror<S> {
     }
 
     /// Whether an append is waiting for the replica: for its acknowledgement, or for room in the window.
-    #[must_use]
     pub fn holds_up_appends(&self) -> bool {
         let chain = self.shared.chain.borrow();
         match self.shared.requirement.get() {
@@ -192,20 +185,17 @@ impl<S: BlockStore + 'static> Mirror<S> {
 
     /// Whether the replica on the current stream has everything except the appends in flight. If so, the in-sync set
     /// may be expanded, provided that [`Requirement::Both`] is set without yielding in between.
-    #[must_use]
     pub fn is_replica_whole(&self) -> bool {
         self.shared.chain.borrow().is_replica_whole()
     }
 
     /// Whether the replica receives every append on the current stream, and lacks only appends that did not wait for
     /// it. It catches up under [`Requirement::Both`].
-    #[must_use]
     pub fn is_replica_trailing(&self) -> bool {
         self.shared.chain.borrow().is_replica_trailing()
     }
 
     /// Whether every append so far is also durable on the replica.
-    #[must_use]
     pub fn is_level(&self) -> bool {
         self.shared.chain.borrow().is_level()
     }
@@ -221,13 +211,11 @@ impl<S: BlockStore + 'static> Mirror<S> {
     }
 
     /// The version through which everything was acknowledged.
-    #[must_use]
     pub fn acknowledged(&self) -> Version {
         self.shared.chain.borrow().retired()
     }
 
     /// Whether the mirror was closed, by [`Mirror::close`] or by a failure of the local store.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.is_closed.get()
     }
@@ -263,7 +251,6 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
 
 impl<S: Restore + 'static> Mirror<S> {
     /// The number of unreadable blocks repaired from the replica, and the number sent to repair the replica.
-    #[must_use]
     pub fn healed(&self) -> (u64, u64) {
         (self.shared.healing.fetched.get(), self.shared.healing.repaired.get())
     }

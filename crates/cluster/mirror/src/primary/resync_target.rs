@@ -49,7 +49,6 @@ impl<S> ResyncTarget<S> {
     }
 
     /// The replica's coverage when it joined.
-    #[must_use]
     pub fn steps(&self) -> &[CoverageStep] {
         &self.steps
     }
@@ -66,7 +65,6 @@ impl<S> ResyncTarget<S> {
     }
 
     /// Appends newer than this version reach the replica as mirrored writes.
-    #[must_use]
     pub fn mirrored_after(&self) -> Version {
         self.mirrored_after
     }
@@ -81,7 +79,6 @@ impl<S> ResyncTarget<S> {
     }
 
     /// Whether the replica's release supports marking a block as unreadable.
-    #[must_use]
     pub fn knows_unreadable(&self) -> bool {
         self.shared.stream.borrow().carrying().is_some_and(|(link, _)| link.knows_every_write())
     }

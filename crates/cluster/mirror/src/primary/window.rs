@@ -32,7 +32,6 @@ struct Unanswered {
 /// Limits on one volume's data in flight on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowLimits {
-    /// Bytes of appends.
     pub append_bytes: u64,
     /// Number of appends.
     pub appends: usize,

@@ -81,13 +81,11 @@ impl<S: LocalStore + 'static> Replicas<S> {
     }
 
     /// The volume's coverage on this node.
-    #[must_use]
     pub fn coverage(&self, volume: VolumeId) -> Coverage {
         self.shared.coverage(volume)
     }
 
     /// The version and record of the pre-resync snapshot, which is kept until the volume's resync is complete.
-    #[must_use]
     pub fn kept_state(&self, volume: VolumeId) -> Option<(Version, SnapshotRecord)> {
         if self.coverage(volume) == Coverage::Whole {
             return None;
@@ -99,7 +97,6 @@ impl<S: LocalStore + 'static> Replicas<S> {
     }
 
     /// Epoch of a volume's current stream, or zero if there is none.
-    #[must_use]
     pub fn stream_epoch(&self, volume: VolumeId) -> u32 {
         self.shared.volumes.borrow().get(&volume).map_or(0, |replica| replica.newest.epoch)
     }

@@ -94,7 +94,6 @@ impl StageChanges {
         self.0.entry(stage).or_default().0.push(run);
     }
 
-    /// The changes in a stage.
     pub(super) fn of(&self, stage: usize) -> &Report {
         const NOTHING: &Report = &Report(Vec::new());
         self.0.get(&stage).unwrap_or(NOTHING)

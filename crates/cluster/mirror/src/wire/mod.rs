@@ -44,14 +44,12 @@ impl ToReplica {
     pub const PREFIX_BYTES: usize = LENGTH_AT + 4;
 
     /// The header length that an encoded message claims. The data of its blocks follows the header.
-    #[must_use]
     pub fn header_length(prefix: [u8; Self::PREFIX_BYTES]) -> usize {
         let [_format, _kind, length @ ..] = prefix;
         u32::from_le_bytes(length) as usize
     }
 
     /// Encodes the message in pieces: the header, then the data of its blocks.
-    #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
         let mut header = Vec::with_capacity(TYPICAL_HEADER_BYTES);
         let data = self.encode_header(&mut header);
@@ -205,7 +203,6 @@ impl ToReplica {
 
 impl FromReplica {
     /// Encodes the message.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut header = Vec::with_capacity(TYPICAL_HEADER_BYTES);
         self.encode_into(&mut header);

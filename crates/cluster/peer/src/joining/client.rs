@@ -22,9 +22,7 @@ use gemel_cluster::state::ClusterUuid;
 
 /// What a machine receives when it joins.
 pub struct Joined {
-    /// Name of the cluster.
     pub cluster: ClusterName,
-    /// The cluster's UUID.
     pub uuid: ClusterUuid,
     /// The CA certificate.
     pub authority_certificate: String,

@@ -15,7 +15,6 @@ pub struct RateLimiter {
 
 impl RateLimiter {
     /// Whether an address may try now.
-    #[must_use]
     pub fn may_try(&self, from: IpAddr, now_ms: u64) -> bool {
         let counted = self.wrong.get(&from).is_some_and(|(count, since_ms)| {
             *count >= MAX_WRONG && now_ms < since_ms.saturating_add(PERIOD_MS)

@@ -39,9 +39,7 @@ pub struct JoinService {
 
 /// The configuration of the join service.
 pub struct JoinServiceSetup {
-    /// Name of the cluster.
     pub cluster: ClusterName,
-    /// The name of this node.
     pub own: NodeName,
     /// The node's peer settings.
     pub settings: PeerSettings,
@@ -106,7 +104,6 @@ impl ToMessage for JoinServiceError {
 
 impl JoinService {
     /// Creates the join service of a node.
-    #[must_use]
     pub fn new(setup: JoinServiceSetup) -> Self {
         let tokens = TokenStore::of(&setup.state_dir);
         Self { setup, tokens, started: Instant::now(), guard: Mutex::default() }
@@ -207,7 +204,6 @@ impl JoinService {
     }
 
     /// All members, this node first.
-    #[must_use]
     pub fn members(&self) -> Vec<PeerAddress> {
         let JoinServiceSetup { own, settings, .. } = &self.setup;
         let text = |addresses: &[SocketAddr]| addresses.iter().map(ToString::to_string).collect();

@@ -19,11 +19,9 @@ use gemel_cluster::state::ClusterUuid;
 /// The contents of a token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// The cluster.
     pub cluster: ClusterUuid,
     /// The public key of the cluster's CA.
     pub authority: AuthorityKey,
-    /// The secret.
     pub secret: Secret,
     /// Node or witness.
     pub kind: SeatKind,
@@ -39,7 +37,6 @@ pub struct Secret(pub [u8; 16]);
 
 impl Secret {
     /// The digest that is stored instead of the secret. With 128 random bits of input, it cannot be reversed.
-    #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.0).into()
     }

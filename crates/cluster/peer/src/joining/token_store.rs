@@ -24,7 +24,6 @@ pub const TOKEN_STORE_NAME: &str = "join-tokens.json";
 /// The default lifetime of a token.
 pub const DEFAULT_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 
-/// The token store.
 #[derive(Clone, Debug)]
 pub struct TokenStore {
     path: PathBuf,
@@ -45,7 +44,6 @@ pub struct Seat {
 pub enum TokenStoreError {
     /// No token has this secret.
     Unknown,
-    /// The token has expired.
     Expired {
         /// The member that the token was issued for.
         name: NodeName,
@@ -107,7 +105,6 @@ struct Entry {
 
 impl TokenStore {
     /// The token store in this state directory.
-    #[must_use]
     pub fn of(state_dir: &Path) -> Self {
         Self { path: state_dir.join(TOKEN_STORE_NAME) }
     }

@@ -58,8 +58,6 @@ impl Identity {
         Ok(Self { certificate, key: key.serialize_der().into(), fingerprint })
     }
 
-    /// The fingerprint of its key.
-    #[must_use]
     pub fn fingerprint(&self) -> &KeyFingerprint {
         &self.fingerprint
     }
@@ -126,7 +124,6 @@ impl Identity {
 }
 
 /// A gRPC server for the connections of [`Identity::accept`].
-#[must_use]
 pub fn server() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

@@ -19,7 +19,6 @@ use gemel_message::{Message, message};
 pub struct PairingToken {
     /// The key of the cluster that issued it.
     pub key: KeyFingerprint,
-    /// The secret.
     pub secret: Secret,
     /// The addresses of that cluster's nodes, as HOST:PORT.
     pub addresses: Vec<String>,

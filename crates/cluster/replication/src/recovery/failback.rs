@@ -340,7 +340,6 @@ pub(super) fn bystanders<'p>(state: &ControlState, plan: &'p Plan) -> Vec<(&'p M
 }
 
 /// The warning about the selected volumes that a reversal leaves out.
-#[must_use]
 pub fn left_out(state: &ControlState, selection: &Selection) -> Option<gemel_message::Message> {
     let (_, staying) = chosen(state, selection).ok().filter(|(_, staying)| !staying.is_empty())?;
     Some(message!("switch-plan-stays", volumes = crate::switch::names(state, &staying)))

@@ -111,14 +111,12 @@ pub enum DiskState {
 
 impl Selection {
     /// The selection of a label, given as `KEY=VALUE`.
-    #[must_use]
     pub fn of(label: &str) -> Self {
         let (key, value) = label.split_once('=').unwrap_or_default();
         Self { key: key.to_owned(), value: value.to_owned(), ..Self::default() }
     }
 
     /// The label as `KEY=VALUE`.
-    #[must_use]
     pub fn label(&self) -> String {
         format!("{}={}", self.key, self.value)
     }
@@ -162,7 +160,6 @@ impl Plan {
 
 impl DiskState {
     /// Its name in the API.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Ready => "ready",
@@ -180,13 +177,11 @@ impl DiskState {
     }
 
     /// Whether the machine needs the disk, and a promotion cannot give it the source's data.
-    #[must_use]
     pub fn is_missing(self) -> bool {
         matches!(self, Self::NoPoint | Self::OtherPoint | Self::NameTaken | Self::Blocked | Self::NotSent)
     }
 
     /// Whether the disk is no longer part of the machine.
-    #[must_use]
     pub fn is_former(self) -> bool {
         matches!(self, Self::Deleted | Self::Stopped | Self::Replaced)
     }
@@ -197,7 +192,6 @@ impl DiskState {
 }
 
 /// Plans the recovery of the selected machines. The clones of a rehearsal give way.
-#[must_use]
 pub fn plan(state: &ControlState, selection: &Selection) -> Plan {
     match rehearsal::clear_selection(state, selection) {
         Ok((cleared, _)) => plan_as_is(&cleared, selection),
@@ -206,7 +200,6 @@ pub fn plan(state: &ControlState, selection: &Selection) -> Plan {
 }
 
 /// The replicas that were one machine with this one at a time. An intruder may have split their group since.
-#[must_use]
 pub fn former_group(state: &ControlState, own: &Replication, at_ms: u64) -> BTreeSet<ClusterUuid> {
     let catalog = state.catalog(&own.remote);
     let machine = |id: ClusterUuid| {

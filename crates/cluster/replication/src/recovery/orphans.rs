@@ -11,27 +11,23 @@ use gemel_message::{Message, message};
 
 /// When this cluster learnt that a replica's source was deleted, in milliseconds since the Unix epoch. If the volume
 /// became a replica later, as in a failback, that time counts: hosts may have written to it until then.
-#[must_use]
 pub fn orphaned_ms(state: &ControlState, own: &Replication) -> Option<u64> {
     let entry = state.catalog_entry(own).filter(|entry| entry.is_deleted() && own.replica().is_some())?;
     entry.departure.map(|(_, unix_ms)| unix_ms.max(own.since_unix_ms))
 }
 
 /// The orphans of a remote, by number, each with its [`orphaned_ms`].
-#[must_use]
 pub fn orphans<'a>(state: &'a ControlState, remote: &RemoteName) -> Vec<(&'a VolumeRecord, u64)> {
     let of_remote = state.replications().filter(|(_, own)| own.remote == *remote);
     of_remote.filter_map(|(record, own)| Some((record, orphaned_ms(state, own)?))).collect()
 }
 
 /// How long a remote's orphans are kept by default. Those of a removed remote do not expire: an intruder may have deleted their sources.
-#[must_use]
 pub fn keep_seconds(state: &ControlState, remote: &RemoteName) -> u64 {
     crate::pairing::paired(state, remote).map_or(u64::MAX, |known| known.policy.keep_seconds)
 }
 
 /// What to do about a replica that receives nothing, if another disk may have replaced it.
-#[must_use]
 pub fn advice_if_replaced(state: &ControlState, record: &VolumeRecord) -> Option<Message> {
     let (other, remote) = (&namesake(state, record)?.name, &state.replication(record.id)?.remote);
     Some(message!("action-check-replaced", remote, volume = record.name, other))
@@ -52,7 +48,6 @@ pub(super) fn namesake<'a>(state: &'a ControlState, record: &VolumeRecord) -> Op
 /// Whether a remote has deleted a quarter of its volumes within a week, or has left none whose age would show its silence.
 ///
 /// Only volumes from before the week's first deletion count. So short-lived ones neither raise the alert nor hide a loss.
-#[must_use]
 pub fn is_mass_deletion(state: &ControlState, remote: &RemoteName, now_ms: u64) -> bool {
     let of_remote = state.replications().filter(|(_, own)| own.remote == *remote);
     let mut lives =

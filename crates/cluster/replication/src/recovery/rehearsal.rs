@@ -51,14 +51,11 @@ pub struct PlannedClone {
     pub snapshot: String,
     /// The disk's name at the source.
     pub name: VolumeName,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Its description.
     pub description: String,
 }
 
 /// The volumes of all rehearsals that are not deleted, by number.
-#[must_use]
 pub fn members(state: &ControlState) -> Vec<Member<'_>> {
     let mut found: BTreeMap<VolumeId, Member<'_>> = BTreeMap::new();
     // A clone has a higher number than its origin.
@@ -76,7 +73,6 @@ pub fn members(state: &ControlState) -> Vec<Member<'_>> {
 }
 
 /// Whether all machines with this label run here, so that there is nothing to rehearse.
-#[must_use]
 pub fn is_pointless(state: &ControlState, label: &str) -> bool {
     let selection = Selection::of(label);
     let has_arrived = |record: &VolumeRecord| {
@@ -145,7 +141,6 @@ pub fn make_way(
 }
 
 /// The commands that withdraw the rehearsals of these labels, and give the replicas their names back.
-#[must_use]
 pub fn withdrawal(state: &ControlState, labels: &BTreeSet<&str>) -> Vec<Command> {
     let withdrawn = Vec::from_iter(running(state).filter(|member| labels.contains(member.label)));
     let mut commands = Vec::new();
@@ -166,7 +161,6 @@ pub fn withdrawal(state: &ControlState, labels: &BTreeSet<&str>) -> Vec<Command>
 
 /// The replica that a name means although a rehearsal has renamed it: the origin of the clone that has the name, or the volume
 /// that had it as a spare name.
-#[must_use]
 pub fn renamed_replica<'a>(state: &'a ControlState, name: &VolumeName) -> Option<&'a VolumeRecord> {
     let found = match state.volume(name) {
         Some(clone) => {

@@ -271,14 +271,12 @@ pub fn jobs(state: &ControlState, node: &NodeName, activities: &Activities) -> V
 }
 
 /// The command that cancels a switch, unless that could leave the disks read-only at both sites.
-#[must_use]
 pub fn cancellation(state: &ControlState, label: &str) -> Option<Command> {
     let own = state.switches().get(label).filter(|own| own.is_running() && own.phase != Phase::HandedOver)?;
     Some(own.enter(label, Phase::Cancelled))
 }
 
 /// The job of a switch.
-#[must_use]
 pub fn job_id(own: &Switch) -> JobId {
     JobId { kind: JobKind::Switch, subject: own.id, run: 0 }
 }

@@ -11,7 +11,6 @@ pub struct Route {
     pub method: &'static str,
     /// The path below `/api/v1`; a name in braces is a field of the request, or selects an item.
     pub path: &'static str,
-    /// The call.
     pub call: &'static str,
     /// The operation's name in the OpenAPI document.
     pub name: &'static str,
@@ -137,7 +136,6 @@ fn inner(message: &Message, field: &str) -> Option<&'static Message> {
     }
 }
 
-/// All routes.
 pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let calls = super::declared_routes().into_iter().chain([(EVENTS, EVENT_ROUTES)]);
     let of_call = |(call, routes): (&'static str, &'static [Route])| {

@@ -261,7 +261,6 @@ impl ManagementService {
         Ok((messages::ListDisksResponse { disks }, silent))
     }
 
-    /// The other nodes.
     pub(crate) fn names_of_others(&self) -> impl Iterator<Item = NodeName> {
         self.others.iter().flat_map(PeerClients::names).cloned()
     }

@@ -29,7 +29,6 @@ pub struct Report {
     pub(super) notes: Vec<String>,
 }
 
-/// The result of one case.
 #[derive(Debug, Serialize)]
 pub struct CaseResult {
     name: &'static str,

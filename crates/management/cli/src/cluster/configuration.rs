@@ -14,11 +14,8 @@ use gemel_peer::settings::{PEER_PORT, PeerAddress, with_port};
 pub struct NodeConfiguration<'a> {
     /// The paths of the node's files.
     pub places: &'a MemberPaths,
-    /// The node's name.
     pub name: &'a NodeName,
-    /// The cluster's name.
     pub cluster: &'a ClusterName,
-    /// Its disks.
     pub disks: &'a [PathBuf],
     /// The disks of its fast tier.
     pub fast_disks: &'a [PathBuf],
@@ -37,9 +34,7 @@ pub struct NodeConfiguration<'a> {
 /// The contents of the `[pair]` section.
 #[derive(Clone, Copy)]
 pub struct MembersConfiguration<'a> {
-    /// The cluster's UUID.
     pub uuid: ClusterUuid,
-    /// This member.
     pub own: &'a PeerAddress,
     /// The other members.
     pub peers: &'a [PeerAddress],

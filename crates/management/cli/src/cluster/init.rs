@@ -111,13 +111,10 @@ const COMPRESS: Command = Command::SetCompression { volume: None, is_on: true };
 
 /// The initial contents of a cluster.
 pub struct InitialCluster<'a> {
-    /// The cluster's name.
     pub cluster: &'a ClusterName,
-    /// Its UUID.
     pub uuid: ClusterUuid,
     /// Its certificate authority.
     pub authority: Authority,
-    /// Its control state.
     pub state: ControlState,
     /// The node that is set up here.
     pub own: PeerAddress,

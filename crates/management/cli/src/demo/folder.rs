@@ -21,14 +21,12 @@ use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::ClusterUuid;
 use gemel_peer::settings::PeerAddress;
 
-/// A member of the demo.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DemoMember {
     /// Its name, which is also the name of its directory.
     pub name: &'static str,
     /// The address that it listens on.
     pub address: &'static str,
-    /// Its program.
     pub program: &'static str,
 }
 

@@ -15,7 +15,6 @@ const LIMITS: [(&str, u64); 3] = [
 /// The results of a drill.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// The cluster.
     pub cluster: String,
     /// The time of the drill, in RFC 3339 format.
     pub time: String,

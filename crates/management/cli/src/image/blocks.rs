@@ -6,7 +6,6 @@ use super::changes::Change;
 use super::progress::Progress;
 use super::refused;
 
-/// Bytes of a block.
 pub const BLOCK_BYTES: u64 = 4096;
 /// The maximum data in one change.
 pub const PIECE_BYTES: u64 = 1 << 20;

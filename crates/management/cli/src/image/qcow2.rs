@@ -24,7 +24,6 @@ pub enum ImageError {
     /// The file is not a qcow2 image.
     #[error("it is not a qcow2 image")]
     NoImage,
-    /// The image is damaged.
     #[error("the image is damaged or truncated: {0}; run `qemu-img check` for details")]
     Damaged(&'static str),
     /// The image uses an unsupported feature.
@@ -54,12 +53,10 @@ pub enum ClusterMapping {
         /// Bytes.
         length: u64,
     },
-    /// Zeros.
     Zeros {
         /// Bytes.
         length: u64,
     },
-    /// A compressed cluster.
     Compressed,
 }
 
@@ -164,25 +161,21 @@ impl Image {
     }
 
     /// Bytes of the volume.
-    #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
     /// The name of the backing file.
-    #[must_use]
     pub fn backing(&self) -> Option<&str> {
         self.backing.as_deref()
     }
 
     /// The digest of the backing file's contents, if gemel exported this image.
-    #[must_use]
     pub fn base(&self) -> Option<BaseDigest> {
         self.base
     }
 
     /// The sector sizes of the volume, if gemel exported this image.
-    #[must_use]
     pub fn sector(&self) -> Option<Sector> {
         self.sector
     }

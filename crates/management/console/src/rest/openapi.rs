@@ -26,7 +26,6 @@ const FAILURES: [(u16, &str, &str); 9] = [
     ),
 ];
 
-/// The document.
 pub fn document() -> Value {
     let (mut paths, mut named) = (Map::new(), BTreeSet::new());
     for route in ROUTES.iter() {

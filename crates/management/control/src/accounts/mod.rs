@@ -34,7 +34,6 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventReporter;
 use gemel_node::ldap::{DirectoryError, LdapConfig};
 
-/// Idle timeout of a session.
 pub const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum lifetime of a session.
 pub const MAX_SESSION_AGE: Duration = Duration::from_secs(12 * 3600);
@@ -126,7 +125,6 @@ pub struct RefusedForm {
 
 impl RefusedForm {
     /// The value of a field; empty if it had none.
-    #[must_use]
     pub fn value(&self, field: &str) -> &str {
         self.values.iter().find(|(name, _)| name == field).map_or("", |(_, value)| value)
     }
@@ -161,13 +159,11 @@ impl ToMessage for SignInError {
 
 impl Accounts {
     /// The accounts of a node.
-    #[must_use]
     pub fn new(control: Arc<Control>, events: EventReporter, directory: Option<LdapConfig>) -> Arc<Self> {
         Arc::new(Self { control, events, directory, started: Instant::now(), inner: Mutex::default() })
     }
 
     /// Whether any user could sign in.
-    #[must_use]
     pub fn is_anybody(&self) -> bool {
         self.directory.is_some() || self.control.core.state().users().next().is_some()
     }
@@ -378,7 +374,6 @@ impl Accounts {
 
     /// Authenticates an API token. Failures are not rate-limited: 256 bits cannot be guessed, and a script with an
     /// expired token would lock out other clients at its address.
-    #[must_use]
     pub fn script(&self, token: &str, from: IpAddr) -> Option<Actor> {
         let (user_name, name, key) = key::parse_token(token)?;
         let user: User = self.control.core.state().user(&user_name).cloned()?;
@@ -437,7 +432,6 @@ fn sanitized(name: &str) -> String {
 }
 
 /// The address by which attempts are counted: an IPv4 address, or the /64 network of an IPv6 address.
-#[must_use]
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

@@ -97,7 +97,6 @@ use gemel_peer::quorum::QuorumHandle;
 use gemel_replication::Activities;
 
 /// The services of the control plane. It has no state of its own.
-#[allow(missing_docs)] // each service is documented with its type
 pub struct Control {
     pub core: Arc<Core>,
     secrets: Arc<Secrets>,

@@ -42,7 +42,6 @@ impl Recipients {
         Ok(message(&name, &target))
     }
 
-    /// Removes an alert recipient.
     pub async fn remove_alert(&self, name: &str) -> Result<(), Refusal> {
         let name: AlertName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
@@ -54,7 +53,6 @@ impl Recipients {
         Ok(())
     }
 
-    /// The alert recipients.
     pub fn alerts(&self) -> Vec<messages::Alert> {
         self.alert_targets().iter().map(|(name, target)| message(name, target)).collect()
     }

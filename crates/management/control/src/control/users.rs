@@ -39,7 +39,6 @@ impl Users {
         Self { core: core.clone(), secrets: secrets.clone(), token_changes: Mutex::default() }
     }
 
-    /// The users.
     pub fn users(&self) -> Vec<messages::User> {
         self.core.look(|state| state.users().map(|(name, user)| message(state, name, user)).collect())
     }
@@ -66,7 +65,6 @@ impl Users {
         Ok(access(&name, link))
     }
 
-    /// Removes a user.
     pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
@@ -114,7 +112,6 @@ impl Users {
         Ok(access(&name, Some(link)))
     }
 
-    /// Sets a password.
     pub async fn set_own_password(&self, name: &UserName, password: &str) -> Result<PasswordHash, Refusal> {
         self.keep_password(name, password, None).await
     }
@@ -247,7 +244,6 @@ impl Users {
         })
     }
 
-    /// Removes an API token.
     pub async fn remove_api_token(
         &self,
         request: messages::RemoveApiTokenRequest,

@@ -9,7 +9,6 @@ use gemel_node::upsd::Reading;
 pub enum Supply {
     /// On mains power.
     Online,
-    /// On battery.
     OnBattery,
     /// The battery is low.
     Low,
@@ -74,7 +73,6 @@ impl Other {
 
 impl Supply {
     /// Classifies a UPS reading.
-    #[must_use]
     pub fn of(reading: Reading, limits: Limits) -> Self {
         let is_at_most =
             |value: Option<u64>, limit: u64| limit > 0 && value.is_some_and(|value| value <= limit);
@@ -101,7 +99,6 @@ impl Supply {
     }
 
     /// The state's name in the API.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Online => "online",
@@ -112,7 +109,6 @@ impl Supply {
     }
 
     /// Parses a state's name.
-    #[must_use]
     pub fn named(name: &str) -> Self {
         let all = [Self::Online, Self::OnBattery, Self::Low];
         all.into_iter().find(|supply| supply.name() == name).unwrap_or(Self::Unknown)
@@ -121,7 +117,6 @@ impl Supply {
 
 /// The action when this room has been in the state `own` for `since`, and the other room is in the state `other`. If
 /// both batteries are low, the first node shuts down both; the second node does so if the first does not.
-#[must_use]
 pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Step {
     if own != Supply::Low || since < LOW_CONFIRMATION {
         return Step::Wait;
@@ -137,7 +132,6 @@ pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Ste
 }
 
 /// Whether stopping this node would take a mirrored volume from a host, or stop them all.
-#[must_use]
 pub fn strands_hosts(volumes: &[Mirrored]) -> bool {
     volumes.iter().any(|own| own.is_only_here && own.has_hosts)
         || !volumes.is_empty() && volumes.iter().all(|own| own.is_only_here)

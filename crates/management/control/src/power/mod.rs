@@ -54,7 +54,6 @@ pub struct PowerReport {
 
 impl PowerReport {
     /// The report in its API form.
-    #[must_use]
     pub fn message(&self) -> messages::Power {
         messages::Power {
             ups: self.ups.clone(),
@@ -66,7 +65,6 @@ impl PowerReport {
     }
 
     /// The active power alert of `node`, if any.
-    #[must_use]
     pub fn matter(&self, node: &str) -> Option<PowerAlert> {
         match self.supply {
             Supply::OnBattery => Some(PowerAlert {
@@ -140,7 +138,6 @@ pub struct Power {
 
 impl Power {
     /// The UPS monitor of a node.
-    #[must_use]
     pub fn new(
         config: UpsConfig,
         control: Arc<Control>,

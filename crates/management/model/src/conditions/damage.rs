@@ -43,7 +43,6 @@ impl NodeView<'_> {
 }
 
 /// The message that a node cannot read this data.
-#[must_use]
 pub fn unreadable(node: &NodeName, all: &[(&VolumeRecord, &VolumeDamage)]) -> Message {
     let data =
         Message::clauses(shortened(all.iter().map(|(record, damage)| describe_damage(record, damage))));
@@ -51,14 +50,12 @@ pub fn unreadable(node: &NodeName, all: &[(&VolumeRecord, &VolumeDamage)]) -> Me
 }
 
 /// The message that the copies of these volumes differ.
-#[must_use]
 pub fn different(all: &[(&str, &AffectedData)]) -> Message {
     let data = Message::clauses(shortened(all.iter().map(|(volume, data)| describe(volume, data))));
     message!("status-copies-differ", data)
 }
 
 /// The damaged data. A range of the map ends with the volume, unless it starts beyond.
-#[must_use]
 pub fn within(record: &VolumeRecord, damage: &VolumeDamage) -> AffectedData {
     let (mut data, end) = (damage.data.clone(), record.size_bytes.div_ceil(BLOCK_SIZE as u64));
     for blocks in data.ranges.iter_mut().filter(|_| damage.is_in_map) {

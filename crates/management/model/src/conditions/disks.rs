@@ -78,7 +78,6 @@ impl NodeView<'_> {
 }
 
 /// The working disk that `disk` is to replace, or was until it failed. It has the same slot, and is listed first.
-#[must_use]
 pub fn replaced_by<'a>(pool: &'a PoolReport, disk: &DiskReport) -> Option<&'a DiskReport> {
     pool.disks.iter().find(|old| disk.slot.is_some() && old.slot == disk.slot).filter(|old| old.id != disk.id)
 }

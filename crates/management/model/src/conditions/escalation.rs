@@ -16,7 +16,6 @@ pub fn escalate(status: &mut Status) {
 }
 
 /// Whether an alert is of a kind that [`escalate`] raises.
-#[must_use]
 pub fn may_escalate(alert: &Attention) -> bool {
     is_redundancy_lost(alert, &Status::default()).is_some()
 }

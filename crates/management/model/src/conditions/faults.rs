@@ -11,7 +11,6 @@ use super::NodeView;
 use crate::attention::Kind;
 
 impl NodeView<'_> {
-    /// The alerts for this node's faults.
     pub(super) fn fault_alerts(&self) -> Vec<Attention> {
         let (Self { state, node, report, .. }, mut faults) = (*self, self.observed.faults.clone());
         if report.nvme_portals.is_empty() && !report.is_silent {
@@ -43,7 +42,6 @@ impl NodeView<'_> {
 }
 
 /// The notices of a node with these faults. It `lacks_parity` if its pool has less than its configuration asks for.
-#[must_use]
 pub fn notices_of_node(node: &NodeName, lacks_parity: bool, faults: &FaultsBySubject) -> Vec<Attention> {
     let notice = |kind: Kind, message, action| Attention {
         node: node.to_string(),
@@ -63,7 +61,6 @@ pub fn notices_of_node(node: &NodeName, lacks_parity: bool, faults: &FaultsBySub
 }
 
 /// The text of a node's fault.
-#[must_use]
 pub fn fault_message(node: &NodeName, fault: FaultKind, subject: &str, reason: &Message) -> Message {
     match fault {
         FaultKind::Unavailable => message!("status-feature-unavailable", node, subject, reason),

@@ -95,7 +95,6 @@ impl NodeView<'_> {
 }
 
 /// Whether another member is reachable, and has a vote. Until it has, a witness decides nothing and a node serves nothing.
-#[must_use]
 pub fn is_in_service(status: &QuorumStatus, name: &NodeName) -> bool {
     let votes =
         |peer: &PeerStatus| peer.member.is_some_and(|member| status.view.voters.contains_key(&member));
@@ -103,7 +102,6 @@ pub fn is_in_service(status: &QuorumStatus, name: &NodeName) -> bool {
 }
 
 /// A member as messages name it: "node b" or "witness w".
-#[must_use]
 pub fn member_name(kind: SeatKind, name: &NodeName) -> Message {
     match kind {
         SeatKind::Node => message!("member-named-node", name),

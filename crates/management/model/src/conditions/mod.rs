@@ -46,9 +46,7 @@ use crate::attention::Kind;
 /// What one node knows.
 #[derive(Clone, Copy)]
 pub struct NodeView<'a> {
-    /// The control state.
     pub state: &'a ControlState,
-    /// The node.
     pub node: &'a NodeName,
     /// The time.
     pub now_ms: u64,
@@ -104,7 +102,6 @@ pub struct Observations {
 
 impl NodeView<'_> {
     /// The alerts that the node knows of.
-    #[must_use]
     pub fn alerts(&self) -> Vec<Attention> {
         let own = |alerts: Vec<Attention>| Vec::from_iter(alerts.into_iter().map(|alert| self.own(alert)));
         let all = [
@@ -126,7 +123,6 @@ impl NodeView<'_> {
     }
 
     /// Those that are only worth knowing. They need no report of the data plane.
-    #[must_use]
     pub fn notices(&self) -> Vec<Attention> {
         let own = self.orphan_alerts().into_iter().chain(self.fault_alerts()).map(|notice| self.own(notice));
         own.chain(self.observed.troubles.iter().filter_map(|trouble| self.alert_of(trouble)))
@@ -135,7 +131,6 @@ impl NodeView<'_> {
     }
 
     /// The health that goes with these alerts. In a pair, the other node serves while this pool is offline.
-    #[must_use]
     pub fn health(&self, pool: PoolState, alerts: &[Attention]) -> Health {
         let is_offline = |record| self.volume_state(record) == VolumeState::Offline;
         if pool == PoolState::Offline && self.other_node().is_none()
@@ -174,7 +169,6 @@ impl NodeView<'_> {
 }
 
 /// Whether a condition may last on a healthy cluster. Others of severity info are about to end, or to become warnings.
-#[must_use]
 pub fn is_notice(condition: &Attention) -> bool {
     condition.severity() == Severity::Info
         && match Kind::named(&condition.kind) {

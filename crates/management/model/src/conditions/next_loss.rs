@@ -34,7 +34,6 @@ pub enum NextLoss {
 
 impl NodeView<'_> {
     /// The effect of the next failure. `None` unless the cluster has two nodes and a witness.
-    #[must_use]
     pub fn next_loss(&self) -> Option<NextLoss> {
         let witness = self.quorum?.peers.iter().find(|peer| peer.kind == SeatKind::Witness)?;
         let other = self.other_node()?;
@@ -64,7 +63,6 @@ impl NodeView<'_> {
 
 impl NextLoss {
     /// Its stable name, which programs rely on.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Self::LostInPart => "lost-in-part",

@@ -57,7 +57,6 @@ impl NodeView<'_> {
 }
 
 /// The message that a node's data plane is not responding.
-#[must_use]
 pub fn not_responding(node: &NodeName) -> Message {
     message!("data-service-not-responding", node)
 }
@@ -73,7 +72,6 @@ pub fn note_silence(status: &mut Status, node: &NodeName) {
 }
 
 /// The notice that only the pool of `other` has double parity.
-#[must_use]
 pub fn less_parity(node: &str, other: &str) -> Attention {
     Kind::NodesDiffer.item(
         Severity::Info,
@@ -107,7 +105,6 @@ pub fn note_differences(status: &mut Status) {
 }
 
 /// What differs between two nodes with these shared settings and clocks, each with its key.
-#[must_use]
 pub fn differences(
     [node, other]: [&str; 2],
     [own, theirs]: [&[String]; 2],

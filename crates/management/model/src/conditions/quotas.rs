@@ -16,13 +16,10 @@ use crate::attention::Kind;
 /// A volume's quota usage, including its snapshots, in bytes before parity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaUse {
-    /// The volume.
     pub volume: VolumeId,
-    /// Its name.
     pub name: String,
     /// The space that it uses.
     pub used_bytes: u64,
-    /// Its quota.
     pub quota_bytes: u64,
 }
 
@@ -45,7 +42,6 @@ impl NodeView<'_> {
 
 impl QuotaUse {
     /// That of each volume that `node` serves and that has a quota.
-    #[must_use]
     pub fn all(state: &ControlState, node: &NodeName, report: &EngineReport) -> Vec<Self> {
         let is_bounded =
             |record: &&VolumeRecord| record.primary == *node && state.quota_in_effect(record) > 0;
@@ -62,7 +58,6 @@ impl QuotaUse {
     }
 
     /// The percentage of the quota in use; 100 as soon as a large write no longer fits.
-    #[must_use]
     pub fn percent(&self) -> u8 {
         let left = self.quota_bytes.saturating_sub(self.used_bytes);
         if left < LARGE_WRITE_BYTES.min(self.quota_bytes / 16) || left == 0 {
@@ -72,13 +67,11 @@ impl QuotaUse {
     }
 
     /// Whether a background copy may add `bytes`. It leaves the last part of a quota to hosts and recovery points.
-    #[must_use]
     pub fn admits_copy(&self, bytes: u64) -> bool {
         bytes == 0 || self.used_bytes + bytes < self.quota_bytes / 100 * u64::from(WARNING_PERCENT)
     }
 
     /// The usage as a message.
-    #[must_use]
     pub fn message(&self) -> Message {
         let (volume, quota) = (&self.name, show_size(self.quota_bytes));
         match self.percent() {

@@ -107,7 +107,6 @@ impl NodeView<'_> {
 }
 
 /// The protocol message for a replicated volume.
-#[must_use]
 pub fn replication_message(
     activities: &Activities,
     state: &ControlState,

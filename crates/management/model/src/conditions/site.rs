@@ -15,7 +15,6 @@ use crate::attention::Kind;
 use crate::protection::{machines_of, replication_wishes, wanted_interval};
 
 /// The cluster's alerts.
-#[must_use]
 pub fn of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
     let token = token_alert(state, now_ms).filter(|alert| alert.severity() != Severity::Info);
     let all = [rotation_alert(state), token, split_machines(state)];
@@ -28,7 +27,6 @@ pub fn of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
 }
 
 /// The cluster's notices.
-#[must_use]
 pub fn notices_of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
     let no_recipient = (state.cluster().is_some() && state.alerts().next().is_none()).then(|| {
         Kind::NoRecipient.item(

@@ -13,7 +13,6 @@ use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::time::show_seconds;
 
 /// The age of the last passed rehearsal from which a schedule raises an alert.
-#[must_use]
 pub fn max_rehearsal_age_seconds(schedule: &RehearsalSchedule) -> u64 {
     schedule.every_seconds + 3600
 }

@@ -16,7 +16,6 @@ use crate::attention::Kind;
 use gemel_jobs::{Job, Remedy, Wait, group_rollback};
 
 /// Something that is wrong now. A [`Message`] in it is the cause, and `lasted` says for how long it has been so.
-#[expect(missing_docs, reason = "the fields are described with their variants")]
 pub enum Trouble {
     /// The state directory cannot be written.
     StateUnwritable(Message),
@@ -70,7 +69,6 @@ pub enum Trouble {
 
 impl Trouble {
     /// The jobs that are stalled or paused, and the group rollbacks for which hosts wait.
-    #[must_use]
     pub fn of_jobs(
         state: &ControlState,
         board: &gemel_jobs::Board,
@@ -93,7 +91,6 @@ impl Trouble {
     }
 
     /// What stops a migration. A missing copy has its own alert.
-    #[must_use]
     pub fn of_migration(job: Job) -> Option<Self> {
         (job.wait.as_ref()?.remedy != Remedy::RestoreMirror).then(|| Self::MigrationStopped(Box::new(job)))
     }
@@ -241,25 +238,21 @@ impl NodeView<'_> {
 }
 
 /// The message that a node's state directory cannot be written.
-#[must_use]
 pub fn unwritable(node: &NodeName, directory: &Path, reason: &Message) -> Message {
     message!("status-state-directory-unwritable", node, path = directory.display(), reason)
 }
 
 /// The message that a node's pool holds these volumes without a record.
-#[must_use]
 pub fn volumes_found(node: &NodeName, names: &[String]) -> Message {
     message!("status-volumes-found", node, volumes = list(names))
 }
 
 /// The message that a volume depends on its source.
-#[must_use]
 pub fn migrating(volume: &VolumeName, source: &str) -> Message {
     message!("status-migrating", volume, source)
 }
 
 /// An initiator's name, after that of its host if it has one.
-#[must_use]
 pub fn shown_name(state: &ControlState, initiator: &str) -> String {
     let name = initiator.parse().ok().and_then(|initiator| state.host_of(&initiator));
     name.map_or_else(|| initiator.to_owned(), |name| format!("{name} ({initiator})"))

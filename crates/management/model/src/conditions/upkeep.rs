@@ -33,7 +33,6 @@ pub struct ScrubAge {
 
 impl ScrubAge {
     /// A stored time in the future is as far off as one in the past.
-    #[must_use]
     pub fn of(scrub: &ScrubProgress, interval_days: u64, now_ms: u64) -> Self {
         let since_ms = scrub.finished_unix_ms.or(scrub.first_seen_unix_ms).or(scrub.started_unix_ms);
         Self {
@@ -96,7 +95,6 @@ impl NodeView<'_> {
 }
 
 /// The notice that these windows begin later than they should, each at the given time. `node` has shortened them for lack of space.
-#[must_use]
 pub fn shortened_windows(node: &str, windows: &[(String, u64)]) -> Option<Attention> {
     let since = show_seconds(windows.iter().map(|(_, since_ms)| *since_ms).max()?);
     let volumes = list(&Vec::from_iter(windows.iter().map(|(name, _)| name.clone())));

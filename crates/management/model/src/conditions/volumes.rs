@@ -275,7 +275,6 @@ impl NodeView<'_> {
 
 /// A volume's state, as far as `node` knows. Only the primary knows for sure. The other node only knows whether the primary is up,
 /// directly or through the witness.
-#[must_use]
 pub fn state_of(
     record: &VolumeRecord,
     node: &NodeName,
@@ -303,7 +302,6 @@ pub fn state_of(
 
 /// Whether only `node` counts as in sync for a volume, although its disks were replaced or formatted. The other node's older copy
 /// is then the best one left. A node that was forced without any data is meant to start empty.
-#[must_use]
 pub fn has_lost_only_copy(record: &VolumeRecord, node: &NodeName, report: &EngineReport) -> bool {
     let problem = report.volume(record.id).and_then(|served| served.part.as_ref()?.problem.as_ref());
     record.in_sync.iter().eq([node])
@@ -347,7 +345,6 @@ fn refused_mirror<'a>(report: &'a EngineReport, primary: &NodeName, own: &NodeNa
 }
 
 /// The protocol message for a resync.
-#[must_use]
 pub fn resync(progress: &ResyncProgress) -> Resync {
     let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
     let (to_copy_bytes, copied_bytes) = (bytes(progress.to_copy_blocks), bytes(progress.copied_blocks));

@@ -82,7 +82,6 @@ impl NodeView<'_> {
 }
 
 /// The most likely reason why the resync of `peer` makes no progress.
-#[must_use]
 pub fn cause_of_resync(report: &EngineReport, peer: &NodeName) -> Message {
     let of_link =
         report.mirror.as_ref().filter(|mirror| mirror.address.is_none()).map(|mirror| mirror.reason.clone());
@@ -95,7 +94,6 @@ pub fn cause_of_resync(report: &EngineReport, peer: &NodeName) -> Message {
 }
 
 /// The most likely reason why work in a pool makes no progress.
-#[must_use]
 pub fn cause_in_pool(report: &EngineReport, outlook: &PoolOutlook) -> Message {
     match disk_trouble(report) {
         Some(trouble) => trouble,

@@ -18,7 +18,6 @@ pub enum Effect {
     Data,
     /// A deleted volume that could be restored.
     DeletedVolume,
-    /// Recovery points.
     RecoveryPoints,
     /// The service of a volume.
     Service,
@@ -39,7 +38,6 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// All effects.
     pub const ALL: [Self; 11] = [
         Self::Data,
         Self::DeletedVolume,
@@ -55,13 +53,11 @@ impl Effect {
     ];
 
     /// Whether something is lost. Otherwise only redundancy or protection is reduced.
-    #[must_use]
     pub fn is_loss(self) -> bool {
         self <= Self::Space
     }
 
     /// Its name in the API.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Data => "data",
@@ -130,20 +126,17 @@ pub(super) enum Case {
     NoReplication,
     RarerReplication,
     Replaced,
-    /// With the remote.
     RemoteLacks(String),
     NoRemoteCopy,
 }
 
 impl Consequence {
     /// Data of these volumes is discarded, as `detail` says. The facts do not list snapshots or writes.
-    #[must_use]
     pub fn discarding(volumes: Vec<Arc<VolumeRecord>>, detail: Message) -> Self {
         Self { case: Case::Discarded, volumes, detail }
     }
 
     /// What it takes away.
-    #[must_use]
     pub fn effect(&self) -> Effect {
         match self.case {
             Case::Discarded | Case::Destroyed | Case::Deleted | Case::Truncated | Case::FurthestCopy(_) => {
@@ -174,7 +167,6 @@ impl Consequence {
     }
 
     /// Its text. A caller with a `scope` learns no names outside it.
-    #[must_use]
     pub fn message(&self, scope: Option<&Scope>) -> Message {
         let names = self.names(scope);
         if names.len() < self.volumes.len() {
@@ -222,7 +214,6 @@ impl Consequence {
     }
 
     /// Its protocol message.
-    #[must_use]
     pub fn encode(&self, scope: Option<&Scope>, is_intended: bool) -> messages::Consequence {
         let ((message, message_text), volumes) = (encode(&self.message(scope)), self.names(scope));
         let host = match &self.case {

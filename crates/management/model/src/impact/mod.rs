@@ -24,7 +24,6 @@ use crate::failure::Failure;
 pub enum Change {
     /// These commands are applied to the control state.
     Commands(Vec<Command>),
-    /// A volume moves to this node.
     Move(VolumeId, NodeName),
     /// These parts fail, or are switched off.
     #[serde(skip)]
@@ -39,7 +38,6 @@ pub enum Change {
 
 impl Change {
     /// The part of it that takes space, if any. It has no secrets.
-    #[must_use]
     pub fn claim(&self) -> Option<Self> {
         match self {
             Self::Commands(commands) => {
@@ -57,7 +55,6 @@ impl Change {
     }
 
     /// Whether its consequences may depend on more than the control state. Asking both nodes would slow the commonest calls.
-    #[must_use]
     pub fn needs_reports(&self, state: &ControlState) -> bool {
         match self {
             Self::Commands(commands) => commands.iter().any(|command| needs_reports(state, command)),
@@ -162,14 +159,12 @@ impl Facts {
     }
 
     /// What the other node could not serve without this one, although it is in sync.
-    #[must_use]
     pub fn dependence_on(&self, node: &NodeName) -> Option<gemel_message::Message> {
         let impact = self.impact(&Change::Fail(vec![Failure::Shutdown(node.clone())])).ok()?;
         Some(impact.iter().find(|own| matches!(own.case, Case::WithoutSource(_)))?.message(None))
     }
 
     /// The volumes that are in sync on both nodes, and would still go offline if this one were shut down.
-    #[must_use]
     pub fn not_taken_over(&self, node: &NodeName) -> Vec<String> {
         let impact = self.impact(&Change::Fail(vec![Failure::Shutdown(node.clone())])).unwrap_or_default();
         let offline = impact.iter().filter(|own| own.case == Case::Offline).flat_map(|own| &own.volumes);
@@ -177,7 +172,6 @@ impl Facts {
     }
 
     /// Whether a node may by itself give up one of its disks for a spare: its pool has all its parity, and nothing is lost.
-    #[must_use]
     pub fn may_retire(&self, node: &NodeName, disk: &str) -> bool {
         let is_whole = self
             .pool(node)
@@ -240,20 +234,17 @@ impl Purpose {
     pub const RESTORES: Self = Self { intends: &[Effect::Data], accepts: &[Effect::Space] };
 
     /// A call that is meant to have these effects.
-    #[must_use]
     pub const fn to(intends: &'static [Effect]) -> Self {
         Self { intends, accepts: &[] }
     }
 
     /// Whether no consequence could stop it, or be named in its reply.
-    #[must_use]
     pub fn intends_all(self) -> bool {
         self.intends == Effect::ALL
     }
 
     /// The verdict on one consequence. What a full pool takes from other volumes is no call's purpose, nor what a new schedule
     /// takes from a former one.
-    #[must_use]
     pub fn verdict(self, consequence: &Consequence) -> Verdict {
         let is_incidental = matches!(
             consequence.case,
@@ -276,7 +267,6 @@ impl Purpose {
 
 impl Verdict {
     /// Its name in the API.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::GoesAhead => "goes-ahead",

@@ -49,7 +49,6 @@ impl SharedTarget {
 
 impl Access {
     /// Rules that deny all access.
-    #[must_use]
     pub fn new(require_chap: bool) -> Self {
         Self { require_chap: Cell::new(require_chap), ..Self::default() }
     }

@@ -49,7 +49,6 @@ pub struct RegistryContents {
     pub spares: Vec<PathBuf>,
     /// The last path of each pool disk by its UUID, to identify a missing disk.
     pub last_paths: BTreeMap<String, PathBuf>,
-    /// The rebuild priority.
     pub rebuild_priority: Priority,
     /// The state of the scrub.
     pub scrub: ScrubProgress,
@@ -69,7 +68,6 @@ pub struct RegistryContents {
 pub struct PoolSeen {
     /// Its identity.
     pub id: String,
-    /// The generation.
     pub generation: u64,
 }
 
@@ -141,7 +139,6 @@ impl RegistryContents {
     }
 
     /// The paths at which the pool's disks are expected, each once. An added disk may have a configured name too.
-    #[must_use]
     #[expect(clippy::disallowed_methods, reason = "its callers serve no hosts")]
     pub fn expected(&self, config: &PoolConfig) -> Vec<PathBuf> {
         let mut expected = Vec::<PathBuf>::new();
@@ -193,7 +190,6 @@ impl DiskRegistry {
     }
 
     /// A copy of the contents.
-    #[must_use]
     pub fn pages(&self) -> RegistryContents {
         self.stored.borrow().pages.clone()
     }

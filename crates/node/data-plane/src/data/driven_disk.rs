@@ -40,7 +40,6 @@ pub struct DrivenDisk {
 
 impl DrivenDisk {
     /// Wraps `disk` so that its operations trigger `kick`, or go to the calling thread's I/O threads.
-    #[must_use]
     pub fn new(disk: Rc<dyn Disk>, kick: Kick) -> Self {
         let (shared, file) = (disk.shared().map(Arc::new), ClosedElsewhere(disk.shared()));
         let (is_on_own_engine, threads) = (driver::drives_own_engine(&kick), IoThreads::current());

@@ -44,7 +44,6 @@ impl Kick {
     }
 
     /// The time that the driver has spent busy-polling while the thread had nothing else to do.
-    #[must_use]
     pub fn polled(&self) -> Duration {
         self.shared.polled.get()
     }

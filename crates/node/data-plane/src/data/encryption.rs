@@ -91,7 +91,6 @@ impl Encryption {
     }
 
     /// Whether new disks are encrypted.
-    #[must_use]
     pub fn is_wanted(&self) -> bool {
         self.key_file.is_some()
     }

@@ -68,7 +68,6 @@ struct OldPool {
     trouble: &'static str,
     /// The disks of the new pool. They stay open, and thus locked, until it exists.
     disks: Vec<Rc<dyn Disk>>,
-    /// The registry contents for the new pool.
     pages: RegistryContents,
     /// The check that the other node must pass.
     check_other: PeerCheck,

@@ -28,7 +28,6 @@ pub struct MemoryPool {
 
 impl MemoryPool {
     /// An empty pool of `capacity_bytes`.
-    #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         let capacity_blocks = capacity_bytes / BLOCK_BYTES;
         let store = MemoryStore::for_benchmarks(TokioRuntime::start().handle());

@@ -60,11 +60,9 @@ pub type SpecOfVolume = Box<dyn Fn(&ControlState, &VolumeRecord) -> VolumeSpec +
 
 /// The startup parameters of a node in a pair.
 pub struct PairSetup {
-    /// Name of the node.
     pub own: NodeName,
     /// Name of the other node.
     pub peer: NodeName,
-    /// The quorum.
     pub quorum: QuorumHandle,
     /// Stores promised epochs.
     pub records: Arc<StateDirectory>,
@@ -74,7 +72,6 @@ pub struct PairSetup {
     pub spec: SpecOfVolume,
     /// Whether hosts may move volumes.
     pub explicit_alua: bool,
-    /// The timeouts.
     pub patience: Timeouts,
 }
 
@@ -246,13 +243,11 @@ impl<P: Pool> Mirrored<P> {
     }
 
     /// The node's replicas.
-    #[must_use]
     pub fn node(&self) -> &Node<P::Store> {
         &self.node
     }
 
     /// Nanoseconds from sending a mirrored write to the replica's acknowledgement, over all volumes.
-    #[must_use]
     pub fn mirror_latency(&self) -> Histogram {
         self.node.mirror_latency()
     }

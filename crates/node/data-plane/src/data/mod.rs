@@ -97,7 +97,6 @@ pub struct Setup {
     pub purge: Vec<VolumeId>,
     /// The portal group of this node.
     pub portal_group_tag: u16,
-    /// The access rules.
     pub access: AccessRules,
     /// The event log.
     pub events: EventReporter,
@@ -117,7 +116,6 @@ pub struct Setup {
 pub enum Running {
     /// On disks.
     Disks(Parts<DiskPool>),
-    /// In memory.
     #[cfg(feature = "memory-pool")]
     Memory(Parts<memory_pool::MemoryPool>),
 }

@@ -21,7 +21,6 @@ use gemel_store_api::{LocalStore, SnapshotSummary};
 /// A block store with the management operations that the daemon needs.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
 pub trait Pool: 'static {
-    /// The type of its store.
     type Store: LocalStore + 'static;
 
     /// The store that holds its blocks.
@@ -95,11 +94,9 @@ pub trait Pool: 'static {
     async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError>;
     /// Whether a volume is a clone that is linked to its origin in this pool.
     fn is_linked(&self, volume: VolumeId) -> bool;
-    /// The record of a volume.
     fn volume_record(&self, volume: VolumeId) -> Option<Bytes>;
     /// Replaces the record durably.
     async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), PoolError>;
-    /// The label of a volume.
     fn label(&self, volume: VolumeId) -> Option<VolumeLabel>;
     /// Stores the label of a volume durably, if the pool has that volume and no newer label.
     async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError>;
@@ -217,13 +214,11 @@ pub trait Pool: 'static {
 }
 
 /// The error of a pool that cannot detach clones.
-#[must_use]
 pub fn cannot_detach() -> Message {
     message!("pool-cannot-detach-clones")
 }
 
 /// The error for a volume whose ID belongs to the `stored` one.
-#[must_use]
 pub fn id_conflict(stored: &VolumeLabel) -> Message {
     message!("pool-volume-id-conflict", name = stored.name)
 }

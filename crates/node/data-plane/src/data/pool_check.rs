@@ -96,7 +96,6 @@ pub async fn run(
 }
 
 /// Whether a start would open the pool, which is offline, on disks that take writes. This blocks for as long as a disk does.
-#[must_use]
 pub fn would_start(config: &Config, state: &ControlState) -> bool {
     let check = async || -> Result<(), Failure> {
         let (registry, buffers) = (DiskRegistry::open(&config.state_dir)?, BufferPool::new(0));

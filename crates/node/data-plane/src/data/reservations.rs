@@ -30,7 +30,6 @@ struct Stored {
 
 impl ReservationSaver {
     /// A saver for `volume`. The caller keeps `epoch` current.
-    #[must_use]
     pub fn new(volume: VolumeId, epoch: Rc<Cell<u32>>, control: ControlHandle) -> Self {
         Self { volume, epoch, control, sanitize_mark: Rc::default() }
     }

@@ -14,13 +14,11 @@ pub struct TokioRuntime {
 
 impl TokioRuntime {
     /// A runtime whose clock starts now, with the calling thread's I/O threads.
-    #[must_use]
     pub fn start() -> Rc<Self> {
         Rc::new(Self { start: crate::clock::now(), threads: IoThreads::current() })
     }
 
     /// A handle for the lower layers.
-    #[must_use]
     pub fn handle(self: &Rc<Self>) -> RuntimeHandle {
         self.clone()
     }

@@ -168,7 +168,6 @@ impl VolumeRecords {
 
 impl Record {
     /// The bytes that the store keeps.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         self.encode_with(VolumeSettings::default())
     }
@@ -187,7 +186,6 @@ impl Record {
     }
 
     /// Reverses [`Self::encode`]. A label that cannot be decoded is left out.
-    #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let (replica, json) = split(bytes).unwrap_or((bytes, &[]));
         Self { replica: replica.to_vec(), label: serde_json::from_slice(json).ok() }

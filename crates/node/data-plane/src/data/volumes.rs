@@ -90,7 +90,6 @@ pub struct Volumes<P: Pool> {
 
 impl<P: Pool> Volumes<P> {
     /// An empty set of volumes on `pool`.
-    #[must_use]
     pub fn new(
         pool: Rc<P>,
         runtime: RuntimeHandle,
@@ -421,7 +420,6 @@ impl<P: Pool> Volumes<P> {
         self.served.borrow().values().rfind(|served| *served.current_target.borrow() == target).cloned()
     }
 
-    /// All volumes.
     pub fn all(&self) -> Vec<Rc<ServedVolume<P>>> {
         self.served.borrow().values().cloned().collect()
     }

@@ -25,7 +25,6 @@ use gemel_node::floating;
 
 /// Whether `own` should hold the floating addresses: it is primary for the most mirrored volumes, or first by name in a
 /// tie. Both nodes get the same result from the same state.
-#[must_use]
 pub fn is_chosen(state: &ControlState, own: &NodeName) -> bool {
     floating::holder(state, |record| &record.primary) == Some(own)
 }
@@ -43,7 +42,6 @@ pub struct FloatingAddresses {
 
 impl FloatingAddresses {
     /// Starts without addresses, and removes any that an earlier process left behind.
-    #[must_use]
     pub fn new(config: FloatingConfig) -> Self {
         let mut addresses = Self { config, renewed: None, announcements: 0, said: None };
         addresses.give_up();
@@ -56,7 +54,6 @@ impl FloatingAddresses {
     }
 
     /// Whether they are held.
-    #[must_use]
     pub fn are_held(&self) -> bool {
         self.renewed.is_some()
     }

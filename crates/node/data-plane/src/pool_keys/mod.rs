@@ -35,7 +35,6 @@ pub enum KeyFileError {
     Missing(PathBuf),
     /// The file can't be read or written.
     File {
-        /// The file.
         path: PathBuf,
         /// Cause.
         source: io::Error,
@@ -44,7 +43,6 @@ pub enum KeyFileError {
     Open(PathBuf),
     /// The file has invalid contents.
     Contents {
-        /// The file.
         path: PathBuf,
         /// What is wrong.
         reason: String,
@@ -125,13 +123,11 @@ impl PoolKeys {
     }
 
     /// The current key, which all disks should use.
-    #[must_use]
     pub fn present(&self) -> &PoolKey {
         &self.present
     }
 
     /// Whether there are old keys.
-    #[must_use]
     pub fn has_former(&self) -> bool {
         !self.former.is_empty()
     }
@@ -143,19 +139,16 @@ impl PoolKeys {
     }
 
     /// Only the current key.
-    #[must_use]
     pub fn without_former(&self) -> Self {
         Self { present: self.present.clone(), former: Vec::new() }
     }
 
     /// The data key of a disk; `None` if its header uses an unknown key or has been tampered with.
-    #[must_use]
     pub fn open(&self, record: &Record) -> Option<DataKey> {
         self.all().find_map(|key| record.unwrap(key))
     }
 
     /// The names of the keys, the current one first.
-    #[must_use]
     pub fn names(&self) -> Vec<KeyName> {
         self.all().map(PoolKey::name).collect()
     }

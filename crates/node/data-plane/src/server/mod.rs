@@ -152,7 +152,6 @@ struct Counters {
 
 impl<P: Pool> Server<P> {
     /// A server that does not listen yet.
-    #[must_use]
     pub fn new(
         config: &Config,
         group_tag: u16,

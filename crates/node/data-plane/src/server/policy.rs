@@ -28,7 +28,6 @@ pub struct Policy<P: Pool> {
 
 impl<P: Pool> Policy<P> {
     /// The policy for initiators on these portals. `random` must be secret random bytes.
-    #[must_use]
     pub fn new(
         targets: Rc<Targets<P>>,
         portals: Portals,

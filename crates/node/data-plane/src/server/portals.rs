@@ -34,7 +34,6 @@ pub struct OtherNode {
 
 impl OtherNode {
     /// `None` if discovery is configured to return only this node.
-    #[must_use]
     pub fn new(config: &Config, pair: &PairSetup) -> Option<Self> {
         let (name, state) = (pair.peer.clone(), pair.quorum.watch());
         config.iscsi.discover_both_nodes.then(|| Self { name, state, floating: config.floating_addresses() })
@@ -63,7 +62,6 @@ pub struct PeerPortals {
 /// A target of the other node.
 #[derive(Debug, PartialEq, Eq)]
 pub struct OtherTarget {
-    /// Its volume.
     pub volume: VolumeId,
     /// Its iSCSI name.
     pub name: String,
@@ -81,7 +79,6 @@ pub struct Portals {
 
 impl Portals {
     /// The portals of a node that listens on `listening`.
-    #[must_use]
     pub fn new(
         config: IscsiConfig,
         listening: Vec<SocketAddr>,

@@ -61,7 +61,6 @@ pub enum Cause {
 
 impl Refusals {
     /// Reports to `events`.
-    #[must_use]
     pub fn new(events: EventReporter, runtime: RuntimeHandle) -> Self {
         let started = runtime.now();
         let (pace, initiators, turned_away, takeovers) = Default::default();
@@ -145,7 +144,6 @@ impl Refusals {
     }
 
     /// The iSCSI names of recently rejected initiators.
-    #[must_use]
     pub fn initiators(&self) -> Vec<String> {
         self.initiators.borrow().iter().cloned().collect()
     }
@@ -170,7 +168,6 @@ impl Refusals {
 impl Cause {
     /// The cause of a failed login. `volume` belongs to the requested target, and `chap` is the initiator's rule.
     /// `None` if the failure is not a rejection or is transient.
-    #[must_use]
     pub fn of(failure: LoginFailure, volume: Option<&str>, chap: Option<&ChapRule>) -> Option<Self> {
         let has_secrets = chap.map(|rule| rule.secrets.is_some());
         Some(match (failure.status, failure.fault) {

@@ -101,9 +101,7 @@ struct Shared {
 /// The bytes that all connections have moved.
 #[derive(Default)]
 pub struct Traffic {
-    /// Bytes received.
     pub received_bytes: AtomicU64,
-    /// Bytes sent.
     pub sent_bytes: AtomicU64,
 }
 

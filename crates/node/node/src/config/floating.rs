@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 
-/// `[floating]`
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FloatingConfig {
@@ -18,7 +17,6 @@ pub struct FloatingConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Address {
-    /// The address.
     pub ip: IpAddr,
     /// Prefix length in bits.
     pub prefix: u8,
@@ -26,7 +24,6 @@ pub struct Address {
 
 impl Address {
     /// Whether another address is in the same subnet.
-    #[must_use]
     pub fn is_beside(self, other: IpAddr) -> bool {
         let equal_bits = match (self.ip, other) {
             (IpAddr::V4(own), IpAddr::V4(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),

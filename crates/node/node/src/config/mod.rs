@@ -42,7 +42,6 @@ pub const DEFAULT_PATH: &str = "/etc/gemel/gemeld.toml";
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Name of this node.
     pub node: NodeName,
     /// Name of the cluster. It is part of every target's iSCSI name.
     pub cluster: ClusterName,
@@ -96,7 +95,6 @@ pub struct Config {
     pub ldap: Option<LdapConfig>,
 }
 
-/// `[pool]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PoolConfig {
@@ -157,20 +155,17 @@ pub struct PoolConfig {
 
 impl PoolConfig {
     /// The configured disks of both tiers.
-    #[must_use]
     pub fn all_disks(&self) -> Vec<PathBuf> {
         [&self.disks[..], &self.fast_disks].concat()
     }
 
     /// Whether a pool that is formatted gets double parity.
     #[doc(hidden)]
-    #[must_use]
     pub fn has_double_parity(&self) -> bool {
         self.parity.is_some_and(|parity| parity.get() == 2)
     }
 
     /// Whether `map_memory` was left at its default, so that the map's cache follows the machine's memory.
-    #[must_use]
     pub fn is_map_memory_automatic(&self) -> bool {
         self.lacks_map_memory && self.map_memory == default_map_memory()
     }
@@ -189,7 +184,6 @@ pub enum EngineChoice {
     Threads,
 }
 
-/// `[management]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ManagementConfig {
@@ -197,7 +191,6 @@ pub struct ManagementConfig {
     pub socket: PathBuf,
 }
 
-/// `[console]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsoleConfig {
@@ -221,11 +214,9 @@ pub enum OpenMetrics {
     Local,
     /// Any client that can reach the port.
     Everyone,
-    /// Nobody.
     Nobody,
 }
 
-/// `[events]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EventsConfig {
@@ -235,7 +226,6 @@ pub struct EventsConfig {
     pub syslog: Vec<Receiver>,
 }
 
-/// `[shutdown]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShutdownConfig {
@@ -349,26 +339,22 @@ impl Config {
 
     /// Whether `iscsi.max_sessions` was left at its default, so that the limit follows the machine's memory.
     #[doc(hidden)]
-    #[must_use]
     pub fn is_session_limit_automatic(&self) -> bool {
         self.pool.lacks_max_sessions && self.iscsi.max_sessions == IscsiConfig::default().max_sessions
     }
 
     /// The floating addresses, for hosts without multipath.
-    #[must_use]
     pub fn floating_addresses(&self) -> Vec<IpAddr> {
         let addresses = self.floating.iter().flat_map(|floating| &floating.addresses);
         addresses.map(|address| address.ip).collect()
     }
 
     /// The iSCSI login timeout.
-    #[must_use]
     pub fn login_timeout(&self) -> Duration {
         Duration::from_secs(self.iscsi.login_timeout_s.get())
     }
 
     /// How long a shutdown waits for initiators and commands.
-    #[must_use]
     pub fn drain_timeout(&self) -> Duration {
         Duration::from_millis(self.shutdown.drain_timeout_ms.get())
     }

@@ -6,7 +6,6 @@ use serde::Deserialize;
 
 use super::{Bounded, ByteSize};
 
-/// `[iscsi]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct IscsiConfig {
@@ -14,9 +13,7 @@ pub struct IscsiConfig {
     pub portals: Vec<SocketAddr>,
     /// Maximum number of outstanding commands per session.
     pub queue_depth: Bounded<1, 1024>,
-    /// Header digests.
     pub header_digest: Digest,
-    /// Data digests.
     pub data_digest: Digest,
     /// Refuses initiators for which no CHAP secret is set.
     pub require_chap: bool,
@@ -24,7 +21,6 @@ pub struct IscsiConfig {
     pub max_sessions: Bounded<1, 65536>,
     /// Maximum number of connections that are still logging in.
     pub max_logins_in_progress: Bounded<1, 65536>,
-    /// Login timeout.
     pub login_timeout_s: Bounded<1, 600>,
     /// Idle time after which an initiator is pinged.
     pub keepalive_interval_s: Bounded<1, 3600>,
@@ -90,7 +86,6 @@ impl Default for IscsiConfig {
 impl IscsiConfig {
     /// Where to redirect a login that arrived at `reached` if the other node serves the volume. `None` for portals that
     /// do not redirect, as used by hosts with multipath.
-    #[must_use]
     pub fn redirection_at(&self, reached: SocketAddr) -> Option<SocketAddr> {
         let is_named = |named: &SocketAddr| {
             named.port() == reached.port() && (named.ip().is_unspecified() || named.ip() == reached.ip())

@@ -6,7 +6,6 @@ use serde::Deserialize;
 
 use gemel_peer::remote::REPLICATION_PORT;
 
-/// `[replication]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReplicationConfig {

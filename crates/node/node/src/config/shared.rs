@@ -5,7 +5,6 @@ use super::Config;
 impl Config {
     /// Those settings as `KEY = VALUE`, with their defaults. None is secret.
     #[doc(hidden)]
-    #[must_use]
     pub fn shared_settings(&self) -> Vec<String> {
         let Self { pool, timeouts, iscsi, snapshots, .. } = self;
         let is_set = |is_set: bool| if is_set { "set" } else { "not set" }.to_owned();
@@ -47,7 +46,6 @@ impl Config {
 
 /// The keys whose values differ in two lists of shared settings, each with both values. Settings that only one release knows
 /// are left out.
-#[must_use]
 pub fn differences<'a>(own: &'a [String], theirs: &'a [String]) -> Vec<[&'a str; 3]> {
     let differs = |setting: &'a String| {
         let (key, value) = setting.split_once(" = ")?;

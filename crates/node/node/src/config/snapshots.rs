@@ -4,7 +4,6 @@ use serde::Deserialize;
 
 use crate::config::Bounded;
 
-/// `[snapshots]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SnapshotsConfig {

@@ -7,7 +7,6 @@ use serde::Deserialize;
 use super::Bounded;
 use gemel_pair::Timeouts;
 
-/// `[timeouts]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimeoutsConfig {
@@ -19,7 +18,6 @@ pub struct TimeoutsConfig {
 
 impl TimeoutsConfig {
     /// These timeouts, combined with those that are not configurable.
-    #[must_use]
     pub fn to_timeouts(&self) -> Timeouts {
         let [replica, primary] = [self.replica_ms.get(), self.takeover_ms.get()].map(Duration::from_millis);
         Timeouts { replica, primary, ..Timeouts::LAN }
@@ -27,7 +25,6 @@ impl TimeoutsConfig {
 
     /// The former name of [`Self::to_timeouts`].
     #[deprecated(note = "renamed to `to_timeouts`")]
-    #[must_use]
     pub fn patience(&self) -> Timeouts {
         self.to_timeouts()
     }

@@ -5,7 +5,6 @@ use serde::Deserialize;
 use crate::config::Bounded;
 use crate::upsd::UpsAddress;
 
-/// `[ups]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UpsConfig {

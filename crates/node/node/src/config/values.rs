@@ -34,14 +34,12 @@ pub struct Bounded<const MIN: u64, const MAX: u64>(u64);
 
 impl<const MIN: u64, const MAX: u64> Bounded<MIN, MAX> {
     /// A number that is known to be within the bounds, such as a default. Panics otherwise.
-    #[must_use]
     pub const fn new(number: u64) -> Self {
         assert!(MIN <= number && number <= MAX);
         Self(number)
     }
 
     /// The number.
-    #[must_use]
     pub fn get(self) -> u64 {
         self.0
     }

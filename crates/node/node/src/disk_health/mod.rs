@@ -21,7 +21,6 @@ pub enum Health {
 
 impl Health {
     /// The state as one word.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Self::File => "file",
@@ -32,7 +31,6 @@ impl Health {
     }
 
     /// The device's details, or why its health is unknown.
-    #[must_use]
     pub fn detail(&self) -> Message {
         match self {
             Self::File => Message::default(),

@@ -35,7 +35,6 @@ pub struct TaskId {
 
 impl TaskId {
     /// The identifier as a number, which a logical unit can use as the task's tag.
-    #[must_use]
     pub fn number(self) -> u64 {
         u64::from(self.generation) << 32 | u64::from(self.slot)
     }
@@ -50,7 +49,6 @@ pub struct Command {
     pub lun: [u8; 8],
     /// Command descriptor block.
     pub cdb: Cdb,
-    /// Task attribute.
     pub attribute: TaskAttribute,
     /// The initiator expects to read.
     pub reads: bool,
@@ -67,7 +65,6 @@ pub struct Command {
 /// The result of a command.
 #[derive(Clone, Debug, Default)]
 pub struct ScsiResult {
-    /// SCSI status.
     pub status: u8,
     /// Sense data; empty for none.
     pub sense: Vec<u8>,
@@ -102,7 +99,6 @@ pub enum CloseReason {
     /// The initiator logged out.
     #[error("logout")]
     Logout,
-    /// Login failed.
     #[error("{0}")]
     LoginFailed(LoginFailure),
     /// Login took too long.

@@ -73,7 +73,6 @@ pub(super) struct Ping {
 pub(super) enum PduClass {
     /// Before full feature phase.
     Login(LoginRequest),
-    /// The PDU is ignored.
     Ignored,
     /// The PDU gets a Reject.
     Refused(BasicHeader, RejectReason),

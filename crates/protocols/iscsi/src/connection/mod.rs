@@ -78,7 +78,6 @@ pub struct ConnectionContext {
     pub settings: Rc<TargetSettings>,
     /// Authentication and access control.
     pub policy: Rc<dyn LoginPolicy>,
-    /// The buffer pool.
     pub pool: BufferPool,
     /// Memory for data, shared by all connections.
     pub budget: DataBudget,
@@ -177,7 +176,6 @@ struct Channel<P = LocalPolicy> {
 
 impl Connection {
     /// A connection that was just accepted.
-    #[must_use]
     pub fn new(context: ConnectionContext, now: Instant) -> Self {
         let ConnectionContext { settings, policy, pool, budget, portal, random, wake } = context;
         let transfer_length = settings.transfer_length.min(largest_transfer(&budget));
@@ -269,13 +267,11 @@ impl Connection {
     }
 
     /// Whether there is nothing to send.
-    #[must_use]
     pub fn is_flushed(&self) -> bool {
         self.channel.transmitter.is_empty()
     }
 
     /// Whether the driver holds no command.
-    #[must_use]
     pub fn is_drained(&self) -> bool {
         match &self.phase {
             Phase::FullFeature(full) => full.is_drained(),
@@ -284,13 +280,11 @@ impl Connection {
     }
 
     /// The reason for closing, once the connection is closing.
-    #[must_use]
     pub fn closing(&self) -> Option<CloseReason> {
         self.channel.closing
     }
 
     /// The session, from full feature phase on.
-    #[must_use]
     pub fn session(&self) -> Option<&SessionRequest> {
         match &self.phase {
             Phase::FullFeature(full) => Some(full.session()),
@@ -299,13 +293,11 @@ impl Connection {
     }
 
     /// The identity that the initiator claimed, if it sent one and the connection ended without a session.
-    #[must_use]
     pub fn failed_login(&self) -> Option<&LoginClaim> {
         self.failed.as_deref()
     }
 
     /// The negotiated parameters, from full feature phase on.
-    #[must_use]
     pub fn parameters(&self) -> Option<&Parameters> {
         match &self.phase {
             Phase::FullFeature(full) => Some(full.parameters()),
@@ -416,7 +408,6 @@ impl Connection {
     }
 
     /// When to call [`Self::handle_timeout`] next.
-    #[must_use]
     pub fn next_timeout(&self) -> Option<Instant> {
         if self.channel.closing.is_some() {
             let is_flushed = self.channel.transmitter.is_empty();

@@ -48,7 +48,6 @@ impl Connection {
     }
 
     /// Whether the connection needs the login policy to go on: it is not logged in, or a text request is pending.
-    #[must_use]
     pub fn needs_policy(&self) -> bool {
         let Phase::FullFeature(full) = &self.phase else { return true };
         matches!(self.channel.receiver.pending(), Some(PduClass::Request(_, RequestPdu::Text(_))))
@@ -59,7 +58,6 @@ impl Connection {
     ///
     /// # Panics
     /// If it has no session, or [`Self::set_waker`] was never called.
-    #[must_use]
     pub fn into_portable(self) -> PortableConnection {
         assert!(self.wake.is_none(), "a connection that moves needs a waker");
         let Phase::FullFeature(full) = self.phase else { panic!("only a logged-in connection can move") };

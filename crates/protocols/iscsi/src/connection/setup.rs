@@ -14,7 +14,6 @@ pub trait SessionSetup {
     /// Lets the login use the history of its policy. Call it before anything is received.
     fn set_history(&mut self, history: Rc<dyn PolicyHistory>);
     /// The credentials that the login of the requested session has used.
-    #[must_use]
     fn used_credentials(&self) -> Option<&Credentials>;
     /// Gives the requested session its throttle, before it is admitted.
     fn set_throttle(&mut self, throttle: Throttle, counted_lun: CountedLun);

@@ -9,7 +9,6 @@ use sha2::{Digest, Sha256};
 pub struct ChapSecret {
     /// CHAP_N.
     pub name: String,
-    /// The secret.
     pub secret: Vec<u8>,
 }
 
@@ -30,7 +29,6 @@ pub enum ChapAlgorithm {
 
 impl ChapAlgorithm {
     /// The algorithm of a CHAP_A value.
-    #[must_use]
     pub fn of_number(number: &str) -> Option<Self> {
         match crate::text::parse_number(number)? {
             5 => Some(Self::Md5),
@@ -40,7 +38,6 @@ impl ChapAlgorithm {
     }
 
     /// CHAP_R for a challenge: the digest of identifier, secret and challenge.
-    #[must_use]
     pub fn respond(self, identifier: u8, secret: &[u8], challenge: &[u8]) -> Vec<u8> {
         let message = [&[identifier], secret, challenge].concat();
         match self {

@@ -66,7 +66,6 @@ impl Connection {
     }
 
     /// The negotiated parameters.
-    #[must_use]
     pub fn parameters(&self) -> &Parameters {
         &self.parameters
     }
@@ -96,7 +95,6 @@ impl Connection {
     }
 
     /// Whether something is to be sent.
-    #[must_use]
     pub fn has_transmit(&self) -> bool {
         !self.transmit.is_empty()
     }

@@ -54,14 +54,12 @@ pub enum LoginProgress {
 }
 
 /// Starts a login at a target whose settings are unknown. `challenge` must be random.
-#[must_use]
 pub fn foreign_login(settings: LoginSettings, challenge: [u8; 16]) -> Login {
     Login::start(settings, true, challenge)
 }
 
 impl Login {
     /// Starts a login and queues the first request.
-    #[must_use]
     pub fn new(settings: LoginSettings) -> Self {
         Self::start(settings, false, TEST_CHALLENGE)
     }

@@ -32,7 +32,6 @@ use super::pdu::{
 /// How to log in, and what to offer in the negotiation.
 #[derive(Clone, Debug)]
 pub struct LoginSettings {
-    /// InitiatorName.
     pub initiator_name: String,
     /// TargetName; none makes a discovery session.
     pub target_name: Option<String>,
@@ -60,7 +59,6 @@ pub struct LoginSettings {
 
 impl LoginSettings {
     /// A normal session with `target_name`, with large bursts and no digests.
-    #[must_use]
     pub fn normal(initiator_name: &str, target_name: &str) -> Self {
         Self {
             initiator_name: initiator_name.to_owned(),
@@ -79,7 +77,6 @@ impl LoginSettings {
     }
 
     /// A discovery session.
-    #[must_use]
     pub fn discovery(initiator_name: &str) -> Self {
         Self { target_name: None, ..Self::normal(initiator_name, "") }
     }
@@ -113,7 +110,6 @@ pub struct Command {
     pub lun: [u8; 8],
     /// The command descriptor block.
     pub cdb: Cdb,
-    /// Task attribute.
     pub attribute: TaskAttribute,
     /// Data for the target; empty for none.
     pub data_out: Bytes,
@@ -125,7 +121,6 @@ pub struct Command {
 
 impl Command {
     /// A command of `cdb` to LUN 0 without data.
-    #[must_use]
     pub fn new(cdb: &[u8]) -> Self {
         Self {
             lun: [0; 8],
@@ -178,13 +173,11 @@ pub struct Outcome {
 
 impl Outcome {
     /// Whether the command was completed with status GOOD.
-    #[must_use]
     pub fn is_good(&self) -> bool {
         self.service_response == 0 && self.status == 0
     }
 
     /// Sense key, additional sense code and its qualifier, of fixed or descriptor format.
-    #[must_use]
     pub fn sense_codes(&self) -> Option<(u8, u8, u8)> {
         let byte = |index: usize| self.sense.get(index).copied();
         match byte(0)? & 0x7f {
@@ -209,7 +202,6 @@ pub enum Event {
     TaskManagement {
         /// The tag returned when the request was submitted.
         tag: InitiatorTaskTag,
-        /// The result.
         result: TaskManagementResult,
     },
     /// A ping was answered.
@@ -223,7 +215,6 @@ pub enum Event {
     Text {
         /// The tag returned when the request was submitted.
         tag: InitiatorTaskTag,
-        /// All text.
         text: Vec<u8>,
     },
     /// The logout was answered; the target closes the connection.
@@ -256,10 +247,5 @@ pub enum InitiatorError {
     Protocol(&'static str),
     /// An invalid negotiated value.
     #[error("the target answered {key}={value}")]
-    Key {
-        /// The key.
-        key: String,
-        /// Its value.
-        value: String,
-    },
+    Key { key: String, value: String },
 }

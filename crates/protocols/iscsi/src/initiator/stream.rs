@@ -20,7 +20,6 @@ pub struct ReceiveBuffer {
 
 impl ReceiveBuffer {
     /// A buffer of `size` bytes.
-    #[must_use]
     pub fn new(size: usize) -> Self {
         Self { buffer: vec![0; size].into_boxed_slice(), start: 0, end: 0 }
     }
@@ -80,7 +79,6 @@ enum Part {
 
 impl TransmitQueue {
     /// Whether there is nothing to send.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }

@@ -42,7 +42,6 @@ impl LoginRandom {
     pub const LENGTH: usize = 37;
 
     /// Splits random bytes into the fields.
-    #[must_use]
     pub fn from_bytes(bytes: [u8; Self::LENGTH]) -> Self {
         let [challenge @ .., identifier, a, b, c, d] = bytes;
         Self { challenge, identifier, status_sn: u32::from_be_bytes([a, b, c, d]) }
@@ -61,16 +60,12 @@ pub enum SessionKind {
     /// SessionType=Discovery.
     Discovery,
     /// SessionType=Normal, with this target.
-    Normal {
-        /// TargetName.
-        target: IscsiName,
-    },
+    Normal { target: IscsiName },
 }
 
 /// The initiator name and session type that a login claims. They are not authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginClaim {
-    /// InitiatorName.
     pub initiator: IscsiName,
     /// Discovery, or normal with a target.
     pub kind: SessionKind,
@@ -95,11 +90,9 @@ impl LoginClaim {
 /// An authenticated, authorized login that waits to become a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionRequest {
-    /// InitiatorName.
     pub initiator: IscsiName,
     /// InitiatorAlias, empty when not given.
     pub initiator_alias: String,
-    /// ISID.
     pub isid: Isid,
     /// TSIH of the request: 0 for a new session.
     pub tsih: u16,

@@ -19,7 +19,6 @@ impl Cdb {
     ///
     /// # Panics
     /// When `bytes` are longer than [`MAXIMUM_CDB_LENGTH`].
-    #[must_use]
     pub fn new(bytes: &[u8]) -> Self {
         assert!(bytes.len() <= MAXIMUM_CDB_LENGTH);
         let mut basic = [0; 16];
@@ -29,7 +28,6 @@ impl Cdb {
     }
 
     /// All bytes: 16, or more with an extension. Bytes beyond the length that the operation code implies are padding.
-    #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         self.extended.as_deref().unwrap_or(&self.basic)
     }
@@ -76,7 +74,6 @@ impl AdditionalHeaders {
     }
 
     /// The segments as they go to the wire, a multiple of four bytes.
-    #[must_use]
     pub fn emit(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Some(extension) = &self.extended_cdb {

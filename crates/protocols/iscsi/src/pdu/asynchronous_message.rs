@@ -6,7 +6,6 @@ use super::{InitiatorTaskTag, PduError, ResponseSerials};
 /// Asynchronous Message. With a SCSI event its data segment is sense data, as in a SCSI Response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AsynchronousMessage {
-    /// The event.
     pub event: AsynchronousEvent,
     /// Logical unit of a SCSI event.
     pub lun: [u8; 8],
@@ -81,8 +80,6 @@ impl AsynchronousMessage {
         Ok(Self { event, lun: header.bytes_at(8), serials: ResponseSerials::parse(header) })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::AsynchronousMessage, FINAL);
         header.set_bytes(8, &self.lun);

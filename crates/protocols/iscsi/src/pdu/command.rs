@@ -15,11 +15,9 @@ pub struct ScsiCommand {
     pub reads: bool,
     /// W bit: data flows to the target.
     pub writes: bool,
-    /// Task attribute.
     pub attribute: TaskAttribute,
     /// Logical unit, SAM's eight bytes.
     pub lun: [u8; 8],
-    /// The task's tag.
     pub initiator_task_tag: InitiatorTaskTag,
     /// Bytes to write for a write or bidirectional command, to read for a read.
     pub expected_data_transfer_length: u32,
@@ -63,7 +61,6 @@ impl ScsiCommand {
     }
 
     /// The basic header, which [`Self::additional_headers`] follow.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut flags = final_bit(self.is_final) | self.attribute as u8;
         flags |= if self.reads { 0x40 } else { 0 };
@@ -78,7 +75,6 @@ impl ScsiCommand {
     }
 
     /// The additional headers that follow the basic header.
-    #[must_use]
     pub fn additional_headers(&self) -> AdditionalHeaders {
         AdditionalHeaders {
             extended_cdb: self.cdb.as_slice().get(16..).filter(|rest| !rest.is_empty()).map(Into::into),
@@ -93,13 +89,9 @@ impl ScsiCommand {
 pub enum TaskAttribute {
     /// Untagged: treated as simple.
     Untagged = 0,
-    /// Simple.
     Simple = 1,
-    /// Ordered.
     Ordered = 2,
-    /// Head of queue.
     HeadOfQueue = 3,
-    /// ACA.
     Aca = 4,
 }
 
@@ -130,7 +122,6 @@ pub enum Residual {
 
 impl Residual {
     /// The residual for an `expected` length and the command's `actual` length.
-    #[must_use]
     pub fn between(expected: u32, actual: u64) -> Self {
         match actual.cmp(&u64::from(expected)) {
             std::cmp::Ordering::Equal => Self::None,
@@ -164,7 +155,6 @@ impl Residual {
 /// SCSI Response. Its data segment is two bytes of sense length, the sense data, and response data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScsiResponse {
-    /// The task's tag.
     pub initiator_task_tag: InitiatorTaskTag,
     /// Whether the target completed the command at all.
     pub response: ServiceResponse,
@@ -199,8 +189,6 @@ impl ScsiResponse {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let (flag, count) = self.residual.emit(0x04, 0x02);
         let (read_flag, read_count) = self.bidirectional_read_residual.emit(0x10, 0x08);
@@ -216,7 +204,6 @@ impl ScsiResponse {
     }
 
     /// The sense data in a response's data segment; empty when there is none or it is cut off.
-    #[must_use]
     pub fn sense_of(data_segment: &[u8]) -> &[u8] {
         let Some((length, rest)) = data_segment.split_first_chunk() else { return &[] };
         rest.get(..usize::from(u16::from_be_bytes(*length))).unwrap_or(&[])

@@ -11,7 +11,6 @@ pub struct DataOut {
     pub is_final: bool,
     /// Logical unit; meaningful with a target transfer tag.
     pub lun: [u8; 8],
-    /// The task's tag.
     pub initiator_task_tag: InitiatorTaskTag,
     /// Tag of the R2T it answers, reserved for unsolicited data.
     pub target_transfer_tag: TargetTransferTag,
@@ -25,7 +24,6 @@ pub struct DataOut {
 
 impl DataOut {
     /// Reads the header.
-    #[must_use]
     pub fn parse(header: &BasicHeader) -> Self {
         Self {
             is_final: header.is_final(),
@@ -38,8 +36,6 @@ impl DataOut {
         }
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::DataOut, final_bit(self.is_final));
         header.set_task(&self.lun, self.initiator_task_tag, self.target_transfer_tag);
@@ -61,7 +57,6 @@ pub struct DataIn {
     pub status: Option<DataInStatus>,
     /// Logical unit; meaningful with a target transfer tag.
     pub lun: [u8; 8],
-    /// The task's tag.
     pub initiator_task_tag: InitiatorTaskTag,
     /// For the A bit, otherwise reserved.
     pub target_transfer_tag: TargetTransferTag,
@@ -114,8 +109,6 @@ impl DataIn {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let flags = final_bit(self.is_final) | if self.acknowledge { 0x40 } else { 0 };
         let mut header = BasicHeader::new(Opcode::DataIn, flags);

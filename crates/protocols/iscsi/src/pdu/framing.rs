@@ -34,7 +34,6 @@ pub struct PduLengths {
 
 impl PduLengths {
     /// The lengths that a header announces.
-    #[must_use]
     pub fn of(header: &BasicHeader, digests: Digests) -> Self {
         let data = header.data_segment_length();
         Self {
@@ -47,19 +46,16 @@ impl PduLengths {
     }
 
     /// Basic header, additional headers and header digest: where the data segment begins.
-    #[must_use]
     pub fn headers(&self) -> usize {
         BASIC_HEADER_LENGTH + self.additional + self.header_digest
     }
 
     /// Padding and data digest: what follows the data segment.
-    #[must_use]
     pub fn trailer(&self) -> usize {
         self.padding + self.data_digest
     }
 
     /// The whole PDU.
-    #[must_use]
     pub fn total(&self) -> usize {
         self.headers() + self.data + self.trailer()
     }
@@ -68,7 +64,6 @@ impl PduLengths {
 /// One whole PDU at the front of received bytes.
 #[derive(Clone, Debug)]
 pub struct RawPdu<'a> {
-    /// Basic header.
     pub header: BasicHeader,
     /// Additional headers.
     pub additional: &'a [u8],

@@ -12,55 +12,46 @@ pub struct BasicHeader([u8; BASIC_HEADER_LENGTH]);
 
 impl BasicHeader {
     /// Wraps received bytes. Any 48 bytes are accepted, and parsing validates them.
-    #[must_use]
     pub fn from_bytes(bytes: [u8; BASIC_HEADER_LENGTH]) -> Self {
         Self(bytes)
     }
 
     /// Copies the header at the start of `bytes`. Returns `None` if there are fewer than 48.
-    #[must_use]
     pub fn from_prefix(bytes: &[u8]) -> Option<Self> {
         bytes.first_chunk().map(|chunk| Self(*chunk))
     }
 
     /// The bytes as they go to the wire.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8; BASIC_HEADER_LENGTH] {
         &self.0
     }
 
     /// The six bits of the opcode.
-    #[must_use]
     pub fn opcode_byte(&self) -> u8 {
         self.0[0] & 0x3f
     }
 
     /// The I bit: a request outside the command window.
-    #[must_use]
     pub fn is_immediate(&self) -> bool {
         self.0[0] & 0x40 != 0
     }
 
     /// The F bit (T in login).
-    #[must_use]
     pub fn is_final(&self) -> bool {
         self.0[1] & 0x80 != 0
     }
 
     /// Bytes of additional header segments that follow: 0 to 1020.
-    #[must_use]
     pub fn additional_length(&self) -> usize {
         usize::from(self.0[4]) * 4
     }
 
     /// Bytes of the data segment, without padding.
-    #[must_use]
     pub fn data_segment_length(&self) -> usize {
         usize::from(self.0[5]) << 16 | usize::from(self.0[6]) << 8 | usize::from(self.0[7])
     }
 
     /// The Initiator Task Tag, at the same place in every PDU.
-    #[must_use]
     pub fn initiator_task_tag(&self) -> super::InitiatorTaskTag {
         super::InitiatorTaskTag(self.u32_at(16))
     }
@@ -164,47 +155,32 @@ impl std::fmt::Debug for BasicHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Opcode {
-    /// NOP-Out.
     NopOut = 0x00,
-    /// SCSI Command.
     ScsiCommand = 0x01,
     /// Task Management Function Request.
     TaskManagementRequest = 0x02,
-    /// Login Request.
     LoginRequest = 0x03,
-    /// Text Request.
     TextRequest = 0x04,
     /// SCSI Data-Out.
     DataOut = 0x05,
-    /// Logout Request.
     LogoutRequest = 0x06,
-    /// SNACK Request.
     SnackRequest = 0x10,
-    /// NOP-In.
     NopIn = 0x20,
-    /// SCSI Response.
     ScsiResponse = 0x21,
     /// Task Management Function Response.
     TaskManagementResponse = 0x22,
-    /// Login Response.
     LoginResponse = 0x23,
-    /// Text Response.
     TextResponse = 0x24,
     /// SCSI Data-In.
     DataIn = 0x25,
-    /// Logout Response.
     LogoutResponse = 0x26,
-    /// Ready To Transfer.
     ReadyToTransfer = 0x31,
-    /// Asynchronous Message.
     AsynchronousMessage = 0x32,
-    /// Reject.
     Reject = 0x3f,
 }
 
 impl Opcode {
     /// The opcode in a header's six bits; `None` if it is undefined or vendor-specific.
-    #[must_use]
     pub fn of_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             0x00 => Self::NopOut,

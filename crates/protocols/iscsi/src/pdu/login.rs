@@ -44,7 +44,6 @@ pub struct LoginRequest {
     pub version_maximum: u8,
     /// Version-min.
     pub version_minimum: u8,
-    /// ISID.
     pub isid: Isid,
     /// TSIH: 0 for a new session.
     pub tsih: u16,
@@ -81,7 +80,6 @@ impl LoginRequest {
     }
 
     /// The basic header. Login requests are always immediate.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let flags = emit_stages(self.continues, self.current_stage, self.next_stage);
         let mut header = BasicHeader::request(Opcode::LoginRequest, true, flags);
@@ -107,7 +105,6 @@ pub struct LoginResponse {
     pub next_stage: Option<Stage>,
     /// Version-max.
     pub version_maximum: u8,
-    /// Version-active.
     pub version_active: u8,
     /// ISID, as in the request.
     pub isid: Isid,
@@ -123,7 +120,6 @@ pub struct LoginResponse {
 
 impl LoginResponse {
     /// The response that refuses the PDU with this `header`, which need not be a Login Request.
-    #[must_use]
     pub fn refusing(header: &BasicHeader, status: LoginStatus) -> Self {
         Self {
             continues: false,
@@ -164,8 +160,6 @@ impl LoginResponse {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let flags = emit_stages(self.continues, self.current_stage, self.next_stage);
         let mut header = BasicHeader::new(Opcode::LoginResponse, flags);
@@ -191,7 +185,6 @@ pub struct LoginStatus {
 }
 
 impl LoginStatus {
-    /// Success.
     pub const SUCCESS: Self = Self { class: 0, detail: 0 };
     /// The target has moved temporarily. The text has its address.
     pub const MOVED_TEMPORARILY: Self = Self { class: 1, detail: 1 };
@@ -207,7 +200,6 @@ impl LoginStatus {
     pub const TARGET_REMOVED: Self = Self { class: 2, detail: 4 };
     /// The versions have nothing in common.
     pub const UNSUPPORTED_VERSION: Self = Self { class: 2, detail: 5 };
-    /// Too many connections.
     pub const TOO_MANY_CONNECTIONS: Self = Self { class: 2, detail: 6 };
     /// A required key is missing.
     pub const MISSING_PARAMETER: Self = Self { class: 2, detail: 7 };

@@ -3,14 +3,12 @@
 use super::header::{BasicHeader, FINAL, Opcode};
 use super::{InitiatorTaskTag, PduError, ResponseSerials, SerialNumber};
 
-/// Logout Request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogoutRequest {
     /// I bit.
     pub is_immediate: bool,
     /// The reason code.
     pub reason: LogoutReason,
-    /// Tag of the request.
     pub initiator_task_tag: InitiatorTaskTag,
     /// CID of the connection to close, for the reasons that name one.
     pub connection_id: u16,
@@ -36,8 +34,6 @@ impl LogoutRequest {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let flags = FINAL | self.reason as u8;
         let mut header = BasicHeader::request(Opcode::LogoutRequest, self.is_immediate, flags);
@@ -52,9 +48,7 @@ impl LogoutRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum LogoutReason {
-    /// Close the session.
     CloseSession = 0,
-    /// Close the connection.
     CloseConnection = 1,
     /// Remove the connection for recovery (error recovery level 2).
     RemoveForRecovery = 2,
@@ -71,10 +65,8 @@ impl LogoutReason {
     }
 }
 
-/// Logout Response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogoutResponse {
-    /// The result.
     pub result: LogoutResult,
     /// Tag of the request.
     pub initiator_task_tag: InitiatorTaskTag,
@@ -101,8 +93,6 @@ impl LogoutResponse {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::LogoutResponse, FINAL);
         header.set_byte(2, self.result as u8);
@@ -124,7 +114,6 @@ pub enum LogoutResult {
     ConnectionNotFound = 1,
     /// Connection recovery is not supported.
     RecoveryNotSupported = 2,
-    /// Cleanup failed.
     CleanupFailed = 3,
 }
 

@@ -45,21 +45,15 @@ pub use text::{TextRequest, TextResponse};
 /// A PDU that an initiator sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitiatorPdu {
-    /// NOP-Out.
     NopOut(NopOut),
-    /// SCSI Command.
     ScsiCommand(ScsiCommand),
     /// Task Management Function Request.
     TaskManagement(TaskManagementRequest),
-    /// Login Request.
     Login(LoginRequest),
-    /// Text Request.
     Text(TextRequest),
     /// SCSI Data-Out.
     DataOut(DataOut),
-    /// Logout Request.
     Logout(LogoutRequest),
-    /// SNACK Request.
     Snack(SnackRequest),
 }
 
@@ -91,25 +85,17 @@ impl InitiatorPdu {
 /// A PDU that a target sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TargetPdu {
-    /// NOP-In.
     NopIn(NopIn),
-    /// SCSI Response.
     ScsiResponse(ScsiResponse),
     /// Task Management Function Response.
     TaskManagement(TaskManagementResponse),
-    /// Login Response.
     Login(LoginResponse),
-    /// Text Response.
     Text(TextResponse),
     /// SCSI Data-In.
     DataIn(DataIn),
-    /// Logout Response.
     Logout(LogoutResponse),
-    /// Ready To Transfer.
     ReadyToTransfer(ReadyToTransfer),
-    /// Asynchronous Message.
     Asynchronous(AsynchronousMessage),
-    /// Reject.
     Reject(Reject),
 }
 
@@ -147,7 +133,6 @@ pub enum PduError {
     Reserved {
         /// Name of the field in RFC 7143.
         field: &'static str,
-        /// Its value.
         value: u32,
     },
     /// Fields that exclude each other.

@@ -22,7 +22,6 @@ pub struct NopOut {
 
 impl NopOut {
     /// Reads the header.
-    #[must_use]
     pub fn parse(header: &BasicHeader) -> Self {
         Self {
             is_immediate: header.is_immediate(),
@@ -34,8 +33,6 @@ impl NopOut {
         }
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::request(Opcode::NopOut, self.is_immediate, FINAL);
         header.set_task(&self.lun, self.initiator_task_tag, self.target_transfer_tag);
@@ -59,7 +56,6 @@ pub struct NopIn {
 
 impl NopIn {
     /// Reads the header.
-    #[must_use]
     pub fn parse(header: &BasicHeader) -> Self {
         Self {
             lun: header.bytes_at(8),
@@ -69,8 +65,6 @@ impl NopIn {
         }
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::NopIn, FINAL);
         header.set_task(&self.lun, self.initiator_task_tag, self.target_transfer_tag);

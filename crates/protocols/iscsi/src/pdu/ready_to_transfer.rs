@@ -3,12 +3,10 @@
 use super::header::{BasicHeader, FINAL, Opcode};
 use super::{InitiatorTaskTag, ResponseSerials, TargetTransferTag};
 
-/// Ready To Transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadyToTransfer {
     /// Logical unit of the command.
     pub lun: [u8; 8],
-    /// The task's tag.
     pub initiator_task_tag: InitiatorTaskTag,
     /// Tag that the Data-Out PDUs repeat.
     pub target_transfer_tag: TargetTransferTag,
@@ -24,7 +22,6 @@ pub struct ReadyToTransfer {
 
 impl ReadyToTransfer {
     /// Reads the header.
-    #[must_use]
     pub fn parse(header: &BasicHeader) -> Self {
         Self {
             lun: header.bytes_at(8),
@@ -37,8 +34,6 @@ impl ReadyToTransfer {
         }
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::ReadyToTransfer, FINAL);
         header.set_task(&self.lun, self.initiator_task_tag, self.target_transfer_tag);

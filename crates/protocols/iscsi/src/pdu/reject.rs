@@ -27,8 +27,6 @@ impl Reject {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::Reject, FINAL);
         header.set_byte(2, self.reason as u8);
@@ -45,25 +43,18 @@ impl Reject {
 pub enum RejectReason {
     /// Data (payload) digest error.
     DataDigestError = 0x02,
-    /// SNACK reject.
     SnackReject = 0x03,
-    /// Protocol error.
     ProtocolError = 0x04,
-    /// Command not supported.
     CommandNotSupported = 0x05,
     /// Immediate command reject: too many immediate commands.
     ImmediateCommandReject = 0x06,
-    /// Task in progress.
     TaskInProgress = 0x07,
-    /// Invalid data ack.
     InvalidDataAck = 0x08,
-    /// Invalid PDU field.
     InvalidPduField = 0x09,
     /// Long operation reject: out of target transfer tags.
     LongOperationReject = 0x0a,
     /// Deprecated: negotiation reset.
     NegotiationReset = 0x0b,
-    /// Waiting for logout.
     WaitingForLogout = 0x0c,
 }
 

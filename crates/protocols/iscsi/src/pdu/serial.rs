@@ -14,21 +14,18 @@ impl SerialNumber {
         Self(self.0.wrapping_add(count))
     }
 
-    /// The next number.
     #[must_use]
     pub fn next(self) -> Self {
         self.plus(1)
     }
 
     /// Steps from `earlier` to this number, going up and wrapping.
-    #[must_use]
     pub fn distance_from(self, earlier: Self) -> u32 {
         self.0.wrapping_sub(earlier.0)
     }
 
     /// Whether this number comes before `other`. Two numbers exactly half the circle apart, which
     /// RFC 1982 leaves undefined, are not before one another.
-    #[must_use]
     pub fn is_before(self, other: Self) -> bool {
         let distance = other.0.wrapping_sub(self.0);
         distance != 0 && distance < 1 << 31

@@ -3,14 +3,12 @@
 use super::header::{BasicHeader, FINAL, Opcode};
 use super::{InitiatorTaskTag, PduError, SerialNumber, TargetTransferTag};
 
-/// SNACK Request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnackRequest {
     /// What is missing.
     pub kind: SnackType,
     /// Logical unit.
     pub lun: [u8; 8],
-    /// The task's tag.
     pub initiator_task_tag: InitiatorTaskTag,
     /// Target transfer tag or SNACK tag.
     pub target_transfer_tag: TargetTransferTag,
@@ -39,8 +37,6 @@ impl SnackRequest {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::SnackRequest, FINAL | self.kind as u8);
         header.set_task(&self.lun, self.initiator_task_tag, self.target_transfer_tag);

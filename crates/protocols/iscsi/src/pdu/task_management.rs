@@ -12,7 +12,6 @@ pub struct TaskManagementRequest {
     pub function: TaskManagementFunction,
     /// Logical unit, for the functions that act on one.
     pub lun: [u8; 8],
-    /// Tag of this request.
     pub initiator_task_tag: InitiatorTaskTag,
     /// Tag of the task to abort or reassign.
     pub referenced_task_tag: InitiatorTaskTag,
@@ -28,7 +27,6 @@ pub struct TaskManagementRequest {
 
 impl TaskManagementRequest {
     /// Reads the header.
-    #[must_use]
     pub fn parse(header: &BasicHeader) -> Self {
         Self {
             is_immediate: header.is_immediate(),
@@ -43,8 +41,6 @@ impl TaskManagementRequest {
         }
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let flags = FINAL | self.function.bits();
         let mut header = BasicHeader::request(Opcode::TaskManagementRequest, self.is_immediate, flags);
@@ -61,21 +57,13 @@ impl TaskManagementRequest {
 /// The functions of section 11.5.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TaskManagementFunction {
-    /// ABORT TASK.
     AbortTask,
-    /// ABORT TASK SET.
     AbortTaskSet,
-    /// CLEAR ACA.
     ClearAca,
-    /// CLEAR TASK SET.
     ClearTaskSet,
-    /// LOGICAL UNIT RESET.
     LogicalUnitReset,
-    /// TARGET WARM RESET.
     TargetWarmReset,
-    /// TARGET COLD RESET.
     TargetColdReset,
-    /// TASK REASSIGN.
     TaskReassign,
     /// One that the standard does not define, to be answered as not supported.
     Other(u8),
@@ -114,7 +102,6 @@ impl TaskManagementFunction {
 /// Task Management Function Response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskManagementResponse {
-    /// The result.
     pub result: TaskManagementResult,
     /// Tag of the request.
     pub initiator_task_tag: InitiatorTaskTag,
@@ -135,8 +122,6 @@ impl TaskManagementResponse {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut header = BasicHeader::new(Opcode::TaskManagementResponse, FINAL);
         header.set_byte(2, self.result as u8);
@@ -152,11 +137,8 @@ impl TaskManagementResponse {
 pub enum TaskManagementResult {
     /// Function complete.
     Complete = 0,
-    /// Task does not exist.
     TaskDoesNotExist = 1,
-    /// LUN does not exist.
     LunDoesNotExist = 2,
-    /// Task still allegiant.
     TaskStillAllegiant = 3,
     /// Task allegiance reassignment not supported.
     ReassignmentNotSupported = 4,

@@ -42,8 +42,6 @@ impl TextRequest {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let flags = final_bit(self.is_final) | if self.continues { CONTINUE } else { 0 };
         let mut header = BasicHeader::request(Opcode::TextRequest, self.is_immediate, flags);
@@ -86,8 +84,6 @@ impl TextResponse {
         })
     }
 
-    /// The basic header.
-    #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let flags = final_bit(self.is_final) | if self.continues { CONTINUE } else { 0 };
         let mut header = BasicHeader::new(Opcode::TextResponse, flags);

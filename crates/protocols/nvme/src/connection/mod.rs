@@ -29,7 +29,6 @@ use receive::{Received, Receiver};
 use throttling::Throttled;
 use transmit::Transmitter;
 
-/// One connection.
 pub struct Connection {
     receiver: Receiver,
     transmitter: Transmitter,
@@ -67,7 +66,6 @@ pub enum Event {
 
 /// Why a connection has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the messages say it
 pub enum CloseReason {
     #[error("the host disconnected")]
     Disconnected,
@@ -81,7 +79,6 @@ pub enum CloseReason {
 
 /// A fatal transport error, with its code (NVMe over Fabrics 1.1 section 7.4.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // the standard's own names
 pub enum Fault {
     InvalidHeader = 1,
     Sequence = 2,
@@ -123,7 +120,6 @@ pub fn complete_read(connection: &mut Connection, id: u16, data: &[Bytes]) {
 impl Connection {
     /// A connection that was just accepted, and whose host must be admitted by `deadline`. After `waker`, call
     /// [`Self::handle_wake`].
-    #[must_use]
     pub fn new(pool: BufferPool, (budget, waker): (&DataBudget, Waker), deadline: Instant) -> Self {
         Self {
             receiver: Receiver::new(pool, UNCONNECTED_RING_BYTES),
@@ -233,7 +229,6 @@ impl Connection {
     }
 
     /// Whether there is nothing to send.
-    #[must_use]
     pub fn is_flushed(&self) -> bool {
         self.transmitter.is_empty()
     }
@@ -258,7 +253,6 @@ impl Connection {
     }
 
     /// When to call [`Self::handle_timeout`].
-    #[must_use]
     pub fn next_timeout(&self) -> Option<Instant> {
         self.deadline.into_iter().chain(self.throttled.first().map(|held| held.deadline)).min()
     }
@@ -288,7 +282,6 @@ impl Connection {
     }
 
     /// Why the connection has ended, if it has.
-    #[must_use]
     pub fn closing(&self) -> Option<CloseReason> {
         self.closing
     }

@@ -33,7 +33,6 @@ pub struct Host {
 
 impl Host {
     /// A connection that has just been made.
-    #[must_use]
     pub fn new(pool: BufferPool, has_digests: bool) -> Self {
         let format = Format { header_digest: has_digests, data_digest: has_digests, alignment: 0 };
         let mut transmitter = Transmitter::default();
@@ -99,7 +98,6 @@ impl Host {
     }
 
     /// Whether there is nothing to send.
-    #[must_use]
     pub fn is_flushed(&self) -> bool {
         self.transmitter.is_empty()
     }

@@ -21,7 +21,6 @@ pub struct Association<'a> {
 
 impl Request {
     /// A command with these dwords, from dword 10 on.
-    #[must_use]
     pub fn new(opcode: u8, namespace: u32, words: &[u32]) -> Self {
         let mut entry = [0; 64];
         // Data is described by a scatter-gather list.
@@ -54,58 +53,45 @@ impl Request {
     }
 
     /// A command for `count` blocks, at least one, from `first` on.
-    #[must_use]
     pub fn on_blocks(opcode: u8, namespace: u32, (first, count): (u64, u32)) -> Self {
         Self::new(opcode, namespace, &[first as u32, (first >> 32) as u32, count - 1])
     }
 
-    /// Read.
-    #[must_use]
     pub fn read(namespace: u32, blocks: (u64, u32), block_bytes: u32) -> Self {
         Self::on_blocks(READ, namespace, blocks).receiving(blocks.1 * block_bytes)
     }
 
-    /// Write.
-    #[must_use]
     pub fn write(namespace: u32, blocks: (u64, u32), data: Bytes) -> Self {
         Self::on_blocks(WRITE, namespace, blocks).sending(data)
     }
 
     /// Dataset Management that deallocates one range.
-    #[must_use]
     pub fn deallocate(namespace: u32, (first, count): (u64, u32)) -> Self {
         let range = [&[0; 4][..], &count.to_le_bytes(), &first.to_le_bytes()].concat();
         Self::new(DATASET_MANAGEMENT, namespace, &[0, 4]).sending(range.into())
     }
 
     /// Property Set that enables the controller, or resets it.
-    #[must_use]
     pub fn enable(is_enabled: bool) -> Self {
         Self::new(FABRICS, PROPERTY_SET.into(), &[0, 0x14, 0x0046_0000 | u32::from(is_enabled)])
     }
 
     /// Identify. `kind` is the value of CNS.
-    #[must_use]
     pub fn identify(namespace: u32, kind: u8) -> Self {
         Self::new(0x06, namespace, &[kind.into()]).receiving(4096)
     }
 
-    /// Abort.
-    #[must_use]
     pub fn abort(queue: u16, id: u16) -> Self {
         Self::new(0x08, 0, &[u32::from(id) << 16 | u32::from(queue)])
     }
 
     /// Authentication Send that begins DH-HMAC-CHAP, with SHA-256 and without a Diffie-Hellman group.
-    #[must_use]
     pub fn begin_authentication() -> Self {
         let mut message = vec![0; 72];
         message.put(7, [1, 1, 0, 1, 1, 1]);
         Self::authentication_send(message)
     }
 
-    /// Authentication Receive.
-    #[must_use]
     pub fn authentication_receive() -> Self {
         Self::new(FABRICS, AUTHENTICATION_RECEIVE.into(), &[DH_HMAC_CHAP, 4096]).receiving(4096)
     }
@@ -118,19 +104,16 @@ impl Request {
 
 impl Association<'_> {
     /// Connect for an admin queue. A keep-alive timeout of zero is none.
-    #[must_use]
     pub fn connect_admin(self, keep_alive_ms: u32) -> Request {
         self.connect(0xffff, [0, 31, keep_alive_ms])
     }
 
     /// Connect for an I/O queue of the controller that [`Self::connect_admin`] has returned.
-    #[must_use]
     pub fn connect_io(self, controller: u16, queue: u16) -> Request {
         self.connect(controller, [u32::from(queue) << 16, u32::from(limits::QUEUE_ENTRIES - 1), 0])
     }
 
     /// Authentication Send that answers a challenge. `None` if the message is no challenge.
-    #[must_use]
     pub fn answer(self, challenge: &[u8], key: &DhchapKey) -> Option<Request> {
         let value = challenge.get(16..48).filter(|_| challenge[..2] == [1, 1])?;
         let round = Round { hash: Hash(1), transaction: 0, secret: None };

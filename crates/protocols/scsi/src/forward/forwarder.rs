@@ -97,7 +97,6 @@ struct InFlight {
 
 impl Forwarder {
     /// Creates a forwarder without a connection. `changed` is called when forwarding of a volume starts or stops.
-    #[must_use]
     pub fn new(changed: impl Fn(VolumeId) + 'static) -> Self {
         Self {
             shared: Rc::new(Shared {
@@ -148,13 +147,11 @@ impl Forwarder {
     }
 
     /// Whether commands to a volume are forwarded now.
-    #[must_use]
     pub fn is_forwarding(&self, volume: VolumeId) -> bool {
         self.shared.channel(volume).is_some_and(|channel| channel.term.get().is_some())
     }
 
     /// The number of commands in flight at the other node or in limbo, and their maximum size in bytes.
-    #[must_use]
     pub fn load(&self) -> (usize, usize) {
         (self.shared.commands.get(), self.shared.bytes.get())
     }

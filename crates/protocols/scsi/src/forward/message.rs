@@ -21,7 +21,6 @@ use gemel_base::units::VolumeId;
 /// Identifies a nexus of the forwarding node within one term of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForwardedNexus {
-    /// The volume.
     pub volume: VolumeId,
     /// The term: one period in which the serving node has the device.
     pub term: u64,
@@ -51,7 +50,6 @@ pub enum ToServing {
         place: ForwardedNexus,
         /// Request number, echoed in the reply.
         number: u64,
-        /// The function.
         function: Management,
     },
 }
@@ -62,33 +60,14 @@ pub enum FromServing {
     /// No command received on an earlier connection can take effect any more.
     Welcome,
     /// The volume is served under a new term, with these persistent reservations in force.
-    Serving {
-        /// The volume.
-        volume: VolumeId,
-        /// The term.
-        term: u64,
-        /// The reservations.
-        reservations: PersistedReservations,
-    },
+    Serving { volume: VolumeId, term: u64, reservations: PersistedReservations },
     /// No more commands start in this term. Those that have started will still be answered.
-    Stopped {
-        /// The volume.
-        volume: VolumeId,
-        /// The term.
-        term: u64,
-    },
+    Stopped { volume: VolumeId, term: u64 },
     /// The unit attentions now pending for a nexus.
     Attentions(ForwardedNexus, Vec<AdditionalSense>),
     /// The reservations now in force. The affected nexuses have been notified, or their unit attentions precede this
     /// message.
-    Reservations {
-        /// The volume.
-        volume: VolumeId,
-        /// The term.
-        term: u64,
-        /// The reservations.
-        reservations: PersistedReservations,
-    },
+    Reservations { volume: VolumeId, term: u64, reservations: PersistedReservations },
     /// A command has completed.
     Answer(ForwardedNexus, ForwardedAnswer),
     /// A task management function has completed and the affected tasks have drained, or its nexus is not attached.
@@ -122,7 +101,6 @@ impl ToServing {
     ///
     /// # Panics
     /// If a name or the data is longer than a login or a command allows.
-    #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
         let mut header = Header::default();
         let (kind, data) = match self {
@@ -220,7 +198,6 @@ impl FromServing {
     ///
     /// # Panics
     /// If the sense data or the data is longer than this layer produces.
-    #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
         let mut header = Header::default();
         let (kind, data) = match self {

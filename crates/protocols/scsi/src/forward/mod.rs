@@ -83,9 +83,7 @@ use super::task_set::TaskAttribute;
 pub struct ForwardedCommand {
     /// Identifies the task within its nexus.
     pub tag: u64,
-    /// Task attribute.
     pub attribute: TaskAttribute,
-    /// The CDB.
     pub cdb: Cdb,
     /// The number of bytes that the initiator expects to receive.
     pub expected_in: u32,
@@ -95,7 +93,6 @@ pub struct ForwardedCommand {
 
 impl ForwardedCommand {
     /// The command as the serving unit executes it.
-    #[must_use]
     pub fn into_command(self) -> Command {
         // Transfers have their own limit, however much the initiator expects.
         let expected_in = self.expected_in as usize;
@@ -141,9 +138,7 @@ pub enum Forwarded {
 pub enum Management {
     /// ABORT TASK, by its tag.
     AbortTask(u64),
-    /// ABORT TASK SET.
     AbortTaskSet,
-    /// CLEAR TASK SET.
     ClearTaskSet,
     /// LOGICAL UNIT RESET, and what a target reset does to each logical unit.
     Reset,

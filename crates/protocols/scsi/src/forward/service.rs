@@ -91,7 +91,6 @@ impl<D: BlockDevice + 'static> Clone for Service<D> {
 
 impl<D: BlockDevice + 'static> Service<D> {
     /// Creates a service without volumes. `changed` is called when the other node connects or disconnects.
-    #[must_use]
     pub fn new(runtime: RuntimeHandle, changed: impl Fn() + 'static) -> Self {
         Self {
             shared: Rc::new(Shared {
@@ -137,7 +136,6 @@ impl<D: BlockDevice + 'static> Service<D> {
     }
 
     /// Whether the other node is connected and may forward.
-    #[must_use]
     pub fn has_front(&self) -> bool {
         self.shared.newest.borrow().upgrade().is_some_and(|newest| newest.is_welcome.get())
     }

@@ -8,7 +8,6 @@ impl PersistentState {
     /// - A missing registration was preempted, or cleared if none is left. An initiator that removed its own
     ///   registration through a port of the other node (ALL_TG_PT) gets the same unit attention.
     /// - A reservation that gave other registrants access was released if it is missing or has another type.
-    #[must_use]
     pub(crate) fn lost_since(&self, before: &Self) -> Vec<(Registrant, AdditionalSense)> {
         let is_cleared = self.registrations().next().is_none();
         let gone = before.registrations().filter(|(registrant, _)| !self.is_registered(registrant));

@@ -16,7 +16,6 @@ use crate::sense::{AdditionalSense, Sense, SenseKey};
 use gemel_volume::device::BlockDevice;
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// PERSISTENT RESERVE OUT.
     pub(crate) async fn persistent_reserve_out(
         &self,
         context: &Context<'_>,

@@ -15,7 +15,6 @@ use crate::sense::AdditionalSense;
 /// A nexus as persistent reservations identify it, whether or not it is attached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Registrant {
-    /// The initiator port.
     pub initiator: InitiatorPort,
     /// Relative identifier of the target port.
     pub relative_target_port: u16,
@@ -30,7 +29,6 @@ impl From<&Nexus> for Registrant {
 /// Type of a persistent reservation (SPC-4 table 166).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-#[allow(missing_docs)] // the standard's own names
 pub enum ReservationType {
     WriteExclusive = 1,
     ExclusiveAccess = 3,
@@ -41,7 +39,6 @@ pub enum ReservationType {
 }
 
 impl ReservationType {
-    /// All types.
     pub const ALL: [Self; 6] = [
         Self::WriteExclusive,
         Self::ExclusiveAccess,
@@ -52,7 +49,6 @@ impl ReservationType {
     ];
 
     /// The type of a TYPE field.
-    #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == code)
     }
@@ -78,7 +74,6 @@ impl ReservationType {
 /// A reservation in force. The scope is always the logical unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reservation {
-    /// Its type.
     pub kind: ReservationType,
     /// Its holder; none for all-registrants types, which every registrant holds.
     pub holder: Option<Registrant>,
@@ -102,28 +97,22 @@ pub enum Action {
         key: Option<u64>,
         /// SERVICE ACTION RESERVATION KEY.
         new_key: u64,
-        /// APTPL.
         aptpl: bool,
         /// Ports that the registration is for: the nexus's own, or all (ALL_TG_PT).
         relative_target_ports: Vec<u16>,
         /// Other initiator ports to register (SPEC_I_PT).
         initiators: Vec<InitiatorPort>,
     },
-    /// RESERVE.
     Reserve {
         /// RESERVATION KEY.
         key: u64,
-        /// TYPE.
         kind: ReservationType,
     },
-    /// RELEASE.
     Release {
         /// RESERVATION KEY.
         key: u64,
-        /// TYPE.
         kind: ReservationType,
     },
-    /// CLEAR.
     Clear {
         /// RESERVATION KEY.
         key: u64,
@@ -134,7 +123,6 @@ pub enum Action {
         key: u64,
         /// SERVICE ACTION RESERVATION KEY: the key of the registrants to preempt.
         victim_key: u64,
-        /// TYPE of the new reservation.
         kind: ReservationType,
     },
     /// REGISTER AND MOVE.
@@ -147,7 +135,6 @@ pub enum Action {
         destination: Registrant,
         /// UNREG: whether to remove the requester's own registration.
         unregister: bool,
-        /// APTPL.
         aptpl: bool,
     },
 }
@@ -178,13 +165,11 @@ pub enum Refusal {
 
 impl PersistentState {
     /// PRGENERATION.
-    #[must_use]
     pub fn generation(&self) -> u32 {
         self.generation
     }
 
     /// Whether the state persists through power loss.
-    #[must_use]
     pub fn aptpl(&self) -> bool {
         self.aptpl
     }
@@ -195,19 +180,16 @@ impl PersistentState {
     }
 
     /// The reservation in force.
-    #[must_use]
     pub fn reservation(&self) -> Option<&Reservation> {
         self.reservation.as_ref()
     }
 
     /// Whether `registrant` is registered.
-    #[must_use]
     pub fn is_registered(&self, registrant: &Registrant) -> bool {
         self.registrations.contains_key(registrant)
     }
 
     /// Whether `registrant` holds the reservation.
-    #[must_use]
     pub fn is_holder(&self, registrant: &Registrant) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| match &reservation.holder {
             Some(holder) => holder == registrant,
@@ -216,7 +198,6 @@ impl PersistentState {
     }
 
     /// Whether RESERVE and RELEASE of this registrant are accepted without effect (the CRH exceptions).
-    #[must_use]
     pub fn accepts_legacy(&self, registrant: &Registrant) -> bool {
         self.is_holder(registrant)
             || self.is_registered(registrant)

@@ -38,7 +38,6 @@ pub struct PersistedReservations {
     pub aptpl: bool,
     /// PRGENERATION, which survives a failover but not a power loss.
     pub generation: u32,
-    /// The registrations.
     pub registrations: Vec<PersistedRegistration>,
     /// Type code of the reservation (SPC-4 table 166).
     pub reservation_type: Option<u8>,
@@ -49,7 +48,6 @@ pub struct PersistedReservations {
 pub struct PersistedRegistration {
     /// iSCSI name of the initiator.
     pub initiator_name: String,
-    /// Its ISID.
     pub isid: [u8; 6],
     /// Relative identifier of the target port.
     pub relative_target_port: u16,

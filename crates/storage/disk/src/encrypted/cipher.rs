@@ -19,7 +19,6 @@ pub struct Cipher {
 
 impl Cipher {
     /// The cipher for a key.
-    #[must_use]
     pub fn new(key: &DataKey) -> Self {
         Self { hctr2: Hctr2::new(key) }
     }

@@ -29,7 +29,6 @@ pub struct Hctr2 {
 
 impl Hctr2 {
     /// Expands a key.
-    #[must_use]
     pub fn new(key: &[u8; KEY_BYTES]) -> Self {
         let aes = Aes256::new(key.into());
         let derive = |number: u128| {

@@ -32,7 +32,6 @@ use record::{
     DATA_START, KeyName, PoolKey, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, StoredRecord, WrapNonce,
 };
 
-/// An encrypted disk.
 pub struct EncryptedDisk {
     disk: Rc<dyn Disk>,
     properties: DiskProperties,
@@ -53,7 +52,6 @@ type Recording = Shared<LocalBoxFuture<'static, Result<(), DiskError>>>;
 pub struct InitialKey {
     /// The generation of its first record: greater than that of any record on the disk.
     pub generation: u64,
-    /// Its data key.
     pub key: DataKey,
     /// The nonce for wrapping the key.
     pub nonce: WrapNonce,
@@ -101,13 +99,11 @@ fn offsets_on(disk: &Rc<dyn Disk>) -> impl Iterator<Item = u64> + use<> {
 
 impl EncryptedDisk {
     /// Opens a disk that has a record. `data` is the key unwrapped from that record.
-    #[must_use]
     pub fn existing(disk: Rc<dyn Disk>, found: StoredRecord, data: DataKey, buffers: BufferPool) -> Self {
         Self::new(disk, found, data, true, buffers)
     }
 
     /// A disk that gets its record on the first write.
-    #[must_use]
     pub fn fresh(disk: Rc<dyn Disk>, pool: &PoolKey, fresh: &InitialKey, buffers: BufferPool) -> Self {
         let record = Record::wrap(fresh.generation, pool, &fresh.key, fresh.nonce, fresh.was_blank);
         Self::new(disk, StoredRecord { record, is_in_both: true }, fresh.key.clone(), false, buffers)
@@ -136,14 +132,11 @@ impl EncryptedDisk {
         }
     }
 
-    /// The disk's record.
-    #[must_use]
     pub fn record(&self) -> Record {
         self.found.borrow().record.clone()
     }
 
     /// Whether both copies of the record are wrapped with this key, or will be.
-    #[must_use]
     pub fn is_under(&self, key: KeyName) -> bool {
         let found = self.found.borrow();
         found.is_in_both && found.record.key == key

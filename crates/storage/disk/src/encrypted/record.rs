@@ -34,19 +34,16 @@ pub struct PoolKey(Zeroizing<[u8; 32]>);
 
 impl PoolKey {
     /// Creates a key from 256 random bits.
-    #[must_use]
     pub fn new(random: [u8; 32]) -> Self {
         Self(Zeroizing::new(random))
     }
 
     /// The key material.
-    #[must_use]
     pub fn secret(&self) -> &[u8; 32] {
         &self.0
     }
 
     /// The key's fingerprint, which is safe to disclose.
-    #[must_use]
     pub fn name(&self) -> KeyName {
         let digest = Sha256::new().chain_update(b"gemel pool key 1").chain_update(*self.0).finalize();
         let mut name = [0; 8];
@@ -128,7 +125,6 @@ impl ToMessage for RecordError {
 
 impl Record {
     /// Wraps a disk's key.
-    #[must_use]
     pub fn wrap(generation: u64, pool: &PoolKey, data: &DataKey, nonce: WrapNonce, was_blank: bool) -> Self {
         let key = pool.name();
         let mut wrapped = [0; WRAPPED_BYTES];
@@ -148,7 +144,6 @@ impl Record {
     }
 
     /// The data key; `None` if `pool` is the wrong key or the record was tampered with.
-    #[must_use]
     pub fn unwrap(&self, pool: &PoolKey) -> Option<DataKey> {
         let mut wrapped = Zeroizing::new(self.wrapped);
         let head = head(self.generation, self.key);
@@ -164,7 +159,6 @@ impl Record {
     }
 
     /// Encodes one copy.
-    #[must_use]
     pub fn encode(&self) -> AlignedBuf {
         let mut bytes = head(self.generation, self.key);
         bytes.put(&self.nonce);

@@ -65,7 +65,6 @@ pub enum Content {
         length: u16,
         /// Checksum of the whole block.
         checksum: Crc32,
-        /// The origin volume.
         origin: VolumeId,
         /// The origin's snapshot.
         snapshot: Version,
@@ -81,10 +80,7 @@ pub enum Content {
         checksum: Crc32,
     },
     /// A snapshot is deleted.
-    SnapshotDropped {
-        /// The snapshot's version.
-        snapshot: Version,
-    },
+    SnapshotDropped { snapshot: Version },
     /// A block of a checkpoint. In the log: a block with compressed data, or one that lists such data.
     Page {
         /// Checksum of the whole block.
@@ -94,7 +90,6 @@ pub enum Content {
 
 impl Content {
     /// The format version that a release must support to read this.
-    #[must_use]
     pub fn format(&self) -> u32 {
         if matches!(self, Self::Shared { .. } | Self::Unreadable) { SHARING_FORMAT } else { MIN_FORMAT }
     }
@@ -102,13 +97,11 @@ impl Content {
 
 impl Entry {
     /// The identity that a block's checksum is bound to.
-    #[must_use]
     pub fn identity(&self) -> BlockIdentity {
         BlockIdentity { volume: self.volume, address: self.address, version: self.version }
     }
 
     /// Whether its payload is a record, which replay has to read.
-    #[must_use]
     pub fn has_record(&self) -> bool {
         matches!(
             self.content,
@@ -120,13 +113,11 @@ impl Entry {
     }
 
     /// Whether it has a payload block.
-    #[must_use]
     pub fn has_payload(&self) -> bool {
         self.stored_checksum().is_some()
     }
 
     /// The checksum of the payload: its `Crc32::of`, unless the pool has keyed checksums.
-    #[must_use]
     pub fn payload_checksum(&self) -> Option<Crc32> {
         let stored = self.stored_checksum()?;
         match self.content {

@@ -36,15 +36,12 @@ pub const ENTRIES_IN_FIRST_BLOCK: usize = (BLOCK_SIZE - FIXED_BYTES) / ENTRY_BYT
 /// One use of a segment. Each reuse gives the segment a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SegmentUse {
-    /// The segment.
     pub segment: SegmentIndex,
-    /// The generation of this use.
     pub generation: u64,
 }
 
 impl SegmentUse {
     /// Whether the segment exists in this geometry, and the generation can be incremented without overflow.
-    #[must_use]
     pub fn is_within(&self, geometry: &Geometry) -> bool {
         self.segment.0 < geometry.segment_count && self.generation < COUNTER_END
     }
@@ -68,12 +65,10 @@ pub enum BatchKind {
     Checkpoint,
 }
 
-/// The header of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// Log or checkpoint.
     pub kind: BatchKind,
-    /// The pool.
     pub pool: Uuid,
     /// The pool's log key, which hosts do not know.
     pub key: LogKey,
@@ -111,14 +106,12 @@ pub enum HeaderError {
 }
 
 /// Blocks that the header of a batch of `entries` entries takes.
-#[must_use]
 pub fn header_blocks(entries: usize) -> usize {
     (FIXED_BYTES + entries * ENTRY_BYTES).div_ceil(BLOCK_SIZE)
 }
 
 /// The number of rows of a batch with `entries` entries and `payload` blocks over `data_columns` columns. The header
 /// always fits in the first column.
-#[must_use]
 pub fn height(entries: usize, payload: usize, data_columns: usize) -> usize {
     let header = header_blocks(entries);
     (header + payload).div_ceil(data_columns).max(header)
@@ -126,7 +119,6 @@ pub fn height(entries: usize, payload: usize, data_columns: usize) -> usize {
 
 impl BatchHeader {
     /// Encodes the header as whole blocks. Also returns its checksum, which the next header refers to.
-    #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Crc32) {
         let mut bytes = Vec::with_capacity(self.header_blocks() * BLOCK_SIZE);
         let checksum = encode_with(self, self.entries.len(), &mut bytes, |bytes| {
@@ -137,7 +129,6 @@ impl BatchHeader {
     }
 
     /// The length in blocks of the header that begins with `first_block`, if it is a header.
-    #[must_use]
     pub fn peek_blocks(first_block: &[u8]) -> Option<usize> {
         let mut reader = Reader::new(first_block);
         let magic = reader.array().ok()?;
@@ -206,20 +197,16 @@ impl BatchHeader {
         Ok(if header.is_possible() { Ok(header) } else { Err(HeaderError::NotAHeader) })
     }
 
-    /// The stripe's layout.
-    #[must_use]
     pub fn layout(&self) -> StripeLayout {
         Shape::of(self).layout(self.members, self.number)
     }
 
     /// Number of blocks that the header takes.
-    #[must_use]
     pub fn header_blocks(&self) -> usize {
         header_blocks(self.entries.len())
     }
 
     /// The location of block `index` of the stripe, counting the header blocks first.
-    #[must_use]
     pub fn block_place(&self, index: usize) -> Location {
         block_place(self.layout(), self.place.segment, self.first_row, self.height, index)
     }
@@ -238,7 +225,6 @@ impl BatchHeader {
     }
 
     /// Whether all disks, rows and segments that it names exist in this geometry.
-    #[must_use]
     pub fn is_within(&self, geometry: &Geometry) -> bool {
         let named = self.heads.iter().flat_map(|head| [head.current, head.next]).flatten();
         self.members.difference(geometry.all_slots()) == MemberSet::EMPTY
@@ -306,7 +292,6 @@ pub fn rotation(header: &BatchHeader) -> u64 {
 }
 
 /// The location of block `index` of a stripe. Blocks are laid out column by column, `height` rows each.
-#[must_use]
 pub fn block_place(
     layout: StripeLayout,
     segment: SegmentIndex,

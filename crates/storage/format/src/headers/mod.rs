@@ -45,7 +45,6 @@ pub struct HeaderSearch {
 
 /// A header that was found.
 pub struct Found {
-    /// The header.
     pub header: BatchHeader,
     /// What the next header refers to.
     pub checksum: Crc32,

@@ -43,7 +43,6 @@ fn checksum(table: TableId, number: u32, rest: &[u8]) -> u32 {
 }
 
 /// Whether these bytes are an intact copy of block `number` of a table. Applies to data and footer blocks.
-#[must_use]
 pub fn is_intact(table: TableId, number: u32, bytes: &[u8]) -> bool {
     let Some((stored, rest)) = bytes.split_first_chunk::<4>() else { return false };
     let plain = checksum(table, number, rest);

@@ -20,7 +20,6 @@ use gemel_store_api::StoreError;
 /// Rows of one volume that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostRows {
-    /// That volume.
     pub volume: VolumeId,
     /// The blocks that they may be for.
     pub blocks: Range<u64>,

@@ -111,7 +111,6 @@ pub struct TreeUsage {
     pub runs: usize,
     /// The number of tables.
     pub tables: usize,
-    /// Blocks in all tables.
     pub table_blocks: u64,
     /// Rows in all tables.
     pub rows: u64,
@@ -124,7 +123,6 @@ pub struct TreeUsage {
 impl<S: TableStorage> LsmMap<S> {
     /// An empty map; [`Self::load`] restores a saved one. Before any table is written, call [`Self::number_tables_from`]
     /// with a number from which on none has ever been used.
-    #[must_use]
     pub fn new(storage: S, options: TreeOptions) -> Self {
         let cache = Rc::new(RefCell::new(Cache::new(options.cache_bytes, options.index_bytes)));
         let state = State::new(options);
@@ -135,14 +133,12 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// The records in memory, in units of full memtables. At one or more, a flush is due.
-    #[must_use]
     pub fn memtables(&self) -> usize {
         self.tree.state.borrow().memtables_worth()
     }
 
     /// The number of level 0 runs, in units of the number that is merged together. A higher value means that compaction
     /// is behind.
-    #[must_use]
     pub fn merges_behind(&self) -> usize {
         let state = self.tree.state.borrow();
         state.runs.iter().filter(|run| run.level == 0).count() / state.options.tier_runs
@@ -224,7 +220,6 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// The storage of the tables.
-    #[must_use]
     pub fn storage(&self) -> &S {
         &self.tree.storage
     }
@@ -286,7 +281,6 @@ impl<S: TableStorage> LsmMap<S> {
 
     /// Per volume, the number of changes that may have hidden earlier entries. If it does not change while all its rows
     /// are merged, the volume has no hidden entries left.
-    #[must_use]
     pub fn changes(&self) -> BTreeMap<VolumeId, u64> {
         let state = self.tree.state.borrow();
         state.volumes.iter().map(|(volume, known)| (*volume, known.changes)).collect()
@@ -294,14 +288,12 @@ impl<S: TableStorage> LsmMap<S> {
 
     /// Whether merges would release much: snapshots or volumes were deleted, or more than `max_unmapped`
     /// blocks were unmapped.
-    #[must_use]
     pub fn has_deleted(&self, max_unmapped: u64) -> bool {
         let state = self.tree.state.borrow();
         state.has_dropped || state.unmapped.saturating_add(state.unmapped_alone) > max_unmapped
     }
 
     /// Whether a merge into the oldest run is in progress, which reclaims that run's dead blocks.
-    #[must_use]
     pub fn is_merging_oldest(&self) -> bool {
         self.tree.state.borrow().oldest_job().is_some()
     }
@@ -335,7 +327,6 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Whether the tree is fully compacted, in which case all counts are exact.
-    #[must_use]
     pub fn is_one_run(&self) -> bool {
         let state = self.tree.state.borrow();
         state.runs.len() <= 1 && state.memtables().all(|memtable| memtable.len() == 0)
@@ -343,7 +334,6 @@ impl<S: TableStorage> LsmMap<S> {
 
     /// Whether merging all rows would barely change the counts: nothing was deleted, and little is outside the oldest
     /// run and the inputs being merged into it.
-    #[must_use]
     pub fn is_nearly_exact(&self) -> bool {
         let state = self.tree.state.borrow();
         let (oldest, all) = (state.oldest_rows(), state.runs.iter().map(run::Run::rows).sum::<u64>());
@@ -354,20 +344,17 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// The number of tables that [`Self::take_retired`] would return.
-    #[must_use]
     pub fn retired_tables(&self) -> usize {
         self.tree.state.borrow().retired.borrow().len()
     }
 
     /// The tables that the tree refers to.
-    #[must_use]
     pub fn tables(&self) -> Vec<TableId> {
         let state = self.tree.state.borrow();
         state.tables().map(|table| table.meta.id).collect()
     }
 
     /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.
-    #[must_use]
     pub fn places_in_memory(&self) -> Vec<(Location, u32)> {
         let state = self.tree.state.borrow();
         state.memtables().flat_map(memtable::Memtable::places).collect()

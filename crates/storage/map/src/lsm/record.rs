@@ -100,7 +100,6 @@ pub(super) fn after((volume, address): Key) -> Key {
 }
 
 /// The keys of a volume. No block has the greatest address.
-#[must_use]
 pub fn keys_of(volume: VolumeId) -> std::ops::Range<Key> {
     (volume, 0)..(volume, u64::MAX)
 }

@@ -28,7 +28,6 @@ pub struct Scan<S> {
 pub struct Found {
     /// The locations that entries refer to.
     pub places: Vec<Location>,
-    /// The volumes that have lost blocks.
     pub with_lost_blocks: BTreeSet<VolumeId>,
 }
 

@@ -53,7 +53,6 @@ struct TableRows {
 
 impl<S: TableStorage> LsmMap<S> {
     /// A searcher for the tables that exist now.
-    #[must_use]
     pub fn searcher(&self, lineage: &Lineage) -> Searcher {
         let state = self.tree.state.borrow();
         let runs_of = |volume| {
@@ -77,7 +76,6 @@ impl<S: TableStorage> LsmMap<S> {
 
 impl Searcher {
     /// The number of its tables, on which the cost of making it depends.
-    #[must_use]
     pub fn tables(&self) -> usize {
         self.views.iter().flat_map(|(_, runs)| runs).map(Vec::len).sum()
     }

@@ -72,7 +72,6 @@ impl TreeOptions {
 
     /// Options for a memory budget: a sixteenth for the allocation cache, up to a quarter for memtables, and the rest
     /// for indexes, cached blocks and liveness bitmaps. Memtables have a minimum size, which may exceed their share.
-    #[must_use]
     pub fn within(bytes: u64) -> Self {
         let (bytes, defaults) = (usize::try_from(bytes).unwrap_or(usize::MAX), Self::default());
         let records = bytes / 4 / (Self::MAX_MEMTABLES * LOG_RECORD_BYTES);
@@ -106,7 +105,6 @@ impl TreeOptions {
     }
 
     /// The maximum memory of a tree with `blocks` blocks.
-    #[must_use]
     pub fn max_bytes(&self, blocks: u64) -> u64 {
         let cached = self.cache_bytes.max(self.index_bytes) + self.mixed_regions * REGION_BYTES;
         (cached + self.memtable_bytes()) as u64 + blocks / REGION_BLOCKS * FULL_REGION_BYTES
@@ -114,7 +112,6 @@ impl TreeOptions {
 
     /// The former name of [`Self::max_bytes`].
     #[deprecated(note = "renamed to `max_bytes`")]
-    #[must_use]
     pub fn most_bytes(&self, blocks: u64) -> u64 {
         self.max_bytes(blocks)
     }
@@ -127,7 +124,6 @@ impl TreeOptions {
 /// Scales `options` to a pool for `blocks` blocks of volumes, whose segments hold `segment_blocks` each.
 ///
 /// A table fits in one segment, and a memtable maps a small part of the pool.
-#[must_use]
 pub fn scaled(options: &TreeOptions, blocks: u64, segment_blocks: u64) -> TreeOptions {
     TreeOptions {
         table_blocks: table_blocks(options, segment_blocks),
@@ -138,7 +134,6 @@ pub fn scaled(options: &TreeOptions, blocks: u64, segment_blocks: u64) -> TreeOp
 }
 
 /// The data blocks of a table that fits in a segment of `segment_blocks`.
-#[must_use]
 pub fn table_blocks(options: &TreeOptions, segment_blocks: u64) -> u32 {
     // The footer is at most a twelfth.
     ((segment_blocks * 7 / 8) as u32).clamp(1, options.table_blocks)

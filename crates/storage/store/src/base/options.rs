@@ -41,7 +41,6 @@ impl StoreOptions {
 
     /// The maximum memory for the map when volumes have `blocks` blocks, plus four segments: one being cleaned, the
     /// live blocks of two rounds of cleaning, and one being scrubbed or rebuilt.
-    #[must_use]
     pub fn most_bytes(&self, blocks: u64) -> u64 {
         self.tree.max_bytes(blocks) + 4 * Geometry::MAX_SEGMENT_BYTES
     }

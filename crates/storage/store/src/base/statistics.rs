@@ -21,7 +21,6 @@ pub struct Statistics {
     pub cleaned_segments: Cell<u64>,
     /// Checkpoints written.
     pub checkpoints: Cell<u64>,
-    /// Blocks of checkpoints.
     pub checkpoint_blocks: Cell<u64>,
     /// Blocks written for the map's SSTables: rows times data columns.
     pub table_blocks: Cell<u64>,
@@ -31,7 +30,6 @@ pub struct Statistics {
     pub rebuilt_blocks: Cell<u64>,
     /// Segments rebuilt onto a new disk.
     pub rebuilt_segments: Cell<u64>,
-    /// Blocks scrubbed.
     pub scrubbed_blocks: Cell<u64>,
     /// Unrecoverable blocks.
     pub lost_blocks: Cell<u64>,

@@ -20,7 +20,6 @@ pub struct Activity {
 
 impl Store {
     /// Whether writes have been waiting for seconds without progress, for any reason. Call it several times a second.
-    #[must_use]
     pub fn poll_write_stall(&self) -> bool {
         self.parts().log.poll_stall()
     }
@@ -31,7 +30,6 @@ impl Store {
     }
 
     /// The figures that show what limits the pool.
-    #[must_use]
     pub fn activity(&self) -> Activity {
         let parts = self.parts();
 

@@ -13,7 +13,6 @@ use crate::state::damage::{BlockRanges, DamageRecord, Unreadable};
 
 impl Store {
     /// The unreadable blocks. Until a volume has been checked, they count as its current data.
-    #[must_use]
     pub fn unreadable_blocks(&self) -> BTreeMap<VolumeId, Unreadable> {
         let known = &self.parts().damage;
         let mut all = known.checked.borrow().clone();
@@ -27,7 +26,6 @@ impl Store {
 
     /// The blocks whose rows of the map are unreadable or discarded. It is unknown which snapshots and clones need those
     /// rows, so all of them count.
-    #[must_use]
     pub fn unreadable_map(&self) -> BTreeMap<VolumeId, Unreadable> {
         let mut damaged = BTreeMap::<_, BlockRanges>::new();
         for (volume, blocks) in self.parts().map_repair.damaged_rows() {
@@ -45,7 +43,6 @@ impl Store {
     }
 
     /// What [`Self::recall_damage`] needs after a restart.
-    #[must_use]
     pub fn damage_record(&self) -> DamageRecord {
         let suspects = self.parts().damage.suspects();
         DamageRecord {
@@ -85,7 +82,6 @@ impl Store {
 }
 
 /// For how long unreadable rows have been blocking merges.
-#[must_use]
 pub fn merges_blocked_for(store: &Store) -> Duration {
     let since = store.parts().map_repair.failing_since();
     since.map_or(Duration::ZERO, |since| store.parts().env.runtime.now().since(since))

@@ -84,7 +84,6 @@ impl Store {
     }
 
     /// What the pool records of the disk that a volume is migrated from.
-    #[must_use]
     pub fn source_link(&self, volume: VolumeId) -> Option<SourceLink> {
         let parent = self.parts().contents.borrow().volumes.get(&volume)?.parent?;
         SourceLink::of_origin((parent.volume, parent.at))

@@ -23,7 +23,6 @@ use gemel_budget::Share;
 
 impl Store {
     /// Known permanent damage to the map, if any.
-    #[must_use]
     pub fn map_damage(&self) -> Option<MapDamage> {
         self.parts.map_repair.map_damage()
     }
@@ -53,20 +52,17 @@ impl Store {
     }
 
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
-    #[must_use]
     pub fn shortage_bytes(&self, free_bytes: u64) -> u64 {
         let lacking = free_bytes.saturating_sub(self.parts.space.headroom().free_bytes);
         lacking.min(self.parts.compressor.free(lacking.div_ceil(BLOCK_SIZE as u64)) * BLOCK_SIZE as u64)
     }
 
     /// Whether the pool is compressing data to free space, or about to.
-    #[must_use]
     pub fn is_freeing_space(&self) -> bool {
         self.parts.compressor.is_about_to_free()
     }
 
     /// Whether this pool or the peer's is.
-    #[must_use]
     pub fn is_either_freeing_space(&self) -> bool {
         self.is_freeing_space() || self.parts.space.peer.is_compressing.get()
     }
@@ -77,13 +73,11 @@ impl Store {
     }
 
     /// What compression has achieved.
-    #[must_use]
     pub fn compression(&self) -> CompressionUsage {
         self.parts.compressor.compression()
     }
 
     /// [`Store::volume_saved_bytes`] of each volume that has any.
-    #[must_use]
     pub fn saved_bytes_by_volume(&self) -> BTreeMap<VolumeId, u64> {
         let contents = self.parts.contents.borrow();
         let each = contents.volumes.keys().map(|volume| (*volume, self.volume_saved_bytes(*volume)));
@@ -91,7 +85,6 @@ impl Store {
     }
 
     /// The space that compression has freed of what [`Store::volume_used_bytes`] and [`Store::volume_snapshot_bytes`] count.
-    #[must_use]
     pub fn volume_saved_bytes(&self, volume: VolumeId) -> u64 {
         self.parts.contents.borrow().saved_blocks(Some(volume)) * BLOCK_SIZE as u64
     }
@@ -110,13 +103,11 @@ impl Store {
     }
 
     /// The progress of converting older blocks to keyed checksums, if it is under way.
-    #[must_use]
     pub fn conversion_progress(&self) -> Option<RestripeProgress> {
         self.parts.keying.conversion_progress()
     }
 
     /// The volumes whose map a resync would repair.
-    #[must_use]
     pub fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
         self.parts.map_repair.volumes_with_damaged_map()
     }
@@ -135,13 +126,11 @@ impl Store {
     }
 
     /// The progress of the current rebuild, or of the first of two.
-    #[must_use]
     pub fn rebuild_progress(&self) -> Option<RebuildProgress> {
         self.rebuild_progress_of(self.array().rebuild()?.slot)
     }
 
     /// The progress of the rebuild of one slot, if it is under way.
-    #[must_use]
     pub fn rebuild_progress_of(&self, slot: Slot) -> Option<RebuildProgress> {
         self.parts.rebuilder.rebuild_progress_of(slot)
     }
@@ -152,13 +141,11 @@ impl Store {
     }
 
     /// Takes the blocks that were found unrecoverable from parity since the last call.
-    #[must_use]
     pub fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
         self.parts.damage.take_damaged()
     }
 
     /// The progress of restriping, if it is under way.
-    #[must_use]
     pub fn restripe_progress(&self) -> Option<RestripeProgress> {
         self.parts.restripe.restripe_progress()
     }
@@ -223,7 +210,6 @@ impl Store {
     }
 
     /// The use of the fast tier, if the pool has one.
-    #[must_use]
     pub fn fast_tier(&self) -> Option<FastTierUsage> {
         self.parts.tiering.fast_tier()
     }

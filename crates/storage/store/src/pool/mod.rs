@@ -129,7 +129,6 @@ impl ToMessage for PoolError {
 
 impl Store {
     /// The damage that was passed over when a read-only array was opened.
-    #[must_use]
     pub fn salvage(&self) -> Salvage {
         self.salvage
     }
@@ -145,13 +144,11 @@ impl Store {
     }
 
     /// The state of the read cache.
-    #[must_use]
     pub fn cache_usage(&self) -> CacheUsage {
         self.parts.reader.cache.borrow().usage()
     }
 
     /// Whether the store treats the capacity tier as hard disks.
-    #[must_use]
     pub fn has_hard_disks(&self) -> bool {
         self.parts.env.options.has_hard_disks
     }
@@ -179,7 +176,6 @@ impl Store {
     }
 
     /// The volumes in the pool, each with its record and its newest version.
-    #[must_use]
     pub fn volumes(&self) -> Vec<(VolumeId, Bytes, Version)> {
         let contents = self.parts.contents.borrow();
         contents.volumes.iter().map(|(id, state)| (*id, state.record.clone(), state.newest)).collect()
@@ -197,13 +193,10 @@ impl Store {
     }
 
     /// The version of the newest change to a volume; `None` if there is no such volume.
-    #[must_use]
     pub fn newest(&self, volume: VolumeId) -> Option<Version> {
         self.parts.contents.borrow().volumes.get(&volume).map(|state| state.newest)
     }
 
-    /// The record of a volume, and its version.
-    #[must_use]
     pub fn volume_record(&self, volume: VolumeId) -> Option<(Bytes, Version)> {
         let contents = self.parts.contents.borrow();
         contents.volumes.get(&volume).map(|state| (state.record.clone(), state.record_version))
@@ -280,19 +273,16 @@ impl Store {
     }
 
     /// Whether a deleted volume's id cannot be used yet.
-    #[must_use]
     pub fn has_remains_of(&self, volume: VolumeId) -> bool {
         self.parts.contents.borrow().tree().has_remains_of(volume)
     }
 
     /// The currently allocated bytes of a volume. For a clone, only the data written to the clone itself.
-    #[must_use]
     pub fn volume_used_bytes(&self, volume: VolumeId) -> u64 {
         self.parts.contents.borrow().map.tree.mapped_blocks(volume) * BLOCK_SIZE as u64
     }
 
     /// Bytes that only a volume's snapshots reference.
-    #[must_use]
     pub fn volume_snapshot_bytes(&self, volume: VolumeId) -> u64 {
         self.parts.contents.borrow().map.tree.held_blocks(volume) * BLOCK_SIZE as u64
     }
@@ -306,25 +296,21 @@ impl Store {
     }
 
     /// The memory and disk usage of the map.
-    #[must_use]
     pub fn map_usage(&self) -> Option<TreeUsage> {
         Some(self.parts.contents.borrow().tree().usage())
     }
 
     /// Counts since the pool was opened.
-    #[must_use]
     pub fn statistics(&self) -> &Statistics {
         &self.parts.env.statistics
     }
 
     /// The underlying array.
-    #[must_use]
     pub fn array(&self) -> &Array {
         &self.parts.env.array
     }
 
     /// Whether the pool has stopped serving.
-    #[must_use]
     pub fn is_offline(&self) -> bool {
         self.parts.env.is_offline()
     }

@@ -20,15 +20,12 @@ pub struct PoolUsage {
     pub used_bytes: u64,
     /// The part of the used space that only snapshots reference.
     pub snapshot_bytes: u64,
-    /// Free segments.
     pub free_segments: u64,
-    /// All segments.
     pub segments: u64,
 }
 
 impl Store {
     /// Space in the pool.
-    #[must_use]
     pub fn usage(&self) -> PoolUsage {
         let space = self.space();
         PoolUsage {
@@ -41,7 +38,6 @@ impl Store {
     }
 
     /// Whether the pool's free space, quotas and reservations allow a volume to grow by `bytes`, if necessary after waiting.
-    #[must_use]
     pub fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
         let free = |blocks| self.parts().compressor.free(blocks) == 0;
         self.space().may_grow(volume, bytes)
@@ -49,7 +45,6 @@ impl Store {
     }
 
     /// The space limits of a volume that this node serves. The space of deleted volumes counts as free.
-    #[must_use]
     pub fn rooms(&self, volume: VolumeId) -> SpaceLimits {
         self.space().limits(volume)
     }
@@ -72,7 +67,6 @@ impl Store {
 
     /// The free space to report to the peer. `None` while the disks accept no writes, because refusing only allocating
     /// writes would not help then.
-    #[must_use]
     pub fn room(&self) -> Option<Headroom> {
         let space = self.space();
         if self.is_offline() || space.pool.is_starved() {
@@ -122,13 +116,11 @@ impl Store {
     }
 
     /// The space of the deleted volumes.
-    #[must_use]
     pub fn deleted_bytes(&self) -> u64 {
         self.space().deleted_bytes()
     }
 
     /// What the pool could free, and what it needs.
-    #[must_use]
     pub fn space_outlook(&self) -> SpaceOutlook {
         self.space().outlook()
     }

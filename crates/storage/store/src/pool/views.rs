@@ -158,7 +158,6 @@ impl LocalStore for Store {
 
 impl Store {
     /// A summary of a volume's snapshots. It is cheap even with many recovery points.
-    #[must_use]
     pub fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
         let contents = self.parts().contents.borrow();
         contents.volumes.get(&volume).map(|state| state.snapshots.summary()).unwrap_or_default()
@@ -207,7 +206,6 @@ impl Store {
     }
 
     /// The snapshot that a volume is a clone of: its volume and its version.
-    #[must_use]
     pub fn origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)> {
         let contents = self.parts().contents.borrow();
         contents

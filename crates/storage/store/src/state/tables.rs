@@ -65,7 +65,6 @@ struct Layout {
     parts: Vec<TableSegment>,
 }
 
-/// A segment of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TableSegment {
     at: SegmentUse,
@@ -84,7 +83,6 @@ struct PartialTable {
 /// old block could change the result without changing the checksum.
 type TableRow = (StripeLayout, MemberSet);
 
-/// A stripe of a table.
 pub(crate) struct TableStripe {
     pub(crate) first_row: u32,
     pub(crate) height: u32,

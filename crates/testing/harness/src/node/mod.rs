@@ -241,7 +241,6 @@ impl Node {
         kibibytes.expect("the kernel counts it") << 10
     }
 
-    /// Its process ID.
     pub fn process_id(&self) -> u32 {
         self.child.as_ref().expect("the node runs").id()
     }

@@ -19,7 +19,6 @@ use crate::view::Cluster;
 use table::{LAYOUTS, SLIPS, SUBJECTS};
 
 /// At least `count` acts. A longer walk of the same seed starts with the shorter one.
-#[must_use]
 pub fn draw(seed: u64, count: usize) -> Vec<Act> {
     let mut drawing = Drawing {
         random: ChaCha8Rng::seed_from_u64(seed),

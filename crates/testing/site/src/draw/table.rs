@@ -191,7 +191,6 @@ const MOVING_IN: Subject = Subject {
     ],
 };
 
-/// Backups.
 const BACKUPS: Subject = Subject {
     percent: 25,
     opening: "gemel volume export db full.raw",
@@ -218,7 +217,6 @@ const BACKUPS: Subject = Subject {
     ],
 };
 
-/// The third site.
 const THIRD_SITE: Subject = Subject {
     percent: 40,
     opening: "far: gemel remote token --name campus --address FAR-ADDRESS; gemel remote add dr TOKEN; \
@@ -294,7 +292,6 @@ const THIRD_SITE: Subject = Subject {
     ],
 };
 
-/// Policies.
 const POLICIES: Subject = Subject {
     percent: 45,
     opening: "gemel policy add gold (--at 02:30|--every 1h) --keep 30 (|--protect-for 1day) (|--window 8h|--window \
@@ -476,7 +473,6 @@ const MACHINES: Subject = Subject {
     ],
 };
 
-/// Disks.
 const DISKS: Subject = Subject {
     percent: 35,
     opening: "",

@@ -73,7 +73,6 @@ struct Walk {
 type Checked<T = ()> = Result<T, Violation>;
 
 /// Runs a walk, and audits the site at its end.
-#[must_use]
 pub fn run(settings: &Settings, acts: &[Act]) -> Report {
     let site = Site::new(&settings.binaries, settings.deadline, acts);
     let is_one_node_encrypted = site.layout.is_encrypted("a") != site.layout.is_encrypted("b");

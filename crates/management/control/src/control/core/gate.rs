@@ -53,7 +53,6 @@ tokio::task_local! {
 
 impl Gate {
     /// The gate of a call. A caller with a `scope` learns no names outside it.
-    #[must_use]
     pub fn new(
         purpose: Purpose,
         scope: Option<Scope>,
@@ -133,7 +132,6 @@ pub struct Delegation(Option<Arc<Gate>>, intent::Carried);
 
 impl Delegation {
     /// Those of this task.
-    #[must_use]
     pub fn current() -> Self {
         Self(CURRENT.try_with(Clone::clone).ok().flatten(), intent::Carried::current())
     }

@@ -32,7 +32,6 @@ use gemel_peer::quorum::{PeerStatus, QuorumHandle};
 
 /// The control state, and what every change of it needs.
 pub struct Core {
-    /// The name of this node.
     pub(super) node: NodeName,
     /// Writes to the event log.
     pub events: Opaque<EventReporter>,
@@ -218,7 +217,6 @@ impl Core {
         self.machine.state()
     }
 
-    /// The name of this node.
     pub fn node(&self) -> &NodeName {
         &self.node
     }

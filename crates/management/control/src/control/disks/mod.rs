@@ -227,7 +227,6 @@ impl Disks {
         self.pool().await
     }
 
-    /// Sets the rebuild priority.
     pub async fn set_rebuild_priority(
         &self,
         request: messages::SetRebuildPriorityRequest,

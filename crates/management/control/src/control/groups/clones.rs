@@ -25,11 +25,8 @@ pub struct NewClone {
     pub volume: VolumeName,
     /// For [`Moment::Named`]. If empty, the recovery point that a replica shows.
     pub snapshot: String,
-    /// Its name.
     pub name: VolumeName,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Its description.
     pub description: String,
 }
 

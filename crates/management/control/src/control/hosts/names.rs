@@ -87,7 +87,6 @@ impl Hosts {
         Ok(())
     }
 
-    /// The host groups.
     pub fn host_groups(&self) -> Vec<messages::HostGroup> {
         let state = self.core.state();
         let mut volumes = volumes_by_entry(&state);

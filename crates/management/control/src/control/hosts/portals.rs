@@ -7,7 +7,6 @@ use gemel_cluster::state::portals::NodePortal;
 use gemel_node::config::floating::Address;
 
 /// The portals of a node that a host at the addresses `from` can use. `all` is for a node that has published none.
-#[must_use]
 pub fn usable_portals(
     state: &ControlState,
     (name, is_nvme): (&str, bool),
@@ -57,7 +56,6 @@ fn choose(portals: Vec<&NodePortal>, links: &[String], from: &[IpAddr]) -> Vec<S
 }
 
 /// Splits `HOST:PORT`. The default port is that of iSCSI.
-#[must_use]
 pub fn host_and_port(portal: &str) -> (&str, &str) {
     let (host, port) = portal.rsplit_once(':').unwrap_or((portal, "3260"));
     (host.trim_matches(['[', ']']), port)

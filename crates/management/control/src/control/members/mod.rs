@@ -42,7 +42,6 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 const JOIN_QUORUM_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Members {
-    /// The cluster and its members.
     pub fn cluster(&self) -> messages::Cluster {
         let state = self.core.state();
         let settings = state.settings();
@@ -322,7 +321,6 @@ impl Members {
         nodes.iter().find(|name| self.core.is_reachable(name)).is_none_or(|first| *first == self.core.node)
     }
 
-    /// The other nodes that are reachable.
     pub fn reachable_others(&self) -> Vec<NodeName> {
         let state = self.core.state();
         let names = state.nodes().map(|(name, _)| name);

@@ -27,7 +27,6 @@ pub struct OwnPortals {
 
 impl OwnPortals {
     /// The portals of this configuration.
-    #[must_use]
     pub fn new(config: &Config) -> Self {
         Self {
             config: config.iscsi.clone(),

@@ -63,7 +63,6 @@ pub struct MigrationPlan {
 
 impl MigrationPlan {
     /// The argument for the other node's [`Migrations::check_source`].
-    #[must_use]
     pub fn encoded_settings(&self) -> Vec<u8> {
         serde_json::to_vec(&self.settings).expect("plain values always encode")
     }

@@ -7,7 +7,6 @@ use gemel_model::conditions::nodes::CLOCK;
 use gemel_rpc::management::{Attention, Check, Checks, Health, Measurement, Severity, Status};
 
 /// The checks of a status. `silent` is a node that is up, but whose part of the status is missing.
-#[must_use]
 pub fn grade(status: &Status, measurements: Vec<Measurement>, silent: Option<&str>) -> Checks {
     let alerts = &status.attention;
     let mut checks = NAMES.map(|name| Check { name: name.to_owned(), ..Check::default() });

@@ -35,7 +35,6 @@ impl StopProgress {
     }
 
     /// The message that names the volumes that are in sync on only one node.
-    #[must_use]
     pub fn alone_in_words(&self) -> Message {
         let names: Vec<String> = self.alone.iter().map(|(volume, _)| volume.clone()).collect();
         let node = self.alone.first().map_or("", |(_, node)| node.as_str());
@@ -43,7 +42,6 @@ impl StopProgress {
     }
 
     /// The volumes that are not stopped yet, as text for a message.
-    #[must_use]
     pub fn open_in_words(&self) -> Message {
         list(&self.open)
     }

@@ -44,7 +44,6 @@ impl Policies {
         }
     }
 
-    /// All policies.
     pub fn policies(&self) -> Vec<messages::Policy> {
         let state = self.core.state();
         state.policies().iter().map(|(name, policy)| policy_message(&state, name, policy)).collect()
@@ -139,7 +138,6 @@ impl Policies {
         Ok(rules)
     }
 
-    /// Removes a policy.
     pub async fn remove_policy(&self, name: &str) -> Result<(), Refusal> {
         let name: PolicyName = name.parse()?;
         let _change_lock = self.core.change_lock().await;

@@ -18,7 +18,6 @@ use gemel_rpc::text::plan;
 
 /// What the other node has reported.
 pub struct OtherCopy {
-    /// Its pool.
     pub pool: Option<Pool>,
     /// Its damage to [`Volumes::migrated_from_bad_source`].
     pub migrated: Option<Verification>,

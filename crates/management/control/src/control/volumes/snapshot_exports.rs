@@ -43,7 +43,6 @@ impl Volumes {
         Ok(name)
     }
 
-    /// The volume that exports a snapshot.
     pub fn snapshot_export(&self, volume: &str, snapshot: &str) -> Result<VolumeRecord, Refusal> {
         let origin = self.core.record_of(&volume.parse()?)?.id;
         let is_it = |record: &&VolumeRecord| {

@@ -27,7 +27,6 @@ use gemel_segments::Segments;
 use victims::Shortlist;
 
 part! {
-    /// The cleaner.
     pub(crate) struct Cleaner {
         /// The segment that the cleaner should rewrite next.
         victim: Cell<Option<SegmentIndex>>,

@@ -214,7 +214,6 @@ impl Rebuilder {
         self.env.array.rebuilds().filter(is_in_pass).collect()
     }
 
-    /// Their slots.
     fn slots(&self) -> MemberSet {
         self.disks().iter().fold(MemberSet::EMPTY, |slots, (rebuild, _)| slots.with(rebuild.slot))
     }

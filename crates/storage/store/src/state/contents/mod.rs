@@ -47,7 +47,6 @@ impl Summed<1> for VolumeState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VolumeState {
     pub(crate) record: Bytes,
-    /// Version of the record.
     pub(crate) record_version: Version,
     /// The version of the newest change to the volume.
     pub(crate) newest: Version,
@@ -77,7 +76,6 @@ impl Contents {
         Self { map, volumes: Volumes::default() }
     }
 
-    /// The map's LSM tree.
     pub(crate) fn tree(&self) -> &LsmMap<PoolTables> {
         &self.map.tree
     }

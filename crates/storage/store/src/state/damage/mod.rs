@@ -31,7 +31,6 @@ pub struct Unreadable {
 
 impl Unreadable {
     /// Whether a snapshot has some of the blocks.
-    #[must_use]
     pub fn affects(&self, snapshot: Version) -> bool {
         self.snapshots.range(..=snapshot).any(|(_, end)| snapshot < *end)
     }
@@ -40,7 +39,6 @@ impl Unreadable {
 /// Where to look for damage after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamageRecord {
-    /// Ranges of blocks.
     pub blocks: Vec<(VolumeId, Range<u64>)>,
     /// Tables of the map.
     pub tables: BTreeSet<u64>,
