@@ -44,7 +44,7 @@ system:
 site: MINUTES = $(if $(SEED),0,10)
 site:
 	scripts/prerequisites.sh site
-	$(foreach name,SEED MINUTES ACTS WALK REPLAYS SIGNATURE DEADLINE BINARIES RELEASED OUTPUT,SITE_$(name)='$($(name))') \
+	$(foreach name,SEED MINUTES ACTS WALK REPLAYS SIGNATURE DEADLINE BINARIES OUTPUT,SITE_$(name)='$($(name))') \
 		$(CARGO_TEST) $(if $(BINARIES),-p gemel-site,--workspace --test programs) --test walks -- \
 		--ignored --nocapture --exact search
 
@@ -121,9 +121,9 @@ soak:
 	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) real_initiators::nothing_acknowledged_is_lost_by_sigkill --nocapture
 	$(SYSTEM_TEST) disk_healing::a_disk_that_is_only_slow --ignored --nocapture
 
-# Builds each release, or the revision PREVIOUS, and upgrades from it to this tree under load.
+# Builds the previous release, and upgrades from it to this tree under load.
 upgrade:
-	scripts/upgrade.sh $(PREVIOUS)
+	scripts/upgrade.sh
 
 # Builds the Debian packages into target/deb, and checks their installation, upgrade and removal (as root).
 deb:

@@ -5,9 +5,6 @@
 #
 # NEEDS names functions `prepare_*`. SOURCES has every path whose change could change the result.
 
-# shellcheck source=scripts/release.sh
-. scripts/release.sh
-
 prepare_deny() { scripts/prerequisites.sh deny; }
 prepare_python() { scripts/prerequisites.sh python; }
 prepare_tools() { scripts/prerequisites.sh full && scripts/prerequisites.sh api && scripts/platform-tools.sh; }
@@ -91,7 +88,7 @@ steps() {
     check cost cost "$programs scripts/cost.sh scripts/cost-profile.toml $(crates cost)" "$make cost"
 
     # The steps `soak` and `upgrade` run these. Each group adds its own, and the last one takes the rest.
-    taken='test(/is_only_slow|^pair_soak::|older_release/)'
+    taken='test(/is_only_slow|^pair_soak::|previous_release/)'
     system_group pair '^(pair_(crashes|links|reservations|slow_link)|mixed_versions|quorum_processes|cluster_setup)::'
     system_group disks '^(pair_disks|disk_healing|double_parity|compression|power_cuts)::'
     system_group interfaces '^(api|browser_hosts|conformance|conformance_pair|directory)::'
@@ -104,10 +101,7 @@ steps() {
     check site "tests tools" "$system $(crates site)" "SITE_MINUTES=$site_minutes $ignored 'binary(walks)'"
     check failovers tests "$system" "$make failovers FAILOVERS=30"
     check soak tests "$system" "$make soak MINUTES=$soak_minutes"
-    for previous in $releases; do
-        check "upgrade-$(echo "$previous" | cut -c 1-7)" tests "$system scripts/upgrade.sh scripts/demo-profile.toml" \
-            "$make upgrade PREVIOUS=$previous"
-    done
+    check upgrade tests "$system scripts/upgrade.sh scripts/demo-profile.toml" "$make upgrade"
 
     check release programs "$packages" try_release
     check packages "programs packages" "$packages" "scripts/check-deb.sh && scripts/try-deb.sh && scripts/try-demo.sh target/deb/*.deb"

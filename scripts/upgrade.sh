@@ -1,34 +1,33 @@
 #!/bin/sh
-# Runs an upgrade under load from the programs of each release, or of the revision given, to those of this tree.
-# PREVIOUS_PROGRAMS names a folder with the programs of that revision, or of the last release, to use instead of building them.
+# Runs the tests that need the programs of the previous release: an upgrade to this tree under load, and others.
+# PREVIOUS_PROGRAMS names a folder with those programs, to use instead of building them.
 set -eu
 cd "$(dirname "$0")/.."
-# shellcheck source=scripts/release.sh
-. scripts/release.sh
+# shellcheck source=scripts/skip.sh
+. scripts/skip.sh
 
-previous=$PWD/target/previous
+previous_release=a0f4b34b937ce3a81d385b6faf30bc559d6435e3
 
-# Builds the programs of `release` into `programs`. All revisions share one target directory for their outside dependencies.
-build_programs() {
+# build_release COMMIT: sets `programs` to a folder with its programs.
+build_release() {
+    programs=$PWD/target/previous/programs/$1
+    [ ! -e "$programs" ] || return 0
+    git cat-file -e "$1^{commit}" 2>/dev/null || skip "this clone lacks the release $1"
+    sources=target/previous/sources
+    rm -rf "$sources" "$programs.new"
+    mkdir -p "$sources" "$programs.new"
     # Cargo cannot tell two revisions of a package apart, so the sources must be newer than the last build.
-    find "$release" -type f -exec touch {} +
-    cargo build --locked --manifest-path "$release/Cargo.toml" --bins --target-dir "$previous/build" \
+    git archive "$1" | tar -x --touch -C "$sources"
+    cargo build --locked --manifest-path "$sources/Cargo.toml" --bins --target-dir target/previous/build \
         --config scripts/demo-profile.toml --profile demo
-    rm -rf "$programs.new"
-    mkdir -p "$programs.new"
     for program in gemel gemeld gemel-witness; do
-        cp "$previous/build/demo/$program" "$programs.new"
+        cp "target/previous/build/demo/$program" "$programs.new"
     done
     mv "$programs.new" "$programs"
 }
 
-[ -z "${PREVIOUS_PROGRAMS:-}" ] || set -- "${1:-$last_release}"
-for revision in ${1:-$releases}; do
-    unpack_release "$revision"
-    programs=${PREVIOUS_PROGRAMS:-$previous/programs/$revision}
-    [ -n "${PREVIOUS_PROGRAMS:-}" ] || [ -e "$programs" ] || build_programs
-    format=$(git grep -h 'const NEWEST_FORMAT: ' "$revision" -- '*/state/format.rs' | sed 's/.* = \([0-9]*\);/\1/')
-    echo "upgrade: from $revision"
-    PREVIOUS=$programs PREVIOUS_FORMAT=$format \
-        cargo test --config .ci/cargo.toml --locked --workspace --test system -- --nocapture --ignored older_release
-done
+if [ -z "${PREVIOUS_PROGRAMS:-}" ]; then
+    build_release "$previous_release"
+    export PREVIOUS_PROGRAMS="$programs"
+fi
+cargo test --config .ci/cargo.toml --locked --workspace --test system -- --nocapture --ignored previous_release

@@ -40,7 +40,7 @@ fail_disk() { # fail_disk SERIAL
     losetup --set-capacity "$(readlink "$place"/*/dev/disk/by-id/"ata-$1")"
 }
 
-# A signed repository with the same programs under a lower version. `make upgrade` starts from those of earlier releases.
+# A signed repository with the same programs under a lower version. `make upgrade` starts from those of the previous release.
 publish_packages() {
     repository=$place/www/gemel
     mkdir -p "$repository"

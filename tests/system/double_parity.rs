@@ -10,6 +10,7 @@ use crate::pool_expansion::{LARGE, blocks, format_of, new_disk, number, pool_of}
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};
 use crate::support::host::{Host, Load};
 use crate::support::node::{Node, NodeSettings};
+use crate::support::programs;
 use crate::support::service::{Service, wait_until};
 use crate::support::site::{Site, gemel, succeed};
 
@@ -21,9 +22,8 @@ fn a_full_pool_is_converted_under_load_and_then_loses_two_disks() {
 
 #[test]
 #[ignore = "`make upgrade` builds that release first"]
-fn a_full_pool_of_an_older_release_is_converted_and_then_loses_two_disks() {
-    let folder = std::env::var_os("PREVIOUS").expect("PREVIOUS names the folder with its programs");
-    convert_a_full_pool(Some(PathBuf::from(folder).join("gemeld")));
+fn a_full_pool_of_the_previous_release_is_converted_and_then_loses_two_disks() {
+    convert_a_full_pool(Some(programs::of_release("PREVIOUS_PROGRAMS").join("gemeld")));
 }
 
 /// `program` formats and fills the pool.
@@ -32,6 +32,7 @@ fn convert_a_full_pool(program: Option<PathBuf>) {
     let settings = NodeSettings {
         program,
         disk_bytes,
+        pool: "wait_for_disks_s = 0".to_owned(),
         allocation: Allocation::Sparse,
         ..NodeSettings::on_plain_files()
     };
@@ -45,10 +46,6 @@ fn convert_a_full_pool(program: Option<PathBuf>) {
     [&mut busy, &mut idle].into_iter().for_each(Host::fill);
     node.stop();
     node.upgrade();
-    // The oldest release does not know this key.
-    let path = folder.path().join("a/gemeld.toml");
-    let configuration = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(path, configuration.replace("[pool]\n", "[pool]\nwait_for_disks_s = 0\n")).unwrap();
     node.restart();
     assert!(number(&pool(&node), "used_bytes") >= capacity);
     let load = Load::start(vec![busy], || {});

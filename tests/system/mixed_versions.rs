@@ -1,16 +1,13 @@
 //! Scenario 30 on real processes: members of different releases, while multipath hosts verify every sector.
 //!
-//! The members are made to claim other protocol versions than they have. The tests show which members accept each
-//! other, what they report, and that no data is lost. The tests of each format show that an older reader rejects a
-//! newer message. If `PREVIOUS` names a folder with the programs of an older release (`make upgrade`), an upgrade
-//! starts from those.
+//! The members are made to claim newer protocol versions than they have. The tests show which members accept each
+//! other, what they report, and that no data is lost. `make upgrade` adds an upgrade from the programs of the previous release.
 
 use std::time::{Duration, Instant};
 
-use gemel_cluster::state::format::{INTEGRITY_FORMAT, NEWEST_FORMAT};
-
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Release, other};
 use crate::support::host::{Host, Load};
+use crate::support::programs;
 
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
@@ -20,7 +17,7 @@ const OFFLINE_CHECK_TIME: Duration = Duration::from_secs(6);
 
 /// A release that is still compatible with the current one. [`foreign`] is not.
 fn newer() -> Release {
-    Release::Claiming(vec!["control=1..20", "mirror=2..5", "forward=1..4"])
+    Release::Claiming(vec!["control=16..20", "mirror=4..5", "forward=1..4"])
 }
 
 fn foreign() -> Release {
@@ -207,77 +204,22 @@ fn scenario_30_an_incompatible_mirror_protocol_is_reported() {
     site.end();
 }
 
-/// Upgrades every member from an older release, and one of them back and forth. Nothing that the older release cannot
-/// read is written until the last member is upgraded. Then all switch to the new format automatically, and a member
-/// with the older release is refused.
-fn upgrade_from(older: &Release, older_format: u32) {
-    let newest = format!("format {NEWEST_FORMAT}");
-    let release = older.clone();
-    let site = Site::start_with(ClusterSettings { format: 8, release, ..ClusterSettings::default() });
-    site.load.pace();
-    let set = |node: &str| site.cluster.gemel(node, &["cluster", "set", "--space-error", "95"]);
-    let steps = [("w", true), ("b", true), ("b", false), ("b", true), ("a", true)];
-    for (number, (member, is_present)) in steps.into_iter().enumerate() {
-        match is_present {
-            true => site.replace_release(member, Release::Present, "the present"),
-            false => site.replace_release(member, older.clone(), "the older"),
-        }
-        // Programs of an older release may have that setting already.
-        if (member, is_present) == ("b", true) && matches!(older, Release::Claiming(_)) {
-            let refused = set("b");
-            let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-            assert!(!refused.status.success() && text.contains("upgrade all members first"), "{text}");
-        }
-        let is_raised = NODES.map(|node| site.cluster.has_event(node, "format-raised", &newest));
-        assert!(number + 1 == steps.len() || is_raised == [false; 2], "too early");
-    }
-    // Node a may still be starting when the format is raised, and a node reports only what is decided after its start.
-    site.cluster.wait_until("the format is raised", || site.cluster.has_event("b", "format-raised", &newest));
-    assert!(set("b").status.success());
-    site.cluster.wait_until("node a uses the new format", || set("a").status.success());
-    // Later releases have written keyed checksums from the start.
-    for node in NODES.into_iter().filter(|_| older_format < INTEGRITY_FORMAT) {
-        site.cluster.wait_until("the pool is converted", || {
-            site.cluster.has_event(node, "pool-checksums-converted", "")
-        });
-    }
-    site.assert_io_continues("the pools have keyed checksums");
-    // Only the witness is downgraded: it exits and says what to do.
-    site.install("w", older.clone());
-    assert!(site.cluster.wait_ended("w").contains("use the newer program"));
-    site.assert_io_continues("the witness has the older release again");
-    site.cluster.install("w", Release::Present);
-    site.cluster.spawn("w");
-    site.end();
-}
-
-#[test]
-fn scenario_30_the_format_is_raised_when_the_last_member_is_upgraded() {
-    upgrade_from(&Release::Claiming(vec!["control=1..1"]), 1);
-}
-
+/// Both releases have the same newest format, so the members can also be downgraded after the last one was upgraded.
 #[test]
 #[ignore = "`make upgrade` builds that release first"]
-fn scenario_30_an_upgrade_from_the_programs_of_an_older_release() {
-    let folder = std::env::var_os("PREVIOUS").expect("PREVIOUS names the folder with its programs");
-    let format =
-        std::env::var("PREVIOUS_FORMAT").expect("PREVIOUS_FORMAT is its newest control state format");
-    let older = Release::Programs(folder.into());
-    let format: u32 = format.parse().unwrap();
-    if format < NEWEST_FORMAT {
-        upgrade_from(&older, format);
-    } else {
-        upgrade_within_a_format(&older);
-    }
-}
-
-/// Both releases have the same newest format, so all members can be upgraded and then downgraded again.
-fn upgrade_within_a_format(older: &Release) {
-    let site =
-        Site::start_with(ClusterSettings { release: older.clone(), ..ClusterSettings::on_plain_files() });
-    for (name, release) in [("the present", Release::Present), ("the older", older.clone())] {
+fn scenario_30_a_pair_of_the_previous_release_is_upgraded_and_downgraded_under_load() {
+    let previous = Release::Programs(programs::of_release("PREVIOUS_PROGRAMS"));
+    let site = Site::start_with(ClusterSettings { release: previous.clone(), ..ClusterSettings::default() });
+    for (name, release) in [("the present", Release::Present), ("the previous", previous)] {
         for member in ["w", "b", "a"] {
             site.replace_release(member, release.clone(), name);
+            // Each release serves, mirrors to the other, and takes changes.
+            for node in NODES {
+                site.cluster.move_volume(VOLUME, node);
+                site.assert_io_continues(&format!("{node} serves"));
+                let snapshot = format!("{VOLUME}@{}-{member}-{node}", name.replace(' ', "-"));
+                site.cluster.administer(other(node), &["snapshot", "create", &snapshot]);
+            }
         }
     }
     site.end();

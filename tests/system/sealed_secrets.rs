@@ -1,13 +1,12 @@
 //! Secrets in a pair: hosts log in with them at either node, and alerts are sent with them. No member stores them
-//! unencrypted, in particular not the witness, even after an upgrade from a release that did. A node that cannot
-//! decrypt them rejects the logins that need them.
+//! unencrypted, in particular not the witness. A node that cannot decrypt them rejects the logins that need them.
 
 use std::path::Path;
 use std::process::{Command, Output};
 
 use gemel_peer::authority::Authority;
 
-use crate::support::cluster::{Cluster, ClusterSettings, MEMBERS, NODES, Release};
+use crate::support::cluster::{Cluster, ClusterSettings, MEMBERS, NODES};
 
 const HOST: &str = "iqn.2026-11.io.gemel:host-1";
 const USER: &str = "host-1";
@@ -27,8 +26,8 @@ struct Site {
 
 impl Site {
     /// With a volume that everybody may use, and no secrets.
-    fn start(settings: ClusterSettings) -> Self {
-        let cluster = Cluster::start(settings);
+    fn start() -> Self {
+        let cluster = Cluster::start(ClusterSettings::default());
         let target = cluster.create_volume("data", "16M", &["--primary", "a"]);
         cluster.wait_in_sync("a", "data");
         Self { cluster, target, folder: tempfile::tempdir().unwrap() }
@@ -81,9 +80,8 @@ impl Site {
         holds(&self.cluster.state_directory(member), text)
     }
 
-    fn restart(&self, member: &str, release: Release) {
+    fn restart(&self, member: &str) {
         self.cluster.stop(member);
-        self.cluster.install(member, release);
         self.cluster.spawn(member);
         self.cluster.wait_until("all are there", || {
             NODES.iter().all(|node| {
@@ -104,7 +102,7 @@ fn holds(place: &Path, text: &str) -> bool {
 
 #[test]
 fn hosts_log_in_at_either_node_by_secrets_that_the_witness_cannot_read() {
-    let site = Site::start(ClusterSettings::default());
+    let site = Site::start();
     site.set_secrets("b");
     NODES.iter().for_each(|node| site.assert_logs_in(node));
     NODES.iter().for_each(|node| site.assert_pages(node));
@@ -152,31 +150,6 @@ fn hosts_log_in_at_either_node_by_secrets_that_the_witness_cannot_read() {
     assert!(!refused.status.success(), "it has encrypted a secret with the wrong key");
     site.assert_logs_in("a");
     std::fs::write(tls.join("ca.key"), key).unwrap();
-    site.restart("b", Release::Present);
+    site.restart("b");
     site.assert_logs_in("b");
-}
-
-#[test]
-fn secrets_of_an_older_release_are_sealed_when_all_members_have_the_new_one() {
-    let older = || Release::Claiming(vec!["control=1..2"]);
-    let site = Site::start(ClusterSettings { format: 9, release: older(), ..ClusterSettings::default() });
-    site.set_secrets("a");
-    NODES.iter().for_each(|node| site.assert_logs_in(node));
-    site.cluster
-        .wait_until("the witness has them", || SECRETS.iter().all(|secret| site.is_kept("w", secret)));
-    for member in ["w", "b", "a"] {
-        assert!(site.is_kept("w", SECRET), "too early");
-        site.restart(member, Release::Present);
-    }
-    site.cluster.wait_until("they are encrypted", || {
-        NODES.iter().any(|node| site.cluster.has_event(node, "secrets-sealed", "change them"))
-    });
-    for member in MEMBERS {
-        site.cluster.wait_until("its log is compacted", || {
-            SECRETS.iter().all(|secret| !site.is_kept(member, secret))
-        });
-        assert!(site.is_kept(member, HOST));
-    }
-    NODES.iter().for_each(|node| site.assert_logs_in(node));
-    NODES.iter().for_each(|node| site.assert_pages(node));
 }

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use gemel_cluster::state::format::{NEWEST_FORMAT, SITE_FORMAT};
 use gemel_disk::file::Allocation;
 use gemel_harness::cluster::{Cluster, ClusterSettings, Release};
 use gemel_load::Workload;
@@ -81,13 +80,12 @@ fn run_nodes(suite: &mut Suite, folder: &Path, releases: &Releases) -> Result<()
 fn run_pairs(suite: &mut Suite, folder: &Path, releases: &Releases) -> Result<()> {
     let (mut pairs, mut volumes) = (Vec::new(), Vec::new());
     for (name, program) in releases {
-        let (release, format) = match program {
-            None => (Release::Present, NEWEST_FORMAT),
-            Some(program) => (Release::Programs(program.with_file_name("")), SITE_FORMAT),
+        let release = match program {
+            None => Release::Present,
+            Some(program) => Release::Programs(program.with_file_name("")),
         };
         let settings = ClusterSettings {
             release,
-            format,
             disk_bytes: GIB,
             allocation: Allocation::Sparse,
             io_threads: Some(1),

@@ -5,7 +5,6 @@
 
 use std::path::Path;
 
-use gemel_cluster::state::format::{NEWEST_FORMAT, SITE_FORMAT};
 use gemel_disk::file::Allocation;
 use gemel_load::Endpoint;
 
@@ -35,11 +34,8 @@ const VOLUME_BYTES: u64 = 320 << 20;
 pub const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
 
 fn start(suite: &Suite, folder: &Path, release: Release) -> Result<Cluster> {
-    // The newest that the last release can read.
-    let format = if matches!(release, Release::Present) { NEWEST_FORMAT } else { SITE_FORMAT };
     let settings = ClusterSettings {
         release,
-        format,
         disk_bytes: GIB - TAIL_BYTES,
         hole_bytes: HOLE_BYTES,
         allocation: Allocation::Preallocated,

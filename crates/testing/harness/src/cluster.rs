@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{ClusterUuid, Command as Change, ControlState};
 use gemel_disk::file::{Allocation, create};
 use gemel_peer::authority::Authority;
@@ -51,8 +50,6 @@ pub struct ClusterSettings {
     pub has_nvme: bool,
     /// Sections added to the nodes' configurations.
     pub sections: String,
-    /// Initial format of the control state.
-    pub format: u32,
     /// Initial release of the members.
     pub release: Release,
 }
@@ -91,7 +88,6 @@ impl Default for ClusterSettings {
             portal: None,
             has_nvme: false,
             sections: String::new(),
-            format: NEWEST_FORMAT,
             release: Release::Present,
         }
     }
@@ -238,8 +234,7 @@ impl Cluster {
         let (name, uuid) = ("a".parse().expect("a name"), self.uuid);
         let create =
             Change::CreateCluster { name: "test".parse().expect("a name"), uuid, created_unix_ms: 1 };
-        let state = ControlState::in_format(self.settings.format);
-        let state = state.beginning_with([create]).expect("a cluster begins like this");
+        let state = ControlState::new().beginning_with([create]).expect("a cluster begins like this");
         quorum::found(&log, &name, uuid, &state).expect("the first log can be made");
     }
 
@@ -282,26 +277,18 @@ impl Cluster {
             _ => {
                 let disks: Vec<PathBuf> =
                     (0..self.settings.disks).map(|number| self.disk_path(member, number)).collect();
-                // By default, one node has a small cache. Earlier releases keep only that node's map in tables.
+                // By default, one node has a small cache.
                 let is_free = !self.settings.pool.contains("map_memory");
                 let map = if member == "b" && is_free { "map_memory = \"1M\"" } else { "" };
-                // Older releases do not know these keys.
-                let (wait, threads) = match self.settings.release {
-                    Release::Programs(_) => ("", String::new()),
-                    _ => ("wait_for_disks_s = 0", self.io_threads_line()),
-                };
+                let threads = self.settings.setup.io_threads_line(self.settings.io_threads);
                 let nvme = match self.settings.has_nvme {
                     true => format!("[nvme]\nportals = [\"{}\"]\n", self.nvme_portal(member)),
                     false => String::new(),
                 };
                 format!(
-                    "{threads}node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\n{wait}\n{}\n\
+                    "{threads}node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\nwait_for_disks_s = 0\n{}\n\
                      {nvme}[iscsi]\nportals = [\"{}\"]\n[management]\nsocket = {:?}\n[console]\nlisten = []\n{}",
-                    Setup {
-                        has_small_cache: self.settings.setup.has_small_cache && !wait.is_empty(),
-                        ..self.settings.setup
-                    }
-                    .pool_lines(&home, &self.settings.pool),
+                    self.settings.setup.pool_lines(&home, &self.settings.pool),
                     self.settings.portal.unwrap_or_else(|| self.network.portal(member)),
                     home.join("gemeld.sock"),
                     self.settings.sections,
@@ -325,10 +312,6 @@ impl Cluster {
             self.uuid,
             peers.collect::<String>(),
         )
-    }
-
-    fn io_threads_line(&self) -> String {
-        self.settings.setup.io_threads_line(self.settings.io_threads)
     }
 
     fn configuration(&self, member: &str) -> PathBuf {
@@ -367,12 +350,6 @@ impl Cluster {
 
     /// Installs another release on a stopped member.
     pub fn install(&self, member: &str, release: Release) {
-        if let (Release::Programs(_), Ok(text)) =
-            (&release, std::fs::read_to_string(self.configuration(member)))
-        {
-            let known = text.replace(&self.io_threads_line(), "");
-            std::fs::write(self.configuration(member), known).expect("written");
-        }
         self.releases.borrow_mut().insert(member.to_owned(), release);
     }
 

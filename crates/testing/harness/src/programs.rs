@@ -2,6 +2,7 @@
 //!
 //! Only the root package is compiled with `CARGO_BIN_EXE_*`. Its tests and benchmarks are in `deps`, beside the programs.
 
+use std::path::PathBuf;
 use std::sync::LazyLock;
 
 pub fn gemel() -> &'static str {
@@ -17,6 +18,11 @@ pub fn gemeld() -> &'static str {
 pub fn witness() -> &'static str {
     static PATH: LazyLock<String> = LazyLock::new(|| find("gemel-witness"));
     PATH.as_str()
+}
+
+/// The folder with the programs of a release, which `make upgrade` names in this environment variable.
+pub fn of_release(variable: &str) -> PathBuf {
+    std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set")).into()
 }
 
 fn find(name: &str) -> String {

@@ -141,7 +141,6 @@ fn settings() -> Settings {
         binaries: root().join(variable("BINARIES").unwrap_or_else(built)),
         deadline: Duration::from_secs(variable("DEADLINE").unwrap_or(180)),
         until: None,
-        predicts: variable::<String>("RELEASED").is_none(),
     }
 }
 

@@ -92,16 +92,8 @@ impl Node {
             (0..settings.disks).map(|n| node_folder.join(format!("disk-{n}.img"))).collect();
         let paths: Vec<String> =
             disks.iter().map(|disk| format!("{:?}", disk.display().to_string())).collect();
-        let setup = Setup {
-            has_small_cache: settings.setup.has_small_cache && settings.program.is_none(),
-            ..settings.setup
-        };
-        // Older releases do not know the key.
-        let threads = if settings.program.is_some() {
-            String::new()
-        } else {
-            setup.io_threads_line(settings.io_threads)
-        };
+        let setup = settings.setup;
+        let threads = setup.io_threads_line(settings.io_threads);
         let configuration = format!(
             "{threads}node = \"a\"\ncluster = \"test\"\nstate_dir = {:?}\n[pool]\ndisks = [{}]\n{}\n[iscsi]\n\
              portals = [\"{first}\", \"{second}\"]\n{}\n[management]\nsocket = {:?}\n\

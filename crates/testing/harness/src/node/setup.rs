@@ -17,7 +17,6 @@ pub struct Setup {
     pub is_encrypted: bool,
     /// Loop devices instead of files.
     pub has_devices: bool,
-    /// Older releases do not know the key.
     pub has_small_cache: bool,
 }
 

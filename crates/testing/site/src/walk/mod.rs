@@ -36,8 +36,6 @@ pub struct Settings {
     pub deadline: Duration,
     /// End at the first violation with this signature.
     pub until: Option<String>,
-    /// Whether the programs have dry runs and `status --if`, which the released ones lack.
-    pub predicts: bool,
 }
 
 struct Walk {
@@ -61,7 +59,6 @@ struct Walk {
     pairing_token: String,
     /// The bytes that hosts have written and that compression does not shrink.
     plain_bytes: u64,
-    predicts: bool,
     forecast: Option<predictions::Forecast>,
     login: Option<lasting::Login>,
     /// Whether the next accident strikes before the site has recovered.
@@ -91,7 +88,6 @@ pub fn run(settings: &Settings, acts: &[Act]) -> Report {
         killer: None,
         pairing_token: String::new(),
         plain_bytes: 0,
-        predicts: settings.predicts,
         forecast: None,
         login: None,
         strikes_at_once: false,

@@ -28,7 +28,7 @@ impl Walk {
     pub(super) fn predict(&mut self, act: &Act) -> Checked<Option<Prediction>> {
         let is_local =
             matches!(act.verb().as_str(), "volume export" | "cluster backup") || act.input().is_some();
-        if !self.predicts || self.is_disturbed || is_local || act.token().is_some() {
+        if self.is_disturbed || is_local || act.token().is_some() {
             return Ok(None);
         }
         let mut prediction = self.dry_run(act);
@@ -90,20 +90,16 @@ impl Walk {
 
     /// Notes the impact of a failure, such as `node:a`, that is about to happen to a site with all its redundancy.
     pub(super) fn forecast(&mut self, failure: &str) -> Checked {
-        if self.predicts {
-            let had_path = Some(self.has_path());
-            let impact = self.site.get(self.gateway, &format!("/impact?failures={failure}"));
-            let impact = impact.map_err(|error| Violation::new("progress/no-answer", error))?;
-            let volumes = self
-                .view
-                .of(Cluster::Pair)
-                .filter(|own| own.facts["state"] == "in-sync" && !own.is_auxiliary());
-            self.forecast = Some(Forecast {
-                prediction: Prediction::of(&[impact], false),
-                volumes: volumes.map(|own| own.wwid().to_owned()).collect(),
-                had_path,
-            });
-        }
+        let had_path = Some(self.has_path());
+        let impact = self.site.get(self.gateway, &format!("/impact?failures={failure}"));
+        let impact = impact.map_err(|error| Violation::new("progress/no-answer", error))?;
+        let volumes =
+            self.view.of(Cluster::Pair).filter(|own| own.facts["state"] == "in-sync" && !own.is_auxiliary());
+        self.forecast = Some(Forecast {
+            prediction: Prediction::of(&[impact], false),
+            volumes: volumes.map(|own| own.wwid().to_owned()).collect(),
+            had_path,
+        });
         Ok(())
     }
 
