@@ -148,7 +148,7 @@ fn rehearsal() {
 /// When a node's switch has entered a phase.
 fn phase_ms(node: &Service, phase: &str) -> u64 {
     let events = node.json(&["event", "list", "--kind", "site-switch"]);
-    let event = events.iter().rfind(|own| own["evidence"].to_string().contains(phase)).unwrap();
+    let event = events.iter().rfind(|event| event["evidence"].to_string().contains(phase)).unwrap();
     event["time_ms"].as_u64().unwrap()
 }
 

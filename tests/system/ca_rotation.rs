@@ -48,7 +48,7 @@ fn the_authority_is_replaced_under_load_and_a_member_that_was_away_returns() {
     succeed(run(&site, "cluster rotate-ca"));
     wait_until("all keys are new", || files().iter().zip(&before).all(|(new, old)| new != old));
     wait_until("no connection rests on the old keys", || {
-        mirror_connections(&site).iter().all(|own| !with_old_keys.contains(own))
+        mirror_connections(&site).iter().all(|connection| !with_old_keys.contains(connection))
     });
     assert!(files()[0] == files()[1] && is_secret(&paths[1]) && !site.file("w", "tls/ca.key").exists());
     assert!(!site.administer("b", &["volume", "list"]).status.success());

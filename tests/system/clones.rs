@@ -253,7 +253,7 @@ fn times_stored(cluster: &Cluster, node: &str, block: &[u8]) -> usize {
         std::fs::read(cluster.disk_path(node, number))
             .unwrap()
             .chunks(4096)
-            .filter(|own| *own == block)
+            .filter(|stored| *stored == block)
             .count()
     };
     on(0) + on(1)

@@ -97,7 +97,7 @@ fn a_single_node_becomes_a_pair_while_a_host_uses_it() {
     let mut host = Host::new(
         "load",
         "iqn.2026-11.io.gemel:main:data",
-        [&a, &b].map(|own| format!("{own}:3260").parse().unwrap()),
+        [&a, &b].map(|address| format!("{address}:3260").parse().unwrap()),
         0..256,
     );
     host.fill();

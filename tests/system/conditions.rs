@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::support::service::{Service, create_disk, wait_until};
 
 fn alert(service: &Service, kind: &str) -> Option<Value> {
-    service.status()["attention"].as_array().unwrap().iter().find(|own| own["kind"] == kind).cloned()
+    service.status()["attention"].as_array().unwrap().iter().find(|alert| alert["kind"] == kind).cloned()
 }
 
 #[test]

@@ -182,7 +182,7 @@ async fn snapshots_outlive_their_volumes_and_clones_their_snapshots() {
     );
     assert_eq!(code(groups.create_volume_group_snapshot(new_group(&[&one])).await), AlreadyExists);
     let group = group.group_snapshot.unwrap();
-    let members = Vec::from_iter(group.snapshots.iter().map(|own| own.snapshot_id.clone()));
+    let members = Vec::from_iter(group.snapshots.iter().map(|snapshot| snapshot.snapshot_id.clone()));
     let of = |ids: &[String]| proto::GroupRequest {
         group_snapshot_id: group.group_snapshot_id.clone(),
         snapshot_ids: ids.to_vec(),

@@ -100,7 +100,7 @@ fn a_pair_that_is_destroyed_under_load_is_rebuilt_from_the_third_site() {
             third
                 .json(&["replication", "list"])
                 .first()
-                .is_some_and(|own| own["transfer"]["data_bytes"].as_u64() > Some(0))
+                .is_some_and(|replication| replication["transfer"]["data_bytes"].as_u64() > Some(0))
         });
         // The other node takes the transfer over.
         pair.kill("a");

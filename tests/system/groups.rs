@@ -91,7 +91,7 @@ fn a_group_returns_to_one_second_in_write_order() {
     let last = counters.each_mut().map(Counter::get);
     pair.kill("b");
     wait_until("the volumes have failed over", || {
-        run(&pair, "volume list").iter().all(|own| own["primary"] == "a")
+        run(&pair, "volume list").iter().all(|volume| volume["primary"] == "a")
     });
     let mut roll_back = |target: &str, expected| {
         let done = run(&pair, &format!("snapshot rollback --label app=db {target} --confirm app=db --force"));
@@ -164,7 +164,9 @@ fn a_group_is_restored_completely_or_not_at_all() {
     roll_back_in_the_console(pair);
     assert_eq!(counters.each_mut().map(Counter::get), [1, 1]);
     assert!(
-        run(pair, "snapshot list").iter().all(|own| !own["name"].to_string().contains("before-rollback"))
+        run(pair, "snapshot list")
+            .iter()
+            .all(|snapshot| !snapshot["name"].to_string().contains("before-rollback"))
     );
 
     pair.list("b", &["volume", "create", "local", "--size", "1M", "--local"]);

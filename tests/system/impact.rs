@@ -15,7 +15,12 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 fn effects(impact: &Value) -> Vec<&str> {
-    impact["consequences"].as_array().unwrap().iter().map(|own| own["effect"].as_str().unwrap()).collect()
+    impact["consequences"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|consequence| consequence["effect"].as_str().unwrap())
+        .collect()
 }
 
 #[test]
@@ -241,7 +246,7 @@ fn a_healthy_node_has_only_notices_and_a_closed_window_is_an_alert() {
     let mut rest = script(&service);
     service.fill("data", &noise(1, 4 << 20));
     let kinds = |status: &Value, list: &str| {
-        Vec::from_iter(status[list].as_array().unwrap().iter().map(|own| own["kind"].clone()))
+        Vec::from_iter(status[list].as_array().unwrap().iter().map(|alert| alert["kind"].clone()))
     };
     for status in [service.status(), rest("GET", "status", Value::Null).1] {
         assert_eq!(

@@ -88,7 +88,7 @@ fn a_group_is_replicated_during_a_migration_and_with_new_keys() {
     for side in [&source, &third] {
         run(side, "remote replace-key");
         wait_until("the new key is refused", || {
-            source.json(&["replication", "run", "db"]).iter().any(|own| own["problem"] != "")
+            source.json(&["replication", "run", "db"]).iter().any(|replication| replication["problem"] != "")
         });
         let token = run(&third, "remote token --name test --address localhost");
         run(&source, &format!("remote add dr {} --replace", token["token"].as_str().unwrap()));

@@ -100,7 +100,7 @@ fn a_host_logs_in_once_and_its_luns_come_and_go() {
     for node in ["a", "b"] {
         let status = pair.ask(node, &["status"]);
         let of = |volumes: &[Value], name| {
-            volumes.iter().find(|own| own["name"] == name).unwrap()["sessions"].clone()
+            volumes.iter().find(|volume| volume["name"] == name).unwrap()["sessions"].clone()
         };
         for (name, count) in [("x", 2), ("y", 2), ("here", 1)] {
             let listed = of(&pair.list(node, &["volume", "list"]), name);

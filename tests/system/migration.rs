@@ -29,7 +29,9 @@ fn image(path: &Path, seed: u64) -> Vec<u8> {
 pub fn finish(cluster: &Cluster, volume: &str, limit: &str) {
     cluster.administer("b", &["volume", "migrate", volume, "--limit", limit]);
     cluster.wait_until("the migration is done", || {
-        cluster.try_ask("a", &["volume", "migrate", volume]).is_some_and(|own| own["phase"] == "done")
+        cluster
+            .try_ask("a", &["volume", "migrate", volume])
+            .is_some_and(|migration| migration["phase"] == "done")
     });
     cluster.administer("b", &["volume", "migrate", volume, "--wait"]);
 }

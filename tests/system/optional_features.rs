@@ -92,7 +92,13 @@ fn storage_starts_without_what_is_optional_and_each_fault_is_shown_while_it_last
     assert_eq!(alerts(&service, "certificate-expires"), ["console.certificate"]);
     service.succeed(&["user", "add", "anne", "--role", "viewer", "--link"]);
     service.succeed(&["user", "token", "create", "anne", "script", "--valid", "2days"]);
-    assert!(service.status()["notices"].as_array().unwrap().iter().any(|own| own["kind"] == "token-expires"));
+    assert!(
+        service.status()["notices"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|notice| notice["kind"] == "token-expires")
+    );
     wait_until("the broken file is noticed", || alerts(&service, "start-blocked").len() == 1);
 }
 

@@ -52,7 +52,9 @@ fn a_policy_protects_the_volumes_of_a_label_together_and_rotates_its_own_snapsho
     let taken = |volume: &str, every: u64| {
         let listed = pair.list("b", &["snapshot", "list", volume]).into_iter();
         column(
-            &Vec::from_iter(listed.filter(|own| own["policy"] == "gold" && own["every_seconds"] == every)),
+            &Vec::from_iter(
+                listed.filter(|schedule| schedule["policy"] == "gold" && schedule["every_seconds"] == every),
+            ),
             "name",
         )
     };

@@ -43,7 +43,7 @@ fn unreadable_data_is_found_repaired_and_reported_until_it_is_replaced() {
             (offset..offset + length).contains(&(block * BLOCK))
         };
         let problems = verify("--status")["problems"].as_array().cloned().unwrap_or_default();
-        problems.iter().filter(|own| own["ranges"].as_array().unwrap().iter().any(has_it)).count()
+        problems.iter().filter(|problem| problem["ranges"].as_array().unwrap().iter().any(has_it)).count()
     };
     cluster.wait_until("only what both lack is left", || (lacking(LOST), lacking(REPAIRABLE)) == (2, 0));
 
@@ -51,12 +51,13 @@ fn unreadable_data_is_found_repaired_and_reported_until_it_is_replaced() {
         let all = cluster.try_ask("a", &["status"])?["attention"].as_array()?.clone();
         Some(Vec::from_iter(
             all.iter()
-                .filter(|own| own["kind"] == "data-unrecoverable")
-                .map(|own| own["message"].to_string()),
+                .filter(|alert| alert["kind"] == "data-unrecoverable")
+                .map(|alert| alert["message"].to_string()),
         ))
     };
-    let both_name =
-        |views: &str| alerts().is_some_and(|all| all.len() == 2 && all.iter().all(|own| own.contains(views)));
+    let both_name = |views: &str| {
+        alerts().is_some_and(|all| all.len() == 2 && all.iter().all(|alert| alert.contains(views)))
+    };
     cluster.stop("a");
     cluster.spawn("a");
     cluster.wait_in_sync("a", "data");

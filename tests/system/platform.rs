@@ -89,7 +89,7 @@ fn a_deleted_snapshot_gives_up_its_name_at_once_and_its_space_after_its_clone() 
     let frees = || {
         pair.list("a", &["snapshot", "list", "db"])
             .iter()
-            .map(|own| own["unique_bytes"].as_u64())
+            .map(|snapshot| snapshot["unique_bytes"].as_u64())
             .collect::<Vec<_>>()
     };
     assert_eq!(frees(), [Some(2 * 4096)]);
@@ -263,7 +263,8 @@ fn a_scoped_token_reaches_its_own_volumes_and_hosts_and_nothing_else() {
         .ask("a", &["user", "token", "create", "plugins", "tight", "--scope", "tenant=one", "--quota", "1M"]);
     let mut tight = pair.console("a").script(tight["token"].as_str().unwrap());
     let volumes = pair.list("a", &["volume", "list", "--label", "tenant=one"]);
-    let name = &volumes.iter().find(|own| own["name"].as_str().unwrap().starts_with('n')).unwrap()["name"];
+    let name =
+        &volumes.iter().find(|volume| volume["name"].as_str().unwrap().starts_with('n')).unwrap()["name"];
     call(
         &mut tight,
         200,

@@ -22,7 +22,7 @@ fn create_disk(pair: &Pair, guest: usize, number: usize, node: &str) {
 }
 
 fn snapshots(pair: &Pair, volume: &str) -> Vec<Value> {
-    run(pair, &format!("snapshot list {volume}")).iter().map(|own| own["name"].clone()).collect()
+    run(pair, &format!("snapshot list {volume}")).iter().map(|snapshot| snapshot["name"].clone()).collect()
 }
 
 fn within(seconds: u64, holds: impl Fn() -> bool) -> bool {
@@ -207,7 +207,8 @@ fn check_console(pair: &Pair) {
         &[("each", "db, claim"), ("each_field", "volume"), ("initiator", "iqn.2026-01.org:kvm1")],
     );
     let entries = run(pair, "access list");
-    let luns = entries.iter().filter(|own| own["initiator"] == "host:kvm1").map(|own| own["lun"].as_u64());
+    let luns =
+        entries.iter().filter(|entry| entry["initiator"] == "host:kvm1").map(|entry| entry["lun"].as_u64());
     assert_eq!(BTreeSet::from_iter(luns).len(), 2, "{entries:?}");
 }
 

@@ -30,10 +30,10 @@ pub fn protect(node: &Service) {
 
 /// What the platform sees.
 pub fn disks(node: &Service) -> Vec<(String, Vec<u8>)> {
-    let disk = |own: &Value| {
+    let disk = |volume: &Value| {
         (
-            format!("{} {} {}", own["name"], own["labels"], own["description"]),
-            node.contents(own["name"].as_str().unwrap()),
+            format!("{} {} {}", volume["name"], volume["labels"], volume["description"]),
+            node.contents(volume["name"].as_str().unwrap()),
         )
     };
     let mut all = Vec::from_iter(run(node, "volume list --label platform=pve").iter().map(disk));
@@ -172,7 +172,7 @@ fn a_rehearsal_leaves_replication_alone_and_gives_way_to_a_promotion() {
     let (campus, third) = paired(&[]);
     let end = || run(&third, &format!("{REHEARSE} --end"))[0]["deleted_clones"].clone();
     let has_alert =
-        || third.status()["attention"].as_array().unwrap().iter().any(|own| own["kind"] == "rehearsal");
+        || third.status()["attention"].as_array().unwrap().iter().any(|alert| alert["kind"] == "rehearsal");
     let has_data = |name: &str, seed: u64| third.contents(name) == noise(seed, 1 << 20);
     run(&third, "volume create vm-2-a --size 1M");
     run(&third, "policy add local --window 1h");
@@ -258,13 +258,13 @@ fn a_source_that_relabels_and_deletes_all_raises_an_alert_and_is_recovered_or_pr
     run(&campus, "volume delete lost");
     run(&campus, "volume delete vm-2-a");
     let has_warning = || {
-        let is_it = |own: &Value| own["kind"] == "replicas-orphaned" && own["severity"] == "warning";
+        let is_it = |alert: &Value| alert["kind"] == "replicas-orphaned" && alert["severity"] == "warning";
         third.status()["attention"].as_array().unwrap().iter().any(is_it)
     };
     wait_until("the third site warns", has_warning);
     let prune = |options: &str| {
         let listed = run(&third, &format!("replication prune test --confirm test{options}"));
-        Vec::from_iter(listed.iter().map(|own| own["state"].as_str().unwrap())).join(" ")
+        Vec::from_iter(listed.iter().map(|replication| replication["state"].as_str().unwrap())).join(" ")
     };
     assert_eq!(prune(""), "kept kept");
     assert_eq!(prune(" --older-than 0s --dry-run"), "due due");

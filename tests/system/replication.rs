@@ -374,7 +374,10 @@ fn the_strictest_wish_sets_the_interval_and_the_group() {
         source.succeed(&Vec::from_iter(line.split(' ')));
     }
     let schedule = |volume: &str| {
-        let own = source.json(&["replication", "list"]).into_iter().find(|own| own["volume"] == volume)?;
+        let own = source
+            .json(&["replication", "list"])
+            .into_iter()
+            .find(|replication| replication["volume"] == volume)?;
         Some((own["every_seconds"].as_u64()?, own["group"].as_array()?.len()))
     };
     wait_until("the group is formed", || schedule("log") == Some((3600, 2)));
@@ -404,7 +407,10 @@ fn a_run_does_not_wait_for_a_member_whose_claim_is_deleted() {
     source.succeed(&["replication", "add", "db", "log", "--to", "dr"]);
     source.succeed(&["volume", "set", "log", "--label", "csi.gemel.io/deleted=true"]);
     wait_until("it is left out", || {
-        source.json(&["replication", "list"]).iter().any(|own| own["problem"].to_string().contains("claim"))
+        source
+            .json(&["replication", "list"])
+            .iter()
+            .any(|replication| replication["problem"].to_string().contains("claim"))
     });
     let waited = source.gemel(&["replication", "run", "db", "--wait"]);
     let said = String::from_utf8(waited.stderr).unwrap();

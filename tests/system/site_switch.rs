@@ -15,8 +15,9 @@ fn a_planned_switch_takes_the_last_write_and_the_settings_there_and_back() {
     run(&campus, "volume set vm-1-a --iops 5000 --quota 64M --compress on");
     run(&campus, "snapshot schedule vm-1-a --every 1h --keep 3");
     let mut host = login(&campus, "vm-1-a");
-    let mut write =
-        |fill| (0..4).any(|_| host.write(0, 0, Bytes::from(vec![fill; 4096])).is_ok_and(|own| own.is_good()));
+    let mut write = |fill| {
+        (0..4).any(|_| host.write(0, 0, Bytes::from(vec![fill; 4096])).is_ok_and(|outcome| outcome.is_good()))
+    };
     by_label(&campus, "switch --to dr");
     waits_for(&campus, "has not agreed");
     by_label(&third, "switch --from test");
@@ -221,7 +222,7 @@ fn protected() -> (Service, Service) {
     protect(&campus);
     wait_for_plan(&third, "ready ready");
     wait_until("the source knows", || {
-        run(&campus, "replication list").iter().all(|own| own["state"] == "ok")
+        run(&campus, "replication list").iter().all(|replication| replication["state"] == "ok")
     });
     (campus, third)
 }
@@ -250,7 +251,7 @@ fn waits_for(node: &Service, text: &str) {
 }
 
 fn has_alert(node: &Service, kind: &str) -> bool {
-    node.status()["attention"].as_array().unwrap().iter().any(|own| own["kind"] == kind)
+    node.status()["attention"].as_array().unwrap().iter().any(|alert| alert["kind"] == kind)
 }
 
 fn settings(node: &Service) -> [Value; 4] {

@@ -80,11 +80,13 @@ impl Driver for Controller {
     fn discover(&mut self, site: &Site<'_>) -> Vec<String> {
         let objects = site.run(&format!("replication manifests --label {LABEL}"));
         let text = |value: &Value| value.as_str().unwrap().to_owned();
-        let name_of = |own: &Value| format!("{}/{}", text(&own["namespace"]), text(&own["name"]));
+        let name_of =
+            |metadata: &Value| format!("{}/{}", text(&metadata["namespace"]), text(&metadata["name"]));
         let mut claims = Vec::new();
-        for claim in objects.iter().filter(|own| own["kind"] == "PersistentVolumeClaim") {
-            let bound = objects.iter().find(|own| {
-                own["kind"] == "PersistentVolume" && own["metadata"]["name"] == claim["spec"]["volumeName"]
+        for claim in objects.iter().filter(|object| object["kind"] == "PersistentVolumeClaim") {
+            let bound = objects.iter().find(|object| {
+                object["kind"] == "PersistentVolume"
+                    && object["metadata"]["name"] == claim["spec"]["volumeName"]
             });
             let (name, spec) = (name_of(&claim["metadata"]), &bound.unwrap()["spec"]);
             assert!(name_of(&spec["claimRef"]) == name && spec["volumeMode"] == "Block", "{spec}");

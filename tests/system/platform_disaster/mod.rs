@@ -87,7 +87,7 @@ fn fail_over_and_back<D: Driver>() {
     campus.site.replicate_all();
     assert_eq!(completed_steps(D::BUSY.map(|name| node.contents(&campus.attach(name).volume))), last);
     wait_until("all disks are protected again", || {
-        campus.site.run("replication list").iter().all(|own| own["state"] == "ok")
+        campus.site.run("replication list").iter().all(|replication| replication["state"] == "ok")
     });
 }
 

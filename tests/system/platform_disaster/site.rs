@@ -88,7 +88,7 @@ impl<'a> Site<'a> {
         for volume in self.volumes().iter().filter(|volume| volume["labels"]["scratch"] != "yes") {
             let name = volume["name"].as_str().unwrap();
             wait_until(&format!("the policy replicates {name}"), || {
-                self.run("replication list").iter().any(|own| own["volume"] == name)
+                self.run("replication list").iter().any(|replication| replication["volume"] == name)
             });
             self.run(&format!("replication run {name} --wait"));
         }
@@ -121,7 +121,8 @@ impl<'a> Site<'a> {
     /// As the host does once it has removed the disks that it has lost. Returns the number of those that it still has.
     pub fn release_luns(&self) -> usize {
         let all = self.luns();
-        let retired = Vec::from_iter(all["retired"].as_array().into_iter().flatten().map(|own| &own["lun"]));
+        let retired =
+            Vec::from_iter(all["retired"].as_array().into_iter().flatten().map(|entry| &entry["lun"]));
         if !retired.is_empty() {
             let (path, body) = (format!("named-hosts/{HOST}/luns/release"), json!({ "luns": retired }));
             let mut command = self.command(env!("CARGO_BIN_EXE_gemel"));
@@ -138,7 +139,7 @@ impl<'a> Site<'a> {
             .as_array()
             .unwrap()
             .iter()
-            .find(|own| own["volume"] == volume || own["wwid"] == volume);
+            .find(|entry| entry["volume"] == volume || entry["wwid"] == volume);
         let found = found.unwrap_or_else(|| panic!("{volume} is not in {all}"));
         Disk {
             volume: found["volume"].as_str().unwrap().to_owned(),

@@ -19,7 +19,7 @@ pub struct Counts(pub [f64; NAMES.len()]);
 
 impl AddAssign for Counts {
     fn add_assign(&mut self, other: Self) {
-        self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own += other);
+        self.0.iter_mut().zip(other.0).for_each(|(sum, other)| *sum += other);
     }
 }
 

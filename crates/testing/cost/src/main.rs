@@ -100,7 +100,7 @@ fn measure(output: &Path, words: &[String]) -> Result<Report> {
             let misses = |period: &u32| {
                 of(*period)
                     .flat_map(|dump| dump.by_crate.values())
-                    .map(|own| own.0[MISSES] as u64)
+                    .map(|counts| counts.0[MISSES] as u64)
                     .sum::<u64>()
             };
             let counted =

@@ -111,7 +111,7 @@ impl fmt::Display for Report {
             crates.sort_by(|(_, a), (_, b)| b.0[INSTRUCTIONS].total_cmp(&a.0[INSTRUCTIONS]));
             let mut others = Counts::default();
             for (name, counts) in crates {
-                if counts.0.iter().zip(case.total.0).any(|(own, all)| *own >= MIN_SHARE * all) {
+                if counts.0.iter().zip(case.total.0).any(|(count, all)| *count >= MIN_SHARE * all) {
                     writeln!(f, "{}", row(&format!("  {name}"), *counts))?;
                 } else {
                     others += *counts;
@@ -173,7 +173,7 @@ mod tests {
     fn only_the_cases_that_have_grown_are_counted_again() {
         let both = |read, write| {
             let cases = [report("a/read", read), report("a/write", write)];
-            Report(cases.into_iter().flat_map(|own| own.unwrap().0).collect())
+            Report(cases.into_iter().flat_map(|report| report.unwrap().0).collect())
         };
         assert_eq!(both(104.0, 107.0).failing(&both(100.0, 100.0).updated("")), ["a/write"]);
     }

@@ -239,9 +239,9 @@ impl Part {
 impl Comparison {
     fn part(&self, report: &Report, case: &Case, must: f64, aim: Option<f64>) -> Part {
         let series = |target: &str| report.series(self.group, case.name, target);
-        let value = series(self.target).and_then(|own| match self.base {
-            Some(base) => Some(own.ratio(series(base)?, self.figure)),
-            None => Some(own.median(self.figure)),
+        let value = series(self.target).and_then(|measured| match self.base {
+            Some(base) => Some(measured.ratio(series(base)?, self.figure)),
+            None => Some(measured.median(self.figure)),
         });
         let unit = if self.base.is_some() { "x" } else { "%" };
         Part { case: case.name, value, must, aim, unit, is_maximum: self.is_maximum }

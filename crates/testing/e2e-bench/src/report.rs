@@ -144,7 +144,7 @@ impl Series {
 
     /// The median of the per-round ratios, in which disturbances of both targets cancel out.
     pub fn ratio(&self, base: &Self, figure: Figure) -> f64 {
-        median(self.rounds.iter().zip(&base.rounds).map(|(own, base)| figure(own) / figure(base)))
+        median(self.rounds.iter().zip(&base.rounds).map(|(round, base)| figure(round) / figure(base)))
     }
 
     /// One line of progress.

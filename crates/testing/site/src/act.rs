@@ -79,7 +79,7 @@ impl Act {
     }
 
     pub(crate) fn has(&self, word: &str) -> bool {
-        self.words.iter().any(|own| own == word)
+        self.words.iter().any(|given| given == word)
     }
 
     /// Whether a word, or a part of a path or of `VOLUME@SNAPSHOT`, is this name.

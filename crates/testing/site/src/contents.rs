@@ -80,10 +80,10 @@ impl Contents {
             is_acknowledged: is_acknowledged && write.is_acknowledged,
             ..*write
         };
-        let both = |own: &Vec<Write>, from: &Vec<Write>| {
-            Vec::from_iter(own.iter().cloned().chain([zeros.clone()]).chain(from.iter().map(copied)))
+        let both = |history: &Vec<Write>, from: &Vec<Write>| {
+            Vec::from_iter(history.iter().cloned().chain([zeros.clone()]).chain(from.iter().map(copied)))
         };
-        Self(self.0.iter().flat_map(|own| source.0.iter().map(|from| both(own, from))).collect())
+        Self(self.0.iter().flat_map(|history| source.0.iter().map(|from| both(history, from))).collect())
     }
 
     /// The first page of `data` that is wrong, in the state that matches longest.

@@ -87,9 +87,10 @@ impl Model {
                     {
                         group[origin].clone()
                     }
-                    Some((origin, name)) => {
-                        self.contents(after.of(volume.cluster).find(|own| own.name() == origin), name)
-                    }
+                    Some((origin, name)) => self.contents(
+                        after.of(volume.cluster).find(|candidate| candidate.name() == origin),
+                        name,
+                    ),
                     None if is_target && verb == "volume migrate" => source.clone(),
                     None => Contents::blank(),
                 };
@@ -107,7 +108,10 @@ impl Model {
         }
         // During a switch, data goes to the other site and back between two views.
         let mut all = Vec::from_iter(
-            after.volumes.values().flat_map(|volume| volume.snapshots.iter().map(move |own| (volume, own))),
+            after
+                .volumes
+                .values()
+                .flat_map(|volume| volume.snapshots.iter().map(move |snapshot| (volume, snapshot))),
         );
         all.sort_by_key(|(_, snapshot)| snapshot.number("taken_ms"));
         all.into_iter().for_each(|(volume, snapshot)| self.add_snapshot(volume, snapshot, after.now_ms));
@@ -130,7 +134,8 @@ impl Model {
 
     /// The newest time that was noted for a volume of an act's group.
     pub fn group_time(&self, act: &Act, view: &View) -> Option<String> {
-        let points = view.group_of(act).into_iter().filter_map(|own| self.volumes[own.wwid()].point.as_ref());
+        let points =
+            view.group_of(act).into_iter().filter_map(|volume| self.volumes[volume.wwid()].point.as_ref());
         points.map(|point| point.time.clone()).max()
     }
 
@@ -142,7 +147,7 @@ impl Model {
             Some(time) => self.volumes[volume.wwid()].until(time_ms(time)),
             None => self.contents(Some(volume), act.source().1),
         };
-        view.group_of(act).into_iter().map(|own| (own.name().to_owned(), source(own))).collect()
+        view.group_of(act).into_iter().map(|volume| (volume.name().to_owned(), source(volume))).collect()
     }
 
     /// What a command copies.
@@ -187,10 +192,11 @@ impl Model {
 
     /// The states that the source of a replica has had since a time.
     fn sent_to(&self, replica: &Volume, since_ms: u64) -> Contents {
-        let is_source =
-            |own: &&History| own.cluster != replica.cluster && own.names.contains(replica.remote_name());
+        let is_source = |history: &&History| {
+            history.cluster != replica.cluster && history.names.contains(replica.remote_name())
+        };
         let states = self.volumes.values().filter(is_source).map(|source| source.since(since_ms));
-        states.reduce(|all, own| all.or(&own)).unwrap_or_default()
+        states.reduce(|all, state| all.or(&state)).unwrap_or_default()
     }
 }
 

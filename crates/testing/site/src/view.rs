@@ -56,17 +56,20 @@ impl View {
     /// The volumes that an act restores as a group. A label leaves out scratch disks (snapshots.md, Restoring a group).
     pub fn group_of(&self, act: &Act) -> Vec<&Volume> {
         let mut group =
-            Vec::from_iter(self.live().filter(|own| act.restores_group() && own.is_named_by(act)));
-        group.retain(|own| act.selector().is_none() || own.facts["snapshot_export"] != true);
-        if act.selector().is_some() && group.iter().any(|own| !own.has_label("scratch=yes")) {
-            group.retain(|own| !own.has_label("scratch=yes"));
+            Vec::from_iter(self.live().filter(|volume| act.restores_group() && volume.is_named_by(act)));
+        group.retain(|volume| act.selector().is_none() || volume.facts["snapshot_export"] != true);
+        if act.selector().is_some() && group.iter().any(|volume| !volume.has_label("scratch=yes")) {
+            group.retain(|volume| !volume.has_label("scratch=yes"));
         }
         // A clone also leaves out the disks that are newer than its snapshot.
         let name = act.source().1;
-        let taken_ms = group.iter().filter_map(|own| Some(own.snapshot(name)?.number("taken_ms"))).max();
+        let taken_ms =
+            group.iter().filter_map(|volume| Some(volume.snapshot(name)?.number("taken_ms"))).max();
         if let Some(taken_ms) = taken_ms.filter(|_| act.selector().is_some() && act.verb() == "clone create")
         {
-            group.retain(|own| own.snapshot(name).is_some() || own.facts.number("created_ms") <= taken_ms);
+            group.retain(|volume| {
+                volume.snapshot(name).is_some() || volume.facts.number("created_ms") <= taken_ms
+            });
         }
         group
     }
@@ -201,13 +204,12 @@ impl Volume {
     /// group has arrived.
     pub fn update_snapshots(&mut self, mut listed: Vec<Value>) {
         if self.is_replica() {
-            let shown = listed.iter().position(|own| own["name"] == self.facts["replication"]["snapshot"]);
+            let shown =
+                listed.iter().position(|snapshot| snapshot["name"] == self.facts["replication"]["snapshot"]);
             let later = listed.split_off(shown.map_or(0, |index| index + 1));
-            listed.extend(
-                later
-                    .into_iter()
-                    .filter(|own| own["kind"] != "received" || self.snapshot(own.text("name")).is_some()),
-            );
+            listed.extend(later.into_iter().filter(|snapshot| {
+                snapshot["kind"] != "received" || self.snapshot(snapshot.text("name")).is_some()
+            }));
         }
         self.snapshots = listed;
     }

@@ -68,8 +68,8 @@ fn covering_seeds(mut missing: Vec<&str>) -> Vec<usize> {
     };
     let next = || {
         let seed =
-            (0..walks.len()).max_by_key(|seed| missing.iter().filter(|own| has(*seed, own)).count())?;
-        (missing.extract_if(.., |own| has(seed, own)).count() > 0).then_some(seed)
+            (0..walks.len()).max_by_key(|seed| missing.iter().filter(|item| has(*seed, item)).count())?;
+        (missing.extract_if(.., |item| has(seed, item)).count() > 0).then_some(seed)
     };
     std::iter::from_fn(next).collect()
 }

@@ -107,8 +107,9 @@ fn violations(root: &str, layers: &[&str], files: &[(&str, &str)]) -> Vec<String
         Vec::from_iter(files.iter().map(|(name, _)| {
             Vec::from_iter(name.trim_end_matches(".rs").trim_end_matches("/mod").split('/'))
         }));
-    let exists =
-        |path: &[&str]| all.iter().any(|own| own.starts_with(&root) && own[root.len()..].starts_with(path));
+    let exists = |path: &[&str]| {
+        all.iter().any(|file| file.starts_with(&root) && file[root.len()..].starts_with(path))
+    };
     let layer = |path: &[&str]| layers.iter().position(|layer| path[0] == layer.trim_end_matches('/'));
     let module = |path: &[&str]| {
         let is_folder = layer(path).is_some_and(|index| layers[index].ends_with('/'));
@@ -120,7 +121,7 @@ fn violations(root: &str, layers: &[&str], files: &[(&str, &str)]) -> Vec<String
     let mut found = Vec::from_iter(missing.map(|layer| format!("{layer} has no file")));
     let mut uses = BTreeMap::<_, BTreeSet<_>>::new();
     let mut exported = Vec::new();
-    for ((_, code), _) in files.iter().zip(&all).filter(|(_, own)| **own == root) {
+    for ((_, code), _) in files.iter().zip(&all).filter(|(_, path)| **path == root) {
         for tree in code.lines().filter_map(|line| line.strip_prefix("pub use ")) {
             read_tree(
                 tree,
@@ -138,7 +139,7 @@ fn violations(root: &str, layers: &[&str], files: &[(&str, &str)]) -> Vec<String
             found.push(format!("{name} is in no layer"));
         }
         for path in paths(full, code) {
-            let path = exported.iter().find(|own| own.last() == path.get(root.len())).unwrap_or(&path);
+            let path = exported.iter().find(|export| export.last() == path.get(root.len())).unwrap_or(&path);
             let Some(path @ [first, ..]) = path.strip_prefix(&root[..]) else { continue };
             if layer(path).is_none() || layer(path) > layer(own) {
                 found.push(format!("{name} names {first}"));
@@ -148,9 +149,9 @@ fn violations(root: &str, layers: &[&str], files: &[(&str, &str)]) -> Vec<String
         }
     }
     // A module is in no circle if it uses none of the remaining ones, or none of them uses it.
-    while let Some(end) = uses.keys().find(|own| {
-        !uses[*own].iter().any(|used| uses.contains_key(used))
-            || !uses.values().any(|used| used.contains(*own))
+    while let Some(end) = uses.keys().find(|module| {
+        !uses[*module].iter().any(|used| uses.contains_key(used))
+            || !uses.values().any(|used| used.contains(*module))
     }) {
         uses.remove(&end.clone());
     }

@@ -102,8 +102,10 @@ impl Drawing {
             text = text.replace("$snapshot", &snapshot).replace("$volume", snapshot.split('@').next()?);
         }
         while let Some(start) = text.find('$') {
-            let length =
-                text[start + 1..].chars().take_while(|own| own.is_ascii_lowercase() || *own == '_').count();
+            let length = text[start + 1..]
+                .chars()
+                .take_while(|letter| letter.is_ascii_lowercase() || *letter == '_')
+                .count();
             let variable = &text[start..=start + length];
             text = text.replace(variable, &self.value_of(variable, &text)?);
         }

@@ -23,7 +23,7 @@ pub fn check(step: &Step) -> Vec<Violation> {
         forbid(verb.starts_with("policy") || verb.starts_with("replication"), "scope-manages-protection");
         let total = |view: &View| -> u64 {
             view.live()
-                .filter(|own| own.is_in_scope(scope) && !own.is_auxiliary())
+                .filter(|volume| volume.is_in_scope(scope) && !volume.is_auxiliary())
                 .map(Volume::size_bytes)
                 .sum()
         };

@@ -12,23 +12,24 @@ use crate::view::{Cluster, Fields, View, Volume};
 pub fn check(step: &Step) -> Vec<Violation> {
     let mut found = Vec::from_iter(check_platform(step));
     // A replica follows its source, and a deleted volume gives up its name.
-    let is_bystander = |own: &Volume| {
+    let is_bystander = |volume: &Volume| {
         // disaster-recovery.md, Rehearse.
-        let is_withdrawn = own.rehearsed_label().is_some()
-            && (step.act.has("promote") || step.act.has("--end") || has_switch_promoted(step, own.cluster));
+        let is_withdrawn = volume.rehearsed_label().is_some()
+            && (step.act.has("promote")
+                || step.act.has("--end")
+                || has_switch_promoted(step, volume.cluster));
         !(is_withdrawn
-            || own.is_named_by(step.act)
-            || own.is_replica()
-            || own.is_deleted()
-            || own.is_auxiliary())
+            || volume.is_named_by(step.act)
+            || volume.is_replica()
+            || volume.is_deleted()
+            || volume.is_auxiliary())
     };
     for (old, new) in step.survivors().filter(|(old, new)| is_bystander(old) && is_bystander(new)) {
         // moving-in.md, Mirroring a volume.
         let follows_family = step.act.has("--mirror")
-            && step
-                .before
-                .live()
-                .any(|own| own.is_named_by(step.act) && root(step.before, own) == root(step.before, old));
+            && step.before.live().any(|volume| {
+                volume.is_named_by(step.act) && root(step.before, volume) == root(step.before, old)
+            });
         let is_changed =
             |field: &str| old.facts[field] != new.facts[field] && !(field == "mirrored" && follows_family);
         for (field, _) in VOLUME_SETTINGS.iter().filter(|(field, _)| is_changed(field)) {
@@ -57,7 +58,7 @@ pub fn name_in_the_way<'a>(alert: &Value, view: &'a View) -> Option<&'a Volume> 
         text = text
             .list("arguments")
             .iter()
-            .find_map(|argument| argument.get("text").filter(|own| own.is_object()))?;
+            .find_map(|argument| argument.get("text").filter(|text| text.is_object()))?;
     }
     let name = text.list("arguments").iter().find(|argument| argument["name"] == "volume")?;
     view.of(Cluster::Far).find(|volume| volume.facts["name"] == name["value"])
@@ -93,20 +94,23 @@ fn check_platform(step: &Step) -> Option<Violation> {
             "host-locked-out"
         }
         "volume delete" if token.role == "administrator" && act.has("--deferred") => {
-            named.filter(|own| !own.is_replica() && answer.code.contains("protected"))?;
+            named.filter(|volume| !volume.is_replica() && answer.code.contains("protected"))?;
             "policy-blocks-deletion"
         }
         "volume create" | "volume clone" if answer.code.contains("quota") => {
             let used: u64 =
                 own().map(|volume| volume.size_bytes() + volume.facts.number("snapshot_bytes")).sum();
             let wanted = act.option("--size").map(size).or(named.map(Volume::size_bytes))?;
-            let deleted =
-                || step.before.of(Cluster::Pair).filter(|own| own.is_in_scope(scope) && own.is_deleted());
-            let has_origins = deleted().any(|own| own.facts["needed_by"] != "");
+            let deleted = || {
+                step.before
+                    .of(Cluster::Pair)
+                    .filter(|volume| volume.is_in_scope(scope) && volume.is_deleted())
+            };
+            let has_origins = deleted().any(|volume| volume.facts["needed_by"] != "");
             // A deleted volume that cannot be purged counts with its data at most.
             let kept: u64 = deleted()
-                .filter(|own| own.facts["needed_by"] != "" || own.snapshots.iter().any(is_protected))
-                .map(|own| own.facts.number("used_bytes") + own.facts.number("snapshot_bytes"))
+                .filter(|volume| volume.facts["needed_by"] != "" || volume.snapshots.iter().any(is_protected))
+                .map(|volume| volume.facts.number("used_bytes") + volume.facts.number("snapshot_bytes"))
                 .sum();
             if used + kept + wanted > token.quota_bytes {
                 return None;
@@ -123,8 +127,8 @@ fn root<'a>(view: &'a View, volume: &'a Volume) -> &'a str {
     let origin = |clone: &&'a Volume| {
         let (name, _) = clone.facts.text("origin").split_once('@')?;
         view.of(clone.cluster)
-            .filter(|own| own.name() == name && own.wwid() != clone.wwid())
-            .max_by_key(|own| own.facts["needed_by"] != "")
+            .filter(|volume| volume.name() == name && volume.wwid() != clone.wwid())
+            .max_by_key(|volume| volume.facts["needed_by"] != "")
     };
     std::iter::successors(Some(volume), origin).take(view.volumes.len()).last().unwrap_or(volume).wwid()
 }

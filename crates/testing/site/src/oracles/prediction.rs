@@ -61,8 +61,8 @@ impl Prediction {
     }
 
     fn has(&self, id: &str, volume: &Volume) -> bool {
-        let (_, words) = WORDS.iter().find(|(own, _)| *own == id).unwrap();
-        self.consequences.iter().any(|(message, own)| own == volume.name() && message.contains(words))
+        let (_, words) = WORDS.iter().find(|(known, _)| *known == id).unwrap();
+        self.consequences.iter().any(|(message, name)| name == volume.name() && message.contains(words))
     }
 
     /// After a command that was accepted.
@@ -80,10 +80,12 @@ impl Prediction {
                 ("deleted", !old.is_deleted() && new.is_some_and(Volume::is_deleted), is_due),
                 ("purged", old.is_deleted() && new.is_none(), is_due),
                 ("truncated", kept.is_some_and(|new| new.size_bytes() < old.size_bytes()), old.is_replica()),
-                ("one-copy", has_lost(|own| own.facts["mirrored"] == true), false),
+                ("one-copy", has_lost(|volume| volume.facts["mirrored"] == true), false),
                 (
                     "no-replication",
-                    has_lost(|own| own.role() == "source" && own.facts["replication"]["paused"] != true),
+                    has_lost(|volume| {
+                        volume.role() == "source" && volume.facts["replication"]["paused"] != true
+                    }),
                     // A policy puts it back, and a reversal by the remote ends it.
                     !old.is_named_by(step.act) || step.before.policies_of(old).next().is_some(),
                 ),
@@ -104,7 +106,7 @@ impl Prediction {
     /// While the accident lasts, for these volumes of the pair by WWID. Each may differ for as long as a failover takes.
     pub fn check_accident(&self, view: &View, volumes: &BTreeSet<String>) -> Option<Violation> {
         let mut known =
-            view.of(Cluster::Pair).filter(|own| !own.is_deleted() && volumes.contains(own.wwid()));
+            view.of(Cluster::Pair).filter(|volume| !volume.is_deleted() && volumes.contains(volume.wwid()));
         known.find_map(|volume| {
             let expected = match volume {
                 _ if self.has("offline", volume) => "offline",
@@ -124,11 +126,11 @@ pub fn check_dry_run(step: &Step) -> Option<Violation> {
         let named = view
             .volumes
             .values()
-            .filter(|own| own.is_named_by(step.act) && !own.is_deleted() && !own.is_auxiliary());
-        Vec::from_iter(named.filter(|own| own.role().is_empty()).map(|own| {
+            .filter(|volume| volume.is_named_by(step.act) && !volume.is_deleted() && !volume.is_auxiliary());
+        Vec::from_iter(named.filter(|volume| volume.role().is_empty()).map(|volume| {
             let settings =
-                super::protection::VOLUME_SETTINGS.iter().map(|(field, _)| own.facts[field].clone());
-            (Vec::from_iter(settings), own.snapshot(step.act.source().1).is_some())
+                super::protection::VOLUME_SETTINGS.iter().map(|(field, _)| volume.facts[field].clone());
+            (Vec::from_iter(settings), volume.snapshot(step.act.source().1).is_some())
         }))
     };
     let is_changed = step.before.remotes.is_empty() && look(step.before) != look(step.after);

@@ -69,7 +69,9 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
 }
 
 pub fn is_migrating(view: &View, volume: &Volume) -> bool {
-    view.alerts(volume.cluster).iter().any(|own| own["kind"] == "migrating" && own["about"] == volume.name())
+    view.alerts(volume.cluster)
+        .iter()
+        .any(|alert| alert["kind"] == "migrating" && alert["about"] == volume.name())
 }
 
 /// The commands that an alert advises, without its last resorts.

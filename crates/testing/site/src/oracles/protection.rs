@@ -36,7 +36,8 @@ pub fn check(step: &Step) -> Vec<Violation> {
             found.extend(omitted(step, "volume", VOLUME_SETTINGS, &old.facts, &new.facts));
             found.extend(check_schedules(step, "volume", "snapshot_schedules", &old.facts, &new.facts));
         }
-        let label_count = |own: &Volume| own.facts["labels"].as_object().map_or(0, serde_json::Map::len);
+        let label_count =
+            |volume: &Volume| volume.facts["labels"].as_object().map_or(0, serde_json::Map::len);
         if new.role() == "replica" && !old.is_named_by(step.act) && label_count(new) > label_count(old) {
             found.push(Violation::new("protection/labelled-before-promotion", new.name()));
         }
@@ -65,7 +66,8 @@ pub fn may_lose_point(step: &Step, old: &Volume, new: &Volume, point: &RecoveryP
     sets_window && step.act.has("off")
         || step.after.now_ms >= point.expires_ms
         || step.causes.was_short_of_space[old.cluster as usize]
-        || step.causes.has_lacked_space && [old, new].iter().any(|own| own.facts.number("quota_bytes") > 0)
+        || step.causes.has_lacked_space
+            && [old, new].iter().any(|volume| volume.facts.number("quota_bytes") > 0)
         || new.size_bytes() < old.size_bytes()
 }
 
@@ -99,13 +101,13 @@ fn check_volume(step: &Step, old: &Volume, new: Option<&Volume>) -> Option<&'sta
 
 fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
     let (name, taken_ms) = (snapshot.text("name"), snapshot.number("taken_ms"));
-    if volume.snapshot(name).is_some_and(|own| own["taken_ms"] == snapshot["taken_ms"]) {
+    if volume.snapshot(name).is_some_and(|kept| kept["taken_ms"] == snapshot["taken_ms"]) {
         return false;
     }
     let has_successor = volume
         .snapshots
         .iter()
-        .any(|own| own["kind"] == snapshot["kind"] && own.number("taken_ms") > taken_ms);
+        .any(|newer| newer["kind"] == snapshot["kind"] && newer.number("taken_ms") > taken_ms);
     let has_expired = match snapshot.text("kind") {
         "schedule" => has_successor,
         "received" => has_successor && step.after.now_ms > taken_ms + 86_400_000,
@@ -124,8 +126,9 @@ pub fn is_protected(snapshot: &Value) -> bool {
 /// A recovery point carries what is needed to use it without the source.
 fn check_promotion(step: &Step, old: &Volume, new: &Volume) -> Option<Violation> {
     let source = step.before.counterpart(old).filter(|_| old.is_replica() && !new.is_replica())?;
-    let is_bare = |own: &Volume| {
-        own.facts["labels"].as_object().is_none_or(|all| all.is_empty()) && own.facts["description"] == ""
+    let is_bare = |volume: &Volume| {
+        volume.facts["labels"].as_object().is_none_or(|all| all.is_empty())
+            && volume.facts["description"] == ""
     };
     if source.facts["sector_bytes"] != new.facts["sector_bytes"] {
         return Some(Violation::new("protection/promoted-with-other-sectors", new.name()));
@@ -137,7 +140,7 @@ fn check_promotion(step: &Step, old: &Volume, new: &Volume) -> Option<Violation>
 fn check_schedules(step: &Step, owner: &str, key: &str, old: &Value, new: &Value) -> Vec<Violation> {
     let check = |schedule: &Value| {
         let same = Vec::from_iter(
-            new.list(key).iter().filter(|own| own["every_seconds"] == schedule["every_seconds"]),
+            new.list(key).iter().filter(|candidate| candidate["every_seconds"] == schedule["every_seconds"]),
         );
         match same.first() {
             _ if same.contains(&schedule) || step.act.has("--off") => None,

@@ -32,13 +32,14 @@ pub fn check(step: &Step) -> Vec<Violation> {
             labels.any(|label| act.option("--label") == Some(label)) != act.has("--end")
         }
         "replication promote" => act.option("--label").is_none_or(|label| {
-            let mut clones = step.after.live().filter(|own| own.rehearsed_label().is_some());
-            !clones.any(|own| own.cluster == act.cluster() && own.has_label(label))
+            let mut clones = step.after.live().filter(|volume| volume.rehearsed_label().is_some());
+            !clones.any(|clone| clone.cluster == act.cluster() && clone.has_label(label))
         }),
         "volume delete" => step.survivors().all(|(old, new)| !old.is_named_by(act) || new.is_deleted()),
-        "volume set" => {
-            act.option("--label").zip(find(act.argument(0))).is_none_or(|(label, own)| own.has_label(label))
-        }
+        "volume set" => act
+            .option("--label")
+            .zip(find(act.argument(0)))
+            .is_none_or(|(label, volume)| volume.has_label(label)),
         _ => true,
     };
     Vec::from_iter((step.is_accepted() && !has_effect).then(|| Violation::new("truth/no-effect", act)))
@@ -117,8 +118,8 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
     let policies = || view.policies_of(volume);
     let is_late = |schedule: &Value| {
         let every = schedule.number("every_seconds");
-        let is_recent = |own: &Value| {
-            own["kind"] == "schedule" && own.number("taken_ms").abs_diff(view.now_ms) < every * 2000
+        let is_recent = |snapshot: &Value| {
+            snapshot["kind"] == "schedule" && snapshot.number("taken_ms").abs_diff(view.now_ms) < every * 2000
         };
         !volume.snapshots.iter().any(is_recent)
     };
@@ -133,7 +134,7 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
             || far.is_known_as(volume.remote_name(), view)
     };
     let has_point = |far: &Volume| {
-        far.cluster != volume.cluster && far.snapshots.iter().any(|own| own["kind"] == "received")
+        far.cluster != volume.cluster && far.snapshots.iter().any(|snapshot| snapshot["kind"] == "received")
     };
     if policies()
         .flat_map(|policy| policy.list("schedules"))
@@ -164,7 +165,10 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
     let has_lost_volume = view.live().any(|volume| causes.lost.contains(volume.wwid()));
     let is_at_quota = view.live().any(|volume| volume.is_near_quota(0));
     let is_full = |cluster| {
-        view.is_short_of_space(cluster, view.of(cluster).map(|own| own.facts.number("saved_bytes") / 4).sum())
+        view.is_short_of_space(
+            cluster,
+            view.of(cluster).map(|volume| volume.facts.number("saved_bytes") / 4).sum(),
+        )
     };
     // A replication needs one source that is not paused, one replica, and a pairing.
     let is_interrupted = view.remotes.is_empty()
@@ -193,11 +197,11 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
             has_lost_volume || is_at_quota || is_full(cluster) || !causes.misconfigured.is_empty()
         }
         "replication-diverged" => is_interrupted,
-        "not-reversed" => view.of(cluster).any(|own| own.role() == "promoted"),
+        "not-reversed" => view.of(cluster).any(|volume| volume.role() == "promoted"),
         "writes-left-behind" => view
             .of(cluster)
-            .flat_map(|own| &own.snapshots)
-            .any(|own| own.text("name").starts_with("before-replication-")),
+            .flat_map(|volume| &volume.snapshots)
+            .any(|snapshot| snapshot.text("name").starts_with("before-replication-")),
         "replication-behind" | "replication-failed" => is_hindered,
         "policy-failed" => is_hindered || super::isolation::name_in_the_way(alert, view).is_some(),
         _ => false,
@@ -206,7 +210,7 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
 
 /// Whether two volumes with the same application are sources in different groups.
 fn is_sent_apart(one: &Volume, other: &Volume) -> bool {
-    [one, other].iter().all(|own| own.role() == "source" && !own.is_deleted())
+    [one, other].iter().all(|volume| volume.role() == "source" && !volume.is_deleted())
         && one.facts["labels"]["app"] == other.facts["labels"]["app"]
         && !one.facts["replication"].list("group").contains(&other.facts["name"])
 }

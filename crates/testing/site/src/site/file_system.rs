@@ -29,7 +29,7 @@ impl FileSystem {
     pub fn set_full(&self, is_full: bool) {
         let filler = File::create(self.0.join("filler")).unwrap();
         // The node may take some of the space meanwhile.
-        while is_full && let Ok(free @ 1..) = statvfs(&self.0).map(|own| own.f_bavail * own.f_frsize) {
+        while is_full && let Ok(free @ 1..) = statvfs(&self.0).map(|usage| usage.f_bavail * usage.f_frsize) {
             let _ = fallocate(&filler, FallocateFlags::empty(), filler.metadata().unwrap().len(), free);
         }
     }

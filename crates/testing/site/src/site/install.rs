@@ -26,7 +26,7 @@ pub struct Layout {
 
 impl Layout {
     pub fn has(&self, option: &str) -> bool {
-        self.options.iter().any(|own| own == option)
+        self.options.iter().any(|given| given == option)
     }
 
     pub fn is_encrypted(&self, node: &str) -> bool {
@@ -69,7 +69,7 @@ impl Site {
         self.insist(&format!("{} pool show --node b", self.gemel_at("a")))?;
         self.add_users("a", "administrator")?;
         self.recipient = self.layout.has("recipient").then(Webhook::start);
-        if let Some(url) = self.recipient.as_ref().map(|own| own.url.clone()) {
+        if let Some(url) = self.recipient.as_ref().map(|recipient| recipient.url.clone()) {
             self.create("a", &format!("alert add webhook --name pager --url {url}"), "alert remove pager")?;
         }
         if acts.iter().any(|act| act.cluster() == Cluster::Far) {
@@ -80,7 +80,7 @@ impl Site {
         }
         for token in TOKENS
             .iter()
-            .filter(|own| own.name != "administrator" && acts.iter().any(|act| act.caller == own.name))
+            .filter(|token| token.name != "administrator" && acts.iter().any(|act| act.caller == token.name))
         {
             let scope = token.scope.map(|scope| format!("--scope platform={scope}")).unwrap_or_default();
             let quota =

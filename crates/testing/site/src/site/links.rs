@@ -24,7 +24,7 @@ impl Link {
                 for (from, to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
                     let link = link.clone();
                     thread::spawn(move || {
-                        carry(from, to, || link.upgrade().is_some_and(|own| own.load(Ordering::Relaxed)))
+                        carry(from, to, || link.upgrade().is_some_and(|is_up| is_up.load(Ordering::Relaxed)))
                     });
                 }
             }

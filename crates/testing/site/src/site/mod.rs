@@ -183,7 +183,7 @@ impl Site {
 }
 
 fn number_of(name: &str) -> u8 {
-    ["a", "b", "w", "far"].iter().position(|own| *own == name).unwrap() as u8 + 1
+    ["a", "b", "w", "far"].iter().position(|member| *member == name).unwrap() as u8 + 1
 }
 
 pub const FIRST_OF_VIEW: &str = "GET /volumes?deleted=true";

@@ -38,7 +38,8 @@ pub struct Output {
 
 impl Programs {
     pub fn new(binaries: &Path) -> Self {
-        let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|own| own.f_bavail * own.f_frsize > 4 << 30);
+        let has_room =
+            rustix::fs::statvfs(MEMORY).is_ok_and(|usage| usage.f_bavail * usage.f_frsize > 4 << 30);
         let parent = if has_room { PathBuf::from(MEMORY) } else { std::env::temp_dir() };
         let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|entry| entry.path());
         let faketime =

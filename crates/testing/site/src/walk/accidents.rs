@@ -214,9 +214,12 @@ impl Walk {
                 walk.stop(name, Some(Signal::KILL))?;
             }
             walk.refresh()?;
-            let mut mirrored =
-                walk.view.of(Cluster::Pair).filter(|own| own.facts["mirrored"] == true && !own.is_deleted());
-            let left = mirrored.find(|own| own.facts["primary"] == name || own.facts["state"] == "offline");
+            let mut mirrored = walk
+                .view
+                .of(Cluster::Pair)
+                .filter(|volume| volume.facts["mirrored"] == true && !volume.is_deleted());
+            let left =
+                mirrored.find(|volume| volume.facts["primary"] == name || volume.facts["state"] == "offline");
             Ok(left.map_or(Ok(()), |volume| Err(Violation::new("progress/failover", volume.name()))))
         })
     }

@@ -21,9 +21,9 @@ impl Walk {
             self.settle()?;
             self.read_copies(node)?;
         }
-        for volume in
-            Vec::from_iter(self.view.live().filter(|own| !self.causes.lost.contains(own.wwid())).cloned())
-        {
+        for volume in Vec::from_iter(
+            self.view.live().filter(|volume| !self.causes.lost.contains(volume.wwid())).cloned(),
+        ) {
             let Some(point) = self.model.of(&volume).point.clone().filter(|_| !volume.is_replica()) else {
                 continue;
             };
@@ -53,7 +53,8 @@ impl Walk {
 
     /// `note-point VOLUME` restores the volume's latest recovery point. From then on, that must remain possible.
     pub(super) fn note_point(&mut self, act: &Act) -> Checked<Outcome> {
-        let has_window = |own: &Volume| own.facts.number("retention_seconds") > 0 && !own.is_replica();
+        let has_window =
+            |volume: &Volume| volume.facts.number("retention_seconds") > 0 && !volume.is_replica();
         let Some(volume) = self.usable(act).filter(has_window) else { return Ok(Outcome::Inapplicable) };
         self.restore_redundancy()?;
         thread::sleep(Duration::from_millis(1500));
@@ -94,15 +95,15 @@ impl Walk {
 
     /// Reads the volumes and their first and last snapshots with `gemeld rescue`, which cannot turn to the other node.
     fn read_copies(&mut self, node: &str) -> Checked {
-        let has_copy = |own: &&Volume| {
-            own.is_only_on(node)
-                || own.cluster == Cluster::Pair && node != "far" && own.facts["mirrored"] == true
+        let has_copy = |volume: &&Volume| {
+            volume.is_only_on(node)
+                || volume.cluster == Cluster::Pair && node != "far" && volume.facts["mirrored"] == true
         };
         let volumes = self
             .view
             .live()
             .filter(has_copy)
-            .filter(|own| !own.is_auxiliary() && !self.causes.lost.contains(own.wwid()));
+            .filter(|volume| !volume.is_auxiliary() && !self.causes.lost.contains(volume.wwid()));
         let volumes = Vec::from_iter(volumes.cloned());
         if volumes.is_empty() {
             return Ok(());
@@ -115,7 +116,7 @@ impl Walk {
                 self.view.volumes.get(volume.wwid()).is_some_and(|now| now.snapshot(name).is_some())
             };
             let mut names =
-                Vec::from_iter(volume.snapshots.iter().map(|own| own.text("name")).filter(remains));
+                Vec::from_iter(volume.snapshots.iter().map(|snapshot| snapshot.text("name")).filter(remains));
             names.retain(|name| !protection::TEMPORARY.iter().any(|prefix| name.starts_with(prefix)));
             if names.len() > 3 {
                 names.drain(1..names.len() - 2);

@@ -23,7 +23,7 @@ impl Walk {
             return Ok(Outcome::Inapplicable.into());
         };
         let filled = Act { words, ..act.clone() };
-        let name = self.lasting_volume().map(|own| own.name().to_owned());
+        let name = self.lasting_volume().map(|volume| volume.name().to_owned());
         let in_use = name.filter(|_| !self.is_disturbed && !is_accident && self.has_path());
         let (prediction, before) = (self.predict(&filled)?, self.view.clone());
         self.narrow_forecast(act);
@@ -141,8 +141,8 @@ impl Walk {
             let clones = self
                 .view
                 .of(act.cluster())
-                .filter(|own| own.rehearsed_label().is_some_and(|label| act.has(label)));
-            causes.purged.extend(clones.map(|own| own.wwid().to_owned()));
+                .filter(|volume| volume.rehearsed_label().is_some_and(|label| act.has(label)));
+            causes.purged.extend(clones.map(|clone| clone.wwid().to_owned()));
         }
         for volume in self.view.volumes.values().filter(|volume| volume.is_named_by(act)) {
             if verb == "volume purge" || act.has("--purge") {

@@ -55,13 +55,15 @@ impl Walk {
     /// `copy TO FROM OFFSET LENGTH` has the array copy a range. It may refuse, and a host would then copy by itself.
     pub(super) fn copy(&mut self, act: &Act) -> Checked<Outcome> {
         let (offset, bytes) = (size(act.argument(2)), size(act.argument(3)));
-        let fits = |own: &Volume| {
-            !own.is_replica() && own.facts["protocol"] != "nvme" && offset + bytes <= own.size_bytes()
+        let fits = |volume: &Volume| {
+            !volume.is_replica()
+                && volume.facts["protocol"] != "nvme"
+                && offset + bytes <= volume.size_bytes()
         };
         let from = self
             .view
             .find(act.cluster(), act.argument(1))
-            .filter(|own| !self.causes.lost.contains(own.wwid()));
+            .filter(|volume| !self.causes.lost.contains(volume.wwid()));
         let (Some(to), Some(from)) = (self.usable(act).filter(fits), from.cloned().filter(fits)) else {
             return Ok(Outcome::Inapplicable);
         };
@@ -72,7 +74,7 @@ impl Walk {
         self.expect_growth(bytes);
         let (old, source) = (self.model.of(&to).current.clone(), self.model.of(&from).current.clone());
         self.model.of(&to).set(old.with_copy(&source, &pages, false), self.site.now_ms());
-        let volumes = [&from, &to].map(|own| (own.wwid(), own.facts.number("sector_bytes")));
+        let volumes = [&from, &to].map(|volume| (volume.wwid(), volume.facts.number("sector_bytes")));
         let copied = self.on_any_path(node, &to, |path| Ok(path.copy(volumes, &pages).is_ok()))?;
         let is_copied = copied == Some(true);
         self.model.of(&to).set(old.with_copy(&source, &pages, is_copied), self.site.now_ms());
@@ -115,7 +117,7 @@ impl Walk {
     pub(super) fn usable(&self, act: &Act) -> Option<Volume> {
         self.view
             .find(act.cluster(), act.argument(0))
-            .filter(|own| !self.causes.lost.contains(own.wwid()))
+            .filter(|volume| !self.causes.lost.contains(volume.wwid()))
             .cloned()
     }
 
@@ -135,7 +137,11 @@ impl Walk {
             // Its only current copy may be on the node that is out. The status must say so.
             if walk.is_disturbed && waited > Duration::from_secs(4) {
                 walk.refresh()?;
-                if walk.view.volumes.get(volume.wwid()).is_some_and(|own| own.facts["state"] == "offline")
+                if walk
+                    .view
+                    .volumes
+                    .get(volume.wwid())
+                    .is_some_and(|current| current.facts["state"] == "offline")
                     || volume.is_only_on("b") && walk.view.has_alert(volume.cluster, "disk-no-space")
                 {
                     walk.end_faults();

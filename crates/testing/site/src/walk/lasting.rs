@@ -67,7 +67,9 @@ impl Walk {
     /// After a command, before which the host could read this volume. Only a command that is meant to may cut it off.
     pub(super) fn check_path(&mut self, act: &Act, volume: &str, prediction: Option<&Prediction>) -> Checked {
         let is_meant = matches!(act.verb().as_str(), "volume delete" | "access deny" | "host remove");
-        let is_announced = prediction.filter(|own| own.has_consequences).map(|own| own.cuts(HOST, volume));
+        let is_announced = prediction
+            .filter(|prediction| prediction.has_consequences)
+            .map(|prediction| prediction.cuts(HOST, volume));
         if is_meant && is_announced.is_none() {
             return Ok(());
         }

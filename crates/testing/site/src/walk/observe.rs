@@ -34,8 +34,9 @@ impl Walk {
                 continue;
             };
             point.take_if(|point| protection::may_lose_point(&step, old, new, point));
-            let has_window =
-                |view: &View, volume| view.policies_of(volume).any(|own| own.number("retention_seconds") > 0);
+            let has_window = |view: &View, volume| {
+                view.policies_of(volume).any(|policy| policy.number("retention_seconds") > 0)
+            };
             if let Some(point) = point {
                 point.has_lost_policy |=
                     has_window(&before, old) && !has_window(&self.view, new) && !new.is_deleted();
@@ -54,7 +55,7 @@ impl Walk {
             self.causes.was_short_of_space[cluster as usize] |= self.view.is_short_of_space(cluster, bytes);
         }
         self.causes.has_lacked_space |= self.causes.was_short_of_space.contains(&true)
-            || self.view.live().any(|own| own.is_near_quota(bytes));
+            || self.view.live().any(|volume| volume.is_near_quota(bytes));
     }
 
     /// The nodes of a cluster that may answer, the most likely first.
@@ -102,7 +103,7 @@ impl Walk {
         let deleted = self.site.call(node, FIRST_OF_VIEW, &Value::Null)?;
         let status = self.site.get(node, "/status")?;
         let is_up = |name: &Value| {
-            status.list("nodes").iter().any(|own| own["name"] == *name && own["state"] != "down")
+            status.list("nodes").iter().any(|node| node["name"] == *name && node["state"] != "down")
         };
         let is_served = |facts: &Value| facts["state"] != "offline" && is_up(&facts["primary"]);
         let all = status
@@ -116,17 +117,22 @@ impl Walk {
             let snapshots = self.view.volumes.get(wwid).map(|old| old.snapshots.clone()).unwrap_or_default();
             let mut volume = Volume { cluster, facts: facts.clone(), snapshots };
             if !volume.is_deleted() && is_served(facts) {
-                let own = |all: &Value| {
+                let of_volume = |all: &Value| {
                     Vec::from_iter(
-                        all.list("snapshots").iter().filter(|own| own["volume"] == facts["name"]).cloned(),
+                        all.list("snapshots")
+                            .iter()
+                            .filter(|snapshot| snapshot["volume"] == facts["name"])
+                            .cloned(),
                     )
                 };
                 // The list of all snapshots leaves out a volume that has just gone offline.
-                let listed =
-                    all.as_ref().map(own).filter(|own| !own.is_empty() || volume.snapshots.is_empty());
+                let listed = all
+                    .as_ref()
+                    .map(of_volume)
+                    .filter(|snapshots| !snapshots.is_empty() || volume.snapshots.is_empty());
                 // It may also have been renamed meanwhile.
                 let path = format!("/volumes/{wwid}/snapshots");
-                let ask = || self.site.get(node, &path).ok().map(|own| own.list("snapshots").to_vec());
+                let ask = || self.site.get(node, &path).ok().map(|reply| reply.list("snapshots").to_vec());
                 if let Some(listed) = listed.or_else(ask) {
                     volume.update_snapshots(listed);
                 }

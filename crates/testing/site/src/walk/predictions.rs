@@ -32,7 +32,7 @@ impl Walk {
             return Ok(None);
         }
         let mut prediction = self.dry_run(act);
-        if prediction.as_ref().is_some_and(|own| own.is_refused) {
+        if prediction.as_ref().is_some_and(|prediction| prediction.is_refused) {
             // The node may not have noticed yet that the last session has ended.
             thread::sleep(Duration::from_millis(300));
             prediction = self.dry_run(act);
@@ -50,16 +50,16 @@ impl Walk {
         // (operation.md).
         let results =
             ["the pre-snapshot command failed", "the rehearsal has failed", "the token has been used"];
-        let is_selected = |own: &&Volume| {
-            let has_label = act.option("--label").is_some_and(|label| own.has_label(label));
-            own.is_named_by(act) || own.cluster == act.cluster() && has_label
+        let is_selected = |volume: &&Volume| {
+            let has_label = act.option("--label").is_some_and(|label| volume.has_label(label));
+            volume.is_named_by(act) || volume.cluster == act.cluster() && has_label
         };
         let has_steps = self.view.live().filter(is_selected).count() > 1;
         let error = answer.text.rsplit("gemel: ").next().unwrap_or_default();
         // While both nodes copy a source, each is ahead whenever it has just recorded its position.
-        let is_overtaken = self.view.live().filter(is_selected).any(|own| {
-            progress::is_migrating(&self.view, own)
-                && !self.causes.paused_jobs.contains(&format!("migration:{}", own.name()))
+        let is_overtaken = self.view.live().filter(is_selected).any(|volume| {
+            progress::is_migrating(&self.view, volume)
+                && !self.causes.paused_jobs.contains(&format!("migration:{}", volume.name()))
                 && error.contains("has copied more of the migration's source")
         });
         let is_result = results.iter().any(|text| answer.text.contains(text))
@@ -72,7 +72,7 @@ impl Walk {
             Outcome::Refused
                 if !prediction.is_refused
                     && !is_result
-                    && self.dry_run(act).is_some_and(|own| !own.is_refused) =>
+                    && self.dry_run(act).is_some_and(|prediction| !prediction.is_refused) =>
             {
                 "refusal-not-announced"
             }
@@ -93,11 +93,13 @@ impl Walk {
         let had_path = Some(self.has_path());
         let impact = self.site.get(self.gateway, &format!("/impact?failures={failure}"));
         let impact = impact.map_err(|error| Violation::new("progress/no-answer", error))?;
-        let volumes =
-            self.view.of(Cluster::Pair).filter(|own| own.facts["state"] == "in-sync" && !own.is_auxiliary());
+        let volumes = self
+            .view
+            .of(Cluster::Pair)
+            .filter(|volume| volume.facts["state"] == "in-sync" && !volume.is_auxiliary());
         self.forecast = Some(Forecast {
             prediction: Prediction::of(&[impact], false),
-            volumes: volumes.map(|own| own.wwid().to_owned()).collect(),
+            volumes: volumes.map(|volume| volume.wwid().to_owned()).collect(),
             had_path,
         });
         Ok(())
@@ -108,7 +110,7 @@ impl Walk {
         self.forecast.take_if(|_| act.has("maintenance") || act.has("rotate-ca") || act.has("--mirror"));
         if let Some(Forecast { volumes, had_path, .. }) = &mut self.forecast {
             had_path.take_if(|_| act.verb() == "host remove" && act.has(HOST));
-            volumes.retain(|wwid| self.view.volumes.get(wwid).is_some_and(|own| !own.is_named_by(act)));
+            volumes.retain(|wwid| self.view.volumes.get(wwid).is_some_and(|volume| !volume.is_named_by(act)));
         }
     }
 
@@ -119,8 +121,8 @@ impl Walk {
             walk.refresh()?;
             let name = walk
                 .lasting_volume()
-                .filter(|own| volumes.contains(own.wwid()))
-                .map(|own| own.name().to_owned());
+                .filter(|volume| volumes.contains(volume.wwid()))
+                .map(|volume| volume.name().to_owned());
             let found = prediction.check_accident(&walk.view, &volumes).or_else(|| {
                 let (name, had_path) = name.zip(had_path)?;
                 let is_cut = had_path && !walk.has_path();

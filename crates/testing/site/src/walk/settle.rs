@@ -71,7 +71,9 @@ impl Walk {
             found
         })?;
         self.causes.was_short_of_space = CLUSTERS.map(|cluster| self.view.is_short_of_space(cluster, 0));
-        self.causes.migrating.retain(|wwid| self.view.volumes.get(wwid).is_some_and(|own| own.is_deleted()));
+        self.causes
+            .migrating
+            .retain(|wwid| self.view.volumes.get(wwid).is_some_and(|volume| volume.is_deleted()));
         self.report.counts.add_check("settled states");
         Ok(())
     }
@@ -106,7 +108,7 @@ impl Walk {
             .view
             .alerts(Cluster::Pair)
             .iter()
-            .filter(|own| gives_space && own["kind"] == "migration-stopped")
+            .filter(|alert| gives_space && alert["kind"] == "migration-stopped")
         {
             let is_full = |node: &&str| {
                 alert.text("message").contains(&format!("the pool of node {node} is nearly full"))
@@ -116,10 +118,13 @@ impl Walk {
         }
         // The alert for a detach that waits for its quota comes only after a minute.
         for (cluster, caller) in CLUSTERS.into_iter().zip(["", "far: "]).filter(|_| gives_space) {
-            let waiting =
-                self.view.of(cluster).filter(|own| own.facts["detach"].text("waiting").contains("--quota"));
+            let waiting = self
+                .view
+                .of(cluster)
+                .filter(|volume| volume.facts["detach"].text("waiting").contains("--quota"));
             acts.extend(
-                waiting.map(|own| Act::new(&format!("{caller}gemel volume set {} --quota 0", own.name()))),
+                waiting
+                    .map(|volume| Act::new(&format!("{caller}gemel volume set {} --quota 0", volume.name()))),
             );
         }
         acts.dedup();
@@ -150,7 +155,11 @@ impl Walk {
     }
 
     pub(super) fn undelivered_alerts(&self) -> Vec<Violation> {
-        self.site.recipient.iter().flat_map(|own| truth::check_delivered(&self.view, &own.items())).collect()
+        self.site
+            .recipient
+            .iter()
+            .flat_map(|recipient| truth::check_delivered(&self.view, &recipient.items()))
+            .collect()
     }
 
     fn missing_redundancy(&self) -> Vec<Violation> {
