@@ -81,12 +81,11 @@ fuzz:
 # End-to-end benchmarks over iSCSI on loopback, beside tgtd and the raw disk, in about ten minutes (docs/benchmarks.md).
 # CASES="aged random-write-32" selects groups, cases and targets. FULL=1 adds the parts that take hours: the other
 # groups, recovery after MINUTES of writes, write amplification, parity, and the map at up to 1/8 of 16 TiB.
-BENCH = cargo bench --features memory-pool --bench
 bench:
 	scripts/prerequisites.sh bench
-	$(BENCH) e2e -- $(CASES)
+	cargo bench --bench e2e -- $(CASES)
 ifneq ($(FULL),)
-	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity large cleaning copy scrub background unmapped stream replication migration
+	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full cargo bench --bench e2e -- fresh parity large cleaning copy scrub background unmapped stream replication migration
 	$(CARGO_TEST) -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
 	cargo bench -p gemel-benchmarks --bench parts -- parity
 	for part in 64 16 8; do cargo bench -p gemel-benchmarks --bench map -- $$part || exit 1; done

@@ -22,9 +22,7 @@ fn programs_link_only_what_they_need() {
         for name in present {
             assert!(has(path, name), "{path} has no symbol of {name}");
         }
-        // The pool in memory, for benchmarks, is built on testkit's store.
-        let testkit = (!cfg!(feature = "memory-pool")).then_some(&"gemel_testkit");
-        for name in absent.iter().chain(&["gemel_store_sim"]).chain(testkit) {
+        for name in absent.iter().chain(&["gemel_store_sim", "gemel_testkit"]) {
             assert!(!has(path, name), "{path} links {name}");
         }
     }

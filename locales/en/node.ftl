@@ -6,7 +6,6 @@ control-thread-exited = the control service has stopped
 data-service-exited = the data service has stopped; see the gemeld log for the reason
 disk-not-in-this-pool = the pool has no disk { $disk }; `gemel disk list` shows its disks
 volume-not-open = volume { $volume } is not being served
-pool-expansion-unsupported = this kind of pool cannot be expanded
 volume-not-served-by-this-node = this node does not serve volume { $volume }; only the serving node can take or read snapshots, and a group snapshot needs all its volumes on one node (`gemel volume list` shows the serving nodes, `gemel volume move` moves a volume)
 
 ## LDAP

@@ -6,7 +6,6 @@ control-thread-exited = le service de contrôle s’est arrêté
 data-service-exited = le service de données s’est arrêté ; consulter le journal de gemeld pour en connaître la cause
 disk-not-in-this-pool = le pool n’a pas de disque { $disk } ; `gemel disk list` affiche ses disques
 volume-not-open = le volume { $volume } n’est pas servi
-pool-expansion-unsupported = ce type de pool ne peut pas être agrandi
 volume-not-served-by-this-node = ce nœud ne sert pas le volume { $volume } ; seul le nœud qui le sert peut prendre ou lire des instantanés, et un instantané de groupe exige que tous ses volumes soient sur un même nœud (`gemel volume list` indique qui les sert, `gemel volume move` déplace un volume)
 
 ## LDAP

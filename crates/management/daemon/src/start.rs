@@ -73,10 +73,6 @@ struct Arguments {
     /// A maintenance task to run instead of the service.
     #[command(subcommand)]
     command: Option<Task>,
-    /// Serve volumes from memory instead of disks, for protocol benchmarks. All data is lost when the process exits.
-    #[cfg(feature = "memory-pool")]
-    #[arg(long, hide = true, value_name = "SIZE", value_parser = size)]
-    volatile_memory_pool: Option<u64>,
     /// For mixed-release cluster tests: advertise these versions of a cluster protocol instead of the supported ones.
     #[arg(long, hide = true, value_name = "PROTOCOL=OLDEST..NEWEST")]
     claim_protocol: Vec<VersionOverride>,
@@ -124,11 +120,6 @@ enum Task {
         #[arg(default_value = "")]
         status: String,
     },
-}
-
-#[cfg(feature = "memory-pool")]
-fn size(text: &str) -> Result<u64, String> {
-    gemel_rpc::size::parse(text).map_err(|error| error.to_string())
 }
 
 /// A fatal error. Its text says what to do.
@@ -240,7 +231,6 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         accepted = control.accepted(&config.cluster) => accepted?,
         () = stop.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
     }
-    // A node of a pair opens its volumes once there is quorum, which may take a while.
     let is_single = quorum.is_none();
     let renewal = std::env::var(RECREATE_POOL_VARIABLE).ok();
     let is_resuming = std::env::var_os(RESUMING_VARIABLE).is_some();
@@ -253,12 +243,9 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         renewal,
         is_resuming,
         state: control.core.look(Clone::clone),
-        volumes: if is_single { control.core.volume_specs() } else { Vec::new() },
         purge: if is_single { control.core.volumes_to_purge() } else { Vec::new() },
         portal_group_tag: control.core.portal_group_tag(),
         access,
-        #[cfg(feature = "memory-pool")]
-        memory_pool: arguments.volatile_memory_pool,
         events: events.clone(),
         control: control_handle,
         pair: pair_setup(&config, quorum.as_ref(), &state, control.snapshots.protection_clock()),
@@ -268,7 +255,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let had_only_copy = only_on(&setup.state, &config.node).is_some();
     let (started, starting) = oneshot::channel();
     // The receiver is gone if the start was aborted.
-    let data_thread = data::spawn(setup, Box::new(|running| drop(started.send(running.map(drop)))))?;
+    let data_thread = data::spawn(setup, Box::new(|result| drop(started.send(result))))?;
     // The data plane may wait for disks. Exiting before it has started is at worst a crash, which loses nothing.
 
     let started = tokio::select! {

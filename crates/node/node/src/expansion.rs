@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use gemel_message::{Message, message};
-
 /// A request to expand the pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpandRequest {
@@ -55,9 +53,4 @@ pub struct FastTierReport {
     pub promoted_bytes: u64,
     /// Bytes moved to the capacity tier.
     pub demoted_bytes: u64,
-}
-
-/// The refusal of a pool that does not support expansion, such as one in memory.
-pub fn unsupported() -> Message {
-    message!("pool-expansion-unsupported")
 }

@@ -15,16 +15,17 @@ pub trait LoginPolicy {
     /// The targets that `initiator` may see, each with all its portals. `portal` is where the
     /// initiator is connected: the address to name for listeners on all interfaces.
     fn targets(&self, initiator: &IscsiName, portal: &Portal) -> Vec<DiscoveredTarget>;
-}
 
-/// A policy whose rules change while it is in use. A separate trait, because the frozen library exports [`LoginPolicy`].
-pub trait PolicyHistory: LoginPolicy {
     /// Earlier credentials that `initiator` may still use instead of its present ones, newest first.
-    fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials>;
+    fn former_credentials(&self, _initiator: &IscsiName) -> Vec<Credentials> {
+        Vec::new()
+    }
 
     /// Whether the rules may have changed elsewhere. An initiator whose authentication fails, or whose target is unknown, is
     /// then told to try again.
-    fn may_be_outdated(&self) -> bool;
+    fn may_be_outdated(&self) -> bool {
+        false
+    }
 }
 
 /// The authentication required of an initiator.

@@ -164,7 +164,7 @@ impl Load {
             if self.queues.iter().all(|queue| queue.depth == 0) {
                 break;
             }
-            exchange(&mut Vec::from_iter(self.sessions.iter_mut().map(|own| own.socket())), TIMEOUT)?;
+            exchange(&mut Vec::from_iter(self.sessions.iter_mut().map(|session| session.socket())), TIMEOUT)?;
             now = Instant::now();
             let before = measurement.operations;
             for index in 0..self.sessions.len() {

@@ -70,7 +70,9 @@ pub fn exchange(sockets: &mut [&mut dyn Socket], timeout: Duration) -> Result<()
         });
     }
     poll(&mut polled, timeout)?;
-    for (socket, _) in sockets.iter_mut().zip(&polled).filter(|(_, own)| own.revents & !libc::POLLOUT != 0) {
+    for (socket, _) in
+        sockets.iter_mut().zip(&polled).filter(|(_, entry)| entry.revents & !libc::POLLOUT != 0)
+    {
         match socket.receive() {
             Err(LoadError::Connection(error)) if error.kind() == ErrorKind::WouldBlock => {}
             other => other?,

@@ -162,7 +162,8 @@ impl<D: BlockDevice + 'static> Controllers<D> {
 
     /// The I/O queues that one more controller may have. Each gets at least one.
     fn free_queues(&self) -> u16 {
-        let granted: usize = self.all.borrow().values().map(|own| usize::from(own.granted_queues())).sum();
+        let granted: usize =
+            self.all.borrow().values().map(|controller| usize::from(controller.granted_queues())).sum();
         (self.max_queues.saturating_sub(granted) / 2).clamp(1, limits::IO_QUEUES.into()) as u16
     }
 }
@@ -344,7 +345,7 @@ impl<D: BlockDevice + 'static> Queue<D> {
                 .all
                 .borrow()
                 .get(&number)
-                .filter(|own| own.association == association)
+                .filter(|controller| controller.association == association)
                 .cloned(),
         };
         let Some(controller) = controller else { return invalid(16, true) };

@@ -76,8 +76,12 @@ async fn register<D: BlockDevice + 'static>(
     }
     let persists = if persistence == 0 { persists(namespace).await? } else { persistence == 3 };
     let own = nexus(&namespace.controller.association, 0).initiator.name;
-    let registered =
-        registrants(namespace).await?.1.into_iter().find(|other| other.name == own).map(|own| own.key);
+    let registered = registrants(namespace)
+        .await?
+        .1
+        .into_iter()
+        .find(|other| other.name == own)
+        .map(|registrant| registrant.key);
     // If another controller of the host changes the key meanwhile, the logical unit reports the conflict.
     let keys = match (action, registered) {
         (0, None) => [0, new_key],

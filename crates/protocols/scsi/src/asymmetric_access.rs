@@ -283,25 +283,17 @@ impl Drop for ExplicitChange<'_> {
     }
 }
 
-/// Whether a node's view of a unit is current. A trait, because the frozen library exports [`LogicalUnit`].
-pub trait Freshness {
+impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Sets the check whether this node may have missed changes of the unit, such as a new size. Without one, it has not.
-    fn set_outdated_check(&self, check: impl Fn() -> bool + 'static);
-    /// Whether this node serves the unit, or is in contact with the cluster and with the node that does.
-    fn is_up_to_date(&self) -> bool;
-}
-
-impl<D: BlockDevice + 'static> Freshness for LogicalUnit<D> {
-    fn set_outdated_check(&self, check: impl Fn() -> bool + 'static) {
+    pub fn set_outdated_check(&self, check: impl Fn() -> bool + 'static) {
         self.outdated_check.replace(Some(Box::new(check)));
     }
 
-    fn is_up_to_date(&self) -> bool {
+    /// Whether this node serves the unit, or is in contact with the cluster and with the node that does.
+    pub fn is_up_to_date(&self) -> bool {
         self.serves() || self.is_forwarding() && !self.may_be_outdated()
     }
-}
 
-impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Sets the state of each target port group, including those of other nodes. A group that is left out is
     /// unavailable. All nexuses get a unit attention when a state changes (SPC-4 section 5.15.2), but not when a
     /// transition starts: a host could only query again, and would miss the end.

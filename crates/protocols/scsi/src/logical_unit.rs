@@ -38,7 +38,6 @@ use super::statistics::Statistics;
 use super::suspension::Suspension;
 use super::task_set::{Abort, Drain, Task, TaskAttribute, TaskSet};
 use super::write_access::WriteAccess;
-use crate::suspension::Suspend;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_volume::device::{BlockDevice, DeviceGeometry};
 
@@ -282,7 +281,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// Changes the target name that the unit reports. No host may be logged in.
-    #[doc(hidden)]
     pub fn set_target_name(&self, name: String) {
         self.target_name.replace(name);
     }
@@ -318,7 +316,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// The size of the unit: the device's, or the latest known.
-    #[doc(hidden)]
     pub fn geometry(&self) -> DeviceGeometry {
         self.device.borrow().as_ref().map_or(self.geometry.get(), |device| device.geometry())
     }

@@ -114,7 +114,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn twins_of(&self, id: NexusId) -> Vec<NexusId> {
         let nexuses = self.nexuses.attached.borrow();
         // All paths of an NVMe host have one name.
-        let Some(own) = nexuses.get(&id).filter(|own| own.nexus.target_port.relative_id != ALL_PORTS) else {
+        let Some(own) = nexuses.get(&id).filter(|entry| entry.nexus.target_port.relative_id != ALL_PORTS)
+        else {
             return Vec::new();
         };
         let is_twin = |other: &AttachedNexus| {
@@ -136,7 +137,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn is_superseded(&self, forwarded: NexusId) -> bool {
         let nexuses = self.nexuses.attached.borrow();
         let twin = nexuses.get(&forwarded).and_then(|attached| attached.twin);
-        twin.is_some_and(|own| own > forwarded || nexuses.contains_key(&own))
+        twin.is_some_and(|twin| twin > forwarded || nexuses.contains_key(&twin))
     }
 
     /// Ends a nexus on logout, connection loss or session reinstatement, and aborts its tasks. The session may be

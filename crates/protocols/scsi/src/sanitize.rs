@@ -28,15 +28,6 @@ use super::reservation::SaveFailed;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use gemel_volume::device::{BlockDevice, DeviceError};
 
-/// Keeps the mark of an unfinished SANITIZE across restarts and failovers. A trait, because the frozen library exports
-/// [`LogicalUnit`].
-pub trait SanitizeMark {
-    /// Sets the flag that the unit's reservation store saves with the reservations. Without one, no mark is saved.
-    fn share_sanitize_mark(&self, mark: Rc<Cell<bool>>);
-    /// Puts the saved mark in force. Call it when the device has been attached, before any command runs.
-    fn restore_sanitize_mark(&self, is_unfinished: bool);
-}
-
 /// Tracks whether a sanitize operation is in progress or has failed.
 #[derive(Debug, Default)]
 pub(super) struct Sanitizer {
@@ -123,12 +114,14 @@ impl Sanitizer {
     }
 }
 
-impl<D: BlockDevice + 'static> SanitizeMark for LogicalUnit<D> {
-    fn share_sanitize_mark(&self, mark: Rc<Cell<bool>>) {
+impl<D: BlockDevice + 'static> LogicalUnit<D> {
+    /// Sets the flag that the unit's reservation store saves with the reservations. Without one, no mark is saved.
+    pub fn share_sanitize_mark(&self, mark: Rc<Cell<bool>>) {
         self.sanitizer().mark.get_or_init(|| mark);
     }
 
-    fn restore_sanitize_mark(&self, is_unfinished: bool) {
+    /// Puts the saved mark in force. Call it when the device has been attached, before any command runs.
+    pub fn restore_sanitize_mark(&self, is_unfinished: bool) {
         if let Some(mark) = self.sanitizer().mark.get() {
             mark.set(is_unfinished);
         }
@@ -137,9 +130,7 @@ impl<D: BlockDevice + 'static> SanitizeMark for LogicalUnit<D> {
             self.sanitizer().set(State::Failed { exit_allowed: true });
         }
     }
-}
 
-impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) async fn sanitize(&self, context: &Context<'_>, cdb: &Cdb, data_out: Vec<Bytes>) -> Outcome {
         self.check_reservations(context, Access::Write)?;
         if cdb.bit(1, 6) {

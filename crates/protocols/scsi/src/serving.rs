@@ -18,7 +18,7 @@
 //! - A RESERVE reservation ends, and its holder gets a power-on unit attention.
 //! - Mode parameters return to their defaults. The local nexuses are notified if that changes them.
 //! - SANITIZE stops, and a host that is waiting for it is told to retry. With IMMED no host is waiting, so the next
-//!   node reports a failure ([`super::sanitize::SanitizeMark`]).
+//!   node reports a failure ([`LogicalUnit::restore_sanitize_mark`]).
 //! - Copy results, and the task set (see above).
 
 use std::rc::Rc;

@@ -247,10 +247,8 @@ impl<D: BlockDevice + 'static> Session<D> {
         ended: impl Future<Output = T> + 'static,
     ) -> LocalBoxFuture<'static, T> {
         let dropped = self.dropped.borrow();
-        let meant = dropped
-            .iter()
-            .filter_map(Weak::upgrade)
-            .filter(|path| volume.is_none_or(|own| own == path.volume));
+        let meant =
+            dropped.iter().filter_map(Weak::upgrade).filter(|path| volume.is_none_or(|id| id == path.volume));
         let drains = join_all(meant.map(|path| path.unit.abort_task_set(path.id).wait()));
         Box::pin(async move { join(ended, drains).await.0 })
     }

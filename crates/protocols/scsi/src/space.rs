@@ -79,7 +79,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// The space that its volume uses.
-    #[doc(hidden)]
     pub fn used_bytes(&self) -> u64 {
         self.services().space.space().volume_used_bytes
     }

@@ -16,40 +16,30 @@ use gemel_volume::device::BlockDevice;
 #[derive(Default)]
 pub(super) struct Suspension {
     is_wanted: Cell<bool>,
-    /// Each [`Suspend::while_suspended`] in progress has a clone.
+    /// Each [`LogicalUnit::while_suspended`] in progress has a clone.
     workers: Rc<()>,
 }
 
-/// Suspension of a unit. A trait, because the frozen library exports [`LogicalUnit`].
-#[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
-pub trait Suspend {
+impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Begins or ends a suspension.
-    fn set_suspended(&self, is_suspended: bool);
-    /// Whether hosts are kept away.
-    fn is_suspended(&self) -> bool;
-    /// Runs `work` once the commands from before the suspension have ended. Offloaded copies are aborted. The suspension lasts
-    /// at least until `work` ends. `None` if there is no suspension.
-    async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T>;
-}
-
-impl<D: BlockDevice + 'static> Suspend for LogicalUnit<D> {
-    fn set_suspended(&self, is_suspended: bool) {
+    pub fn set_suspended(&self, is_suspended: bool) {
         self.suspension.is_wanted.set(is_suspended);
     }
 
-    fn is_suspended(&self) -> bool {
+    /// Whether hosts are kept away.
+    pub fn is_suspended(&self) -> bool {
         self.suspension.is_wanted.get() || Rc::strong_count(&self.suspension.workers) > 1
     }
 
-    async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs `work` once the commands from before the suspension have ended. Offloaded copies are aborted. The suspension lasts
+    /// at least until `work` ends. `None` if there is no suspension.
+    pub async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let _worker = self.suspension.is_wanted.get().then(|| self.suspension.workers.clone())?;
         self.end_copies().wait().await;
         self.tasks().drain_medium().wait().await;
         Some(work.await)
     }
-}
 
-impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn check_not_suspended(&self, access: Access) -> Result<(), Failure> {
         match access {
             Access::Read | Access::Write if self.is_suspended() => Err(Failure::Status(RETRY_STATUS)),

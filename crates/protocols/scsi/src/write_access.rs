@@ -32,7 +32,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// Whether the initiator with this name may only read. An NVMe host's identifier may follow the name, after a space.
-    #[doc(hidden)]
     pub fn is_read_only_for(&self, initiator: &str) -> bool {
         let initiator = without_host_id(initiator);
         let rules = self.write_access.borrow();
@@ -40,7 +39,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// Whether the initiator of this nexus may only read.
-    #[doc(hidden)]
     pub fn is_read_only(&self, nexus: NexusId) -> bool {
         !self.write_access.borrow().is_empty()
             && self.with_nexus(nexus, |nexus| self.is_read_only_for(&nexus.initiator.name)) == Some(true)

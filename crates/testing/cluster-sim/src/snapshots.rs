@@ -27,7 +27,6 @@ use super::{Cluster, NAMES, command, micros};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_pair::ServedStore;
-use gemel_scsi::suspension::Suspend;
 use gemel_store::Store;
 use gemel_store_api::{ChangeLog, SnapshotStore};
 use gemel_testkit::linearizability::{Action, Event};

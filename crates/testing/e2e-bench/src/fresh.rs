@@ -1,4 +1,4 @@
-//! The best case: a half-empty pool with its map cached and one flush for all disks, beside a pool in memory, tgtd
+//! The best case: a half-empty pool with its map cached and one flush for all disks, beside disks in memory, tgtd
 //! in all its modes and the raw disk.
 
 use std::path::Path;
@@ -27,7 +27,7 @@ pub const TARGETS: &[&str] = &[
     raw::NAME,
 ];
 
-/// The target with a pool in memory, which shows what the protocol alone costs.
+/// The target with its disks in memory, which shows what gemel itself costs.
 const MEMORY: &str = "gemeld-memory";
 
 /// Sequential reads run before the random writes, which fragment a log-structured store, then immediately after them,
@@ -61,6 +61,7 @@ fn space_gib() -> Result<u64> {
 }
 
 fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
+    let memory = tempfile::tempdir_in("/dev/shm")?;
     let (mut nodes, mut targets) = (Vec::new(), Vec::<Box<dyn Target>>::new());
     for &name in TARGETS {
         if !suite.selection.has_target(name) || name == gemeld::BEFORE && gemeld::before().is_none() {
@@ -68,7 +69,7 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
         }
         suite.progress(&format!("starting {name}"));
         if name.starts_with(gemeld::CURRENT) {
-            let (node, portal) = start_node(folder, name)?;
+            let (node, portal) = start_node(if name == MEMORY { memory.path() } else { folder }, name)?;
             nodes.push(node);
             targets.push(Box::new(Volume::new(name, portal)));
             continue;
@@ -119,7 +120,6 @@ fn node_settings(name: &str) -> Result<NodeSettings> {
         disk_bytes: (data_bytes / 3) >> 20 << 20,
         hole_bytes,
         cpu: std::env::var_os("ANY_CPU").is_none().then_some(TARGET_CPU),
-        memory_pool: (name == MEMORY).then_some(VOLUME_BYTES * 2),
         pool,
         ..NodeSettings::default()
     })

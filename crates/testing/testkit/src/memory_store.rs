@@ -49,7 +49,6 @@ impl MemoryStore {
                 blocks: RefCell::default(),
                 data_count: Cell::new(0),
                 mapped_counts: RefCell::default(),
-                verifies_checksums: Cell::new(true),
                 snapshots: RefCell::default(),
                 latest: RefCell::default(),
                 removed: RefCell::default(),
@@ -62,21 +61,11 @@ impl MemoryStore {
                 is_prepared: Cell::new(false),
                 reach: Cell::new(WriteScope::Here),
                 remembers_all_holes: Cell::new(false),
-                is_basic: Cell::new(false),
                 look_count: Cell::new(0),
                 append_count: Cell::new(0),
                 read_count: Cell::new(0),
             }),
         }
-    }
-
-    /// An empty store for benchmarks: operations complete immediately, and checksums are not recomputed. Like any
-    /// `MemoryStore`, it keeps overwritten data only for snapshots.
-    #[must_use]
-    pub fn for_benchmarks(runtime: RuntimeHandle) -> Self {
-        let store = Self::new(runtime, Duration::ZERO);
-        store.shared.verifies_checksums.set(false);
-        store
     }
 
     /// Limits the blocks that may hold data; appends that would need more fail.
@@ -209,13 +198,6 @@ impl MemoryStore {
     }
 }
 
-/// Makes `store` share no blocks and list no differences. A volume then rejects rollbacks, which it does not implement.
-#[must_use]
-pub fn basic(store: MemoryStore) -> MemoryStore {
-    store.shared.is_basic.set(true);
-    store
-}
-
 impl BlockStore for MemoryStore {
     fn start_append(
         &self,
@@ -246,9 +228,6 @@ impl BlockStore for MemoryStore {
     ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
         self.shared.delay().await;
         self.shared.check(source)?;
-        if self.shared.is_basic.get() {
-            return Ok(None);
-        }
         let through = self.shared.latest.borrow().get(&source).copied().unwrap_or_default();
         let digest = self.shared.digest(source, from, count);
         let blocks = SharedBlocks { source, from, count, through, digest };
@@ -366,9 +345,6 @@ impl SnapshotStore for MemoryStore {
         from: BlockAddress,
         limit: usize,
     ) -> Result<Changes, StoreError> {
-        if self.shared.is_basic.get() {
-            return Err(StoreError::NoSuchVolume(volume));
-        }
         let at = self.shared.view(volume, Some(at).filter(|at| *at != Version::GREATEST))?;
         let mut changes = self.shared.changes(volume, since, at, from, limit);
         let mark =
@@ -423,7 +399,6 @@ struct Shared {
     data_count: Cell<u64>,
     /// For each volume, the number of blocks whose newest entry holds data.
     mapped_counts: RefCell<BTreeMap<VolumeId, u64>>,
-    verifies_checksums: Cell<bool>,
     /// Settled snapshots and their records.
     snapshots: RefCell<BTreeMap<VolumeId, BTreeMap<Version, Bytes>>>,
     latest: RefCell<BTreeMap<VolumeId, Version>>,
@@ -440,7 +415,6 @@ struct Shared {
     is_prepared: Cell<bool>,
     reach: Cell<WriteScope>,
     remembers_all_holes: Cell<bool>,
-    is_basic: Cell<bool>,
     look_count: Cell<u64>,
     append_count: Cell<u64>,
     read_count: Cell<u64>,
@@ -601,7 +575,7 @@ mod tests {
     #[test]
     fn overwrites_leave_no_history_and_a_clone_has_its_snapshot() {
         let executor = Executor::new(1);
-        let store = MemoryStore::for_benchmarks(executor.world("node"));
+        let store = MemoryStore::new(executor.world("node"), Duration::ZERO);
         let done = executor.block_on(async {
             for fill in 1..=100u8 {
                 store.append(VOLUME, at(fill.into()), data(7, fill)).await.unwrap();

@@ -43,7 +43,7 @@ pub(crate) struct SharedTarget {
 
 impl SharedTarget {
     pub(crate) fn volume(&self, lun: u16) -> Option<VolumeId> {
-        Some(self.luns[self.luns.binary_search_by_key(&lun, |(own, _)| *own).ok()?].1)
+        Some(self.luns[self.luns.binary_search_by_key(&lun, |(number, _)| *number).ok()?].1)
     }
 }
 

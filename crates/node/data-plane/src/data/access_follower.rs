@@ -92,10 +92,10 @@ impl AccessFollower {
             let Some(name) = name else { continue };
             let is_same = before
                 .and_then(|before| before.shared_target(owner))
-                .is_some_and(|own| std::ptr::eq(own, &**stored));
+                .is_some_and(|current| std::ptr::eq(current, &**stored));
             // Deleting a volume hides its LUN.
             let has_owner =
-                |id: &VolumeId| state.volume_by_id(*id).is_some_and(|own| own.access.contains(owner));
+                |id: &VolumeId| state.volume_by_id(*id).is_some_and(|volume| volume.access.contains(owner));
             let target = match former.remove(&name) {
                 Some(known) if is_same && !change.volumes.iter().any(has_owner) => known,
                 known => {

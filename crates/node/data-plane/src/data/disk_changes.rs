@@ -56,8 +56,8 @@ impl DiskPool {
         }
     }
 
-    /// The checks of [`Self::do_change`] that need no change.
-    pub(super) async fn check_change(&self, change: &DiskChange) -> Result<(), PoolError> {
+    /// Refuses what [`Self::change_disks`] would, as far as that is known without writing.
+    pub(super) async fn check_disks(&self, change: &DiskChange) -> Result<(), PoolError> {
         let array = self.store.array();
         match change {
             DiskChange::Fail { disk, force: false }
@@ -123,8 +123,9 @@ impl DiskPool {
     /// Refuses to overwrite a disk that has held the slot `own`, and may have data that the pool lacks. It keeps that data only if
     /// `slot` is its own, and empty.
     fn refuse_needed(&self, path: &Path, own: Option<Slot>, slot: Option<Slot>) -> Result<(), PoolError> {
-        let keeps_data = |own: Slot| slot == Some(own) && !self.store.array().live().contains(own);
-        if own.is_some_and(|own| self.may_need_former(own) && !keeps_data(own)) {
+        let keeps_data =
+            |former_slot: Slot| slot == Some(former_slot) && !self.store.array().live().contains(former_slot);
+        if own.is_some_and(|former_slot| self.may_need_former(former_slot) && !keeps_data(former_slot)) {
             let contents = message!("disk-may-have-lost-data", path = path.display());
             return Err(message!("disk-needs-force", contents).into());
         }
@@ -285,9 +286,13 @@ impl DiskPool {
         let (array, empty) = (self.store.array(), self.empty_slots());
         let offered = self.open_offered(path, force).await;
         let former = offered.as_ref().ok().and_then(|offered| offered.former.clone());
-        let own = former.as_ref().map(|(own, _)| *own).filter(|own| empty.contains(own));
+        let own = former
+            .as_ref()
+            .map(|(former_slot, _)| *former_slot)
+            .filter(|former_slot| empty.contains(former_slot));
         // In another slot, it would lose data that the pool may lack.
-        let is_needed = !force && former.as_ref().is_some_and(|(own, _)| self.may_need_former(*own));
+        let is_needed =
+            !force && former.as_ref().is_some_and(|(former_slot, _)| self.may_need_former(*former_slot));
         match (slot.or(own).or(empty.first().copied().filter(|_| !is_needed)), former) {
             (Some(slot), _) => self.join(slot, path, offered?, force).await,
             (None, Some((own, disk))) if array.rebuilding().contains(own) || self.has_damage() => {
@@ -375,7 +380,7 @@ impl DiskPool {
     pub(super) async fn open_spare(&self, path: &Path) -> Result<Rc<dyn Disk>, PoolError> {
         let offered = self.open_offered(path, false).await?;
         // It would take its own slot at once if that is empty.
-        let own = offered.former.as_ref().map(|(own, _)| *own);
+        let own = offered.former.as_ref().map(|(former_slot, _)| *former_slot);
         self.refuse_needed(path, own, own)?;
         // A new data key would reach the header only when the spare joins, so changes of the pool key would pass it by.
         if let Some(unlocked) = offered.unlocked.clone().filter(|disk| disk.properties().is_encrypted) {
@@ -474,11 +479,11 @@ impl DiskPool {
         force: bool,
     ) -> Result<Rc<dyn Disk>, PoolError> {
         let array = self.store.array();
-        let own = former.as_ref().map(|(own, _)| *own).filter(|_| !force);
+        let own = former.as_ref().map(|(former_slot, _)| *former_slot).filter(|_| !force);
         self.refuse_needed(Path::new(&plain.properties().path), own, slot)?;
-        let returns = |(own, disk): &(Slot, Rc<dyn Disk>)| {
-            slot == Some(*own)
-                && !array.live().contains(*own)
+        let returns = |(former_slot, disk): &(Slot, Rc<dyn Disk>)| {
+            slot == Some(*former_slot)
+                && !array.live().contains(*former_slot)
                 && (disk.properties().is_encrypted || self.has_damage())
         };
         if let Some((_, disk)) = former.filter(returns) {

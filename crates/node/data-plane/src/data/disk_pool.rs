@@ -21,7 +21,7 @@ use super::driver::Kick;
 use super::encryption::Encryption;
 pub use super::new_pool::format;
 use super::ownership::{self, Verified};
-use super::pool::{Pool, PoolError};
+use super::pool::PoolError;
 use super::pool_format;
 use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
@@ -123,7 +123,7 @@ impl DiskPool {
         for (path, reason) in found.unused {
             match returned.iter().find(|disk| disk.properties().path == path) {
                 Some(spare) => spares.push(spare.clone()),
-                None if former.iter().any(|(_, own)| *own == path) => {
+                None if former.iter().any(|(_, former_path)| *former_path == path) => {
                     events.log_warning("disk-unused", message!("pool-former-disk-kept", path, reason), &[]);
                 }
                 None => events.log_warning("disk-unused", message!("pool-disk-not-used", path, reason), &[]),

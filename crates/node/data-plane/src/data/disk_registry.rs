@@ -19,19 +19,9 @@ use gemel_peer::authority::write_secret;
 /// The disk registry of a node.
 pub struct DiskRegistry {
     path: PathBuf,
-    stored: RefCell<Stored>,
+    stored: RefCell<RegistryContents>,
     // One writer at a time, so that the newest contents are written last.
     writing: Mutex<()>,
-}
-
-/// The file. [`RegistryContents`] is in the library's interface, so it cannot get further fields.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Stored {
-    #[serde(flatten)]
-    pub(super) pages: RegistryContents,
-    /// When the last scrub was stopped, if it was.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) scrub_stopped_unix_ms: Option<u64>,
 }
 
 /// The contents of the disk registry.
@@ -50,8 +40,10 @@ pub struct RegistryContents {
     /// The last path of each pool disk by its UUID, to identify a missing disk.
     pub last_paths: BTreeMap<String, PathBuf>,
     pub rebuild_priority: Priority,
-    /// The state of the scrub.
     pub scrub: ScrubProgress,
+    /// When the last scrub was stopped, if it was.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scrub_stopped_unix_ms: Option<u64>,
     /// While the pool is being recreated: the pools that the disks may hold parts of. The next start finishes the
     /// recreation. Otherwise empty.
     pub being_made: Vec<String>,
@@ -82,9 +74,7 @@ impl RegistryContents {
             }
         }
     }
-}
 
-impl RegistryContents {
     /// Records the paths of the pool's disks. Missing disks keep their last path, and former members are removed. Their
     /// paths become optional, unless another member or a spare has them now. So do added paths at which no member is any more.
     pub fn note_paths(&mut self, disks: Vec<(String, Option<PathBuf>)>) {
@@ -165,7 +155,7 @@ impl DiskRegistry {
         let stored = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|error| message!("disk-registry-invalid", path = path.display(), error))?,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Stored::default(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => RegistryContents::default(),
             Err(error) => {
                 return Err(message!("disk-registry-read-failed", path = path.display(), error));
             }
@@ -185,26 +175,17 @@ impl DiskRegistry {
     pub fn accept_older_pool(state_dir: &Path) -> Result<(), Message> {
         let registry = Self::open(state_dir)?;
         let mut stored = registry.stored.into_inner();
-        stored.pages.accepts_older_pool = true;
+        stored.accepts_older_pool = true;
         write(&registry.path, &stored)
     }
 
     /// A copy of the contents.
     pub fn pages(&self) -> RegistryContents {
-        self.stored.borrow().pages.clone()
-    }
-
-    pub(super) fn scrub_stopped_unix_ms(&self) -> Option<u64> {
-        self.stored.borrow().scrub_stopped_unix_ms
+        self.stored.borrow().clone()
     }
 
     /// Changes the contents durably. On failure they stay unchanged.
     pub async fn change(&self, change: impl FnOnce(&mut RegistryContents)) -> Result<(), Message> {
-        self.change_stored(|stored| change(&mut stored.pages)).await
-    }
-
-    /// The same for all that the file holds.
-    pub(super) async fn change_stored(&self, change: impl FnOnce(&mut Stored)) -> Result<(), Message> {
         let _one_at_a_time = self.writing.lock().await;
         let before = self.stored.borrow().clone();
         change(&mut self.stored.borrow_mut());
@@ -219,7 +200,7 @@ impl DiskRegistry {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the running service calls this on another thread")]
-fn write(path: &Path, stored: &Stored) -> Result<(), Message> {
+fn write(path: &Path, stored: &RegistryContents) -> Result<(), Message> {
     let text = serde_json::to_string_pretty(stored).map_err(Message::plain)?;
     write_secret(path, &text).map_err(|error| argument!(error))
 }
@@ -240,10 +221,6 @@ mod tests {
         registry.change(|pages| pages.rebuild_priority = Priority::High).await.unwrap();
         let again = DiskRegistry::open(place.path()).unwrap();
         assert_eq!(again.pages(), registry.pages());
-        // Earlier releases read it as this type.
-        registry.change_stored(|stored| stored.scrub_stopped_unix_ms = Some(1)).await.unwrap();
-        let text = std::fs::read(place.path().join(NAME)).unwrap();
-        assert_eq!(serde_json::from_slice::<RegistryContents>(&text).unwrap(), registry.pages());
         std::fs::write(place.path().join(NAME), "{").unwrap();
         assert!(DiskRegistry::open(place.path()).is_err());
         // A change that cannot be saved is undone in memory, so that it can be retried.

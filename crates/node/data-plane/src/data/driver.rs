@@ -70,8 +70,8 @@ thread_local! {
 
 /// Starts an operation on the calling thread's engine, if it has one.
 pub(super) fn on_own_engine<T>(start: impl FnOnce(&Engine) -> T) -> Option<T> {
-    ENGINE.with(|own| {
-        let (engine, kick) = own.get()?;
+    ENGINE.with(|cell| {
+        let (engine, kick) = cell.get()?;
         kick.kick();
         Some(start(engine))
     })
@@ -79,22 +79,22 @@ pub(super) fn on_own_engine<T>(start: impl FnOnce(&Engine) -> T) -> Option<T> {
 
 /// Whether `kick` is that of the calling thread's engine.
 pub(super) fn drives_own_engine(kick: &Kick) -> bool {
-    ENGINE.with(|own| own.get().is_some_and(|(_, known)| Rc::ptr_eq(&known.shared, &kick.shared)))
+    ENGINE.with(|cell| cell.get().is_some_and(|(_, known)| Rc::ptr_eq(&known.shared, &kick.shared)))
 }
 
 /// A completion interrupts the wait for sockets. Finding the ring readable would take a second wait.
 fn check_completions() {
-    ENGINE.with(|own| {
-        if let Some((_, kick)) = own.get().filter(|(engine, _)| engine.has_completions()) {
+    ENGINE.with(|cell| {
+        if let Some((_, kick)) = cell.get().filter(|(engine, _)| engine.has_completions()) {
             kick.kick();
         }
     });
 }
 
 /// Makes `engine` the calling thread's, starts a task that drives it, and returns the handle that wakes that.
-pub(super) fn spawn(engine: Engine, spin: Duration) -> Kick {
+pub(crate) fn spawn(engine: Engine, spin: Duration) -> Kick {
     let kick = Kick::default();
-    ENGINE.with(|own| _ = own.set((engine.clone(), kick.clone())));
+    ENGINE.with(|cell| _ = cell.set((engine.clone(), kick.clone())));
     gemel_threads::after_each_wait(check_completions);
     let driven = drive(engine, kick.clone(), spin);
     gemel_threads::spawn_local(async move {

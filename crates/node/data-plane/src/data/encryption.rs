@@ -203,7 +203,7 @@ impl Encryption {
     /// Takes over the contents of the key file. A change of the key keeps the former one, so a file without the key in use is
     /// another node's, or an old backup.
     fn adopt(&self, keys: PoolKeys) -> Result<(), Message> {
-        let present = self.keys.borrow().as_ref().map(|own| own.present().name());
+        let present = self.keys.borrow().as_ref().map(|keys| keys.present().name());
         if let Some(key) = present.filter(|key| !keys.names().contains(key)) {
             let disks = Vec::from_iter(self.disks.borrow().iter().filter_map(|known| known.disk.upgrade()));
             if let Some(disk) = disks.iter().find(|disk| disk.record().key == key) {

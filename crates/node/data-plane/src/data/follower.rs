@@ -15,7 +15,6 @@ use futures::future::join_all;
 use tokio::sync::watch;
 
 use super::access_follower::{AccessChange, AccessFollower};
-use super::pool::Pool;
 use super::volumes::Volumes;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
@@ -32,9 +31,9 @@ use gemel_store_api::outlook::Compression;
 use gemel_volume::{Volume, VolumeControl};
 
 /// Follows the control state.
-pub(super) struct Follower<P: Pool> {
+pub(super) struct Follower {
     pub(super) node: NodeName,
-    volumes: Rc<Volumes<P>>,
+    volumes: Rc<Volumes>,
     newest: RefCell<Option<Arc<ControlState>>>,
     applied: RefCell<BTreeMap<VolumeId, Applied>>,
     /// The labels that may not be on stable media yet.
@@ -53,8 +52,8 @@ struct Applied {
     is_served: bool,
 }
 
-impl<P: Pool> Follower<P> {
-    pub(super) fn new(node: NodeName, volumes: Rc<Volumes<P>>) -> Rc<Self> {
+impl Follower {
+    pub(super) fn new(node: NodeName, volumes: Rc<Volumes>) -> Rc<Self> {
         let (newest, applied, pending_labels, enforce) = Default::default();
         let access = AccessFollower::new(node.clone(), volumes.access().clone());
         Rc::new(Self { node, volumes, newest, applied, pending_labels, access, enforce })
@@ -82,7 +81,10 @@ impl<P: Pool> Follower<P> {
             enforce(change);
         }
         let deleted = state.disposable_volumes().map(|record| record.id);
-        self.volumes.pool().set_deleted(deleted.chain(state.tombstones().map(|(id, _)| id)).collect());
+        self.volumes
+            .pool()
+            .store()
+            .set_deleted(deleted.chain(state.tombstones().map(|(id, _)| id)).collect());
         self.follow_compression(&state);
         self.volumes.follow_group_rollbacks(&state);
         for id in changed.iter().filter(|id| state.volume_by_id(**id).is_none()) {
@@ -109,9 +111,13 @@ impl<P: Pool> Follower<P> {
         let (before, now, pool) = (self.newest.borrow(), state.compressed_volumes(), self.volumes.pool());
         let before = before.as_deref().map(ControlState::compressed_volumes);
         if before != Some(now) {
-            before.into_iter().flatten().for_each(|(id, _)| pool.set_compression(*id, Compression::Never));
+            before
+                .into_iter()
+                .flatten()
+                .for_each(|(id, _)| pool.store().set_compression(*id, Compression::Never));
             for (id, is_on) in now {
-                pool.set_compression(*id, if *is_on { Compression::On } else { Compression::Formerly });
+                pool.store()
+                    .set_compression(*id, if *is_on { Compression::On } else { Compression::Formerly });
             }
         }
     }

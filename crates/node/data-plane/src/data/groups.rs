@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 
-use super::pool::Pool;
 use super::snapshots::with_snapshot_timeout;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
@@ -16,12 +15,12 @@ use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::{GroupRequest, NewCut, PhaseResults};
 use gemel_pair::ServedStore;
 use gemel_pair::group_rollback::carry_out_phase;
-use gemel_scsi::suspension::Suspend;
+use gemel_store::Store;
 use gemel_volume::cuts::MAX_HOLD;
 use gemel_volume::recovery_line::CutNumbers;
 use gemel_volume::{SnapshotError, Volume, VolumeControl};
 
-impl<P: Pool> DataThread<P> {
+impl DataThread {
     pub(super) fn handle_group(self: &Rc<Self>, request: GroupRequest) {
         let thread = self.clone();
         match request {
@@ -43,7 +42,7 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// A volume whose snapshots may change. During a group rollback, a new one could show the group half rolled back.
-    pub(super) fn unsuspended(&self, id: VolumeId) -> Result<Volume<ServedStore<P::Store>>, EngineError> {
+    pub(super) fn unsuspended(&self, id: VolumeId) -> Result<Volume<ServedStore<Store>>, EngineError> {
         match self.volumes.rollback_target(id).and(self.volumes.get(id)) {
             Some(served) => Err(EngineError::NotServedHere(served.name())),
             None => self.device(id),
@@ -51,7 +50,7 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// A volume that is ready to take a recovery point.
-    pub(super) fn with_window(&self, id: VolumeId) -> Result<Volume<ServedStore<P::Store>>, EngineError> {
+    pub(super) fn with_window(&self, id: VolumeId) -> Result<Volume<ServedStore<Store>>, EngineError> {
         let volume = self.unsuspended(id)?;
         if self.follower.state().is_some_and(|state| state.format() >= INTEGRITY_FORMAT) {
             VolumeControl(&volume).join_cuts(&self.cut_clock);

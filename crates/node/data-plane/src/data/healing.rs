@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::disk_pool::DiskPool;
 use super::mirrored::Mirrored;
-use super::pool::Pool;
 use gemel_base::units::VolumeId;
 use gemel_cluster::lease::StoreHealth;
 use gemel_message::message;
 use gemel_node::event_log::EventReporter;
 
 /// Runs while the pool is online.
-pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, events: EventReporter) {
+pub async fn heal_from_peer(pool: Rc<DiskPool>, mirrored: Rc<Mirrored>, events: EventReporter) {
     let mut known: BTreeMap<VolumeId, (u64, u64)> = BTreeMap::new();
     // The blocks to request now; those that could not be fetched, because the other node was down or lacked them too;
     // and when to retry those.
@@ -26,7 +26,7 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
     let (mut pause, mut noted, mut is_reported) = (MIN_PAUSE, None::<Instant>, false);
     let mut epochs = BTreeMap::new();
     while pool.health() != StoreHealth::Gone {
-        let found = pool.take_damaged();
+        let found = pool.store().take_damaged();
         if !found.is_empty() {
             pause = MIN_PAUSE;
             again = again.min(Instant::now() + pause);
@@ -64,7 +64,7 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
         // After a new epoch, the other node may be back in sync.
         let volumes = BTreeSet::from_iter(left.iter().map(|(volume, _)| *volume));
         let now = BTreeMap::from_iter(
-            volumes.into_iter().map(|id| (id, mirrored.node().report(id).map(|own| own.epoch))),
+            volumes.into_iter().map(|id| (id, mirrored.node().report(id).map(|report| report.epoch))),
         );
         if now != epochs {
             (epochs, again, pause) = (now, Instant::now() + PERIOD, MIN_PAUSE);

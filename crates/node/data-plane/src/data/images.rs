@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::DataThread;
-use super::pool::Pool;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
@@ -15,7 +14,7 @@ use gemel_store_api::{BlockRun, BlockStore, SnapshotStore};
 use gemel_volume::SnapshotError;
 use gemel_volume::device::BlockDevice;
 
-impl<P: Pool> DataThread<P> {
+impl DataThread {
     /// Lists a page of allocated or changed blocks.
     pub(super) async fn ranges(
         &self,
@@ -32,8 +31,7 @@ impl<P: Pool> DataThread<P> {
         blocks: Range<u64>,
     ) -> Result<Vec<BlockRun>, EngineError> {
         self.device(id)?;
-        let store = self.pool.disk_store().ok_or(EngineError::NoSuchVolume(id))?;
-        Ok(store.readable_runs(id, at, blocks).await.map_err(SnapshotError::Store)?)
+        Ok(self.pool.store().readable_runs(id, at, blocks).await.map_err(SnapshotError::Store)?)
     }
 
     /// Finds the end of a volume's data by bisection, because listing its runs takes as long as the volume is large.

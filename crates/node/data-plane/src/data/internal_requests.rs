@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::pool::Pool;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::job::JobKind;
@@ -16,7 +15,7 @@ use gemel_node::engine::EngineError;
 use gemel_node::engine::{Reply, Request};
 use gemel_volume::VolumeControl;
 
-impl<P: Pool> DataThread<P> {
+impl DataThread {
     /// Returns a request that has to wait its turn instead.
     pub(super) fn handle_at_once(self: &Rc<Self>, request: Request) -> Option<Request> {
         match request {
@@ -50,8 +49,9 @@ impl<P: Pool> DataThread<P> {
                     self.follower.prepare_snapshot(&volume);
                     let dropped =
                         VolumeControl(&volume).dropped_with(snapshot).unwrap_or_else(|_| vec![snapshot]);
-                    let each =
-                        dropped.into_iter().map(|own| self.snapshot_space.measure(volume.clone(), own));
+                    let each = dropped
+                        .into_iter()
+                        .map(|snapshot| self.snapshot_space.measure(volume.clone(), snapshot));
                     let measured = tokio::time::timeout(timeout, futures::future::join_all(each));
                     self.spawn_request(
                         reply,
@@ -62,7 +62,10 @@ impl<P: Pool> DataThread<P> {
             },
             Request::ReportVolume(id, reply) => answer(reply, Ok(Box::new(self.report(Some(id))))),
             Request::HandOver(id, reason, reply) => {
-                answer(reply, Ok(self.mirrored.as_ref().is_some_and(|own| own.node().hand_over(id, reason))));
+                answer(
+                    reply,
+                    Ok(self.mirrored.as_ref().is_some_and(|mirrored| mirrored.node().hand_over(id, reason))),
+                );
             }
             Request::Outlook(reply) => answer(reply, Ok(self.pool.outlook())),
             Request::Recount(reply) => {
@@ -70,12 +73,14 @@ impl<P: Pool> DataThread<P> {
                 self.spawn_request(reply, async move { Ok(pool.recount().await?) });
             }
             Request::Overcount(reply) => {
-                self.spawn_on(reply, async move |thread| Ok(thread.pool.overcount_bytes().await))
+                self.spawn_on(reply, async move |thread| Ok(thread.pool.store().overcount_bytes().await))
             }
             Request::BeginGap(id, absence, cloned, reply) => self.spawn_on(reply, async move |thread| {
                 Ok(VolumeControl(&thread.with_window(id)?).begin_gap(absence, &cloned).await?)
             }),
-            Request::Shortage(free_bytes, reply) => answer(reply, Ok(self.pool.shortage_bytes(free_bytes))),
+            Request::Shortage(free_bytes, reply) => {
+                answer(reply, Ok(self.pool.store().shortage_bytes(free_bytes)))
+            }
             Request::Rollbacks(state, reply) => {
                 let rollback = |id| {
                     let volume = self.volumes.get(id)?.unit.device()?;
@@ -117,7 +122,7 @@ impl<P: Pool> DataThread<P> {
                 self.spawn_on(reply, async move |thread| Ok(thread.data_end(id).await?))
             }
             Request::Compress(reply) => {
-                self.pool.begin_compressing();
+                self.pool.store().begin_compressing();
                 answer(reply, Ok(()));
             }
             Request::RepairMap(id, reply) => self.repair_map(id, reply),
@@ -135,8 +140,7 @@ impl<P: Pool> DataThread<P> {
         self.server.end_sessions_of(id).await;
         self.volumes.close(id).await;
         self.volumes.delete(id).await?;
-        let Some(store) = self.pool.disk_store() else { return Ok(()) };
-        store.release_id(id).await.map_err(|error| EngineError::Failed(error.to_message()))
+        self.pool.store().release_id(id).await.map_err(|error| EngineError::Failed(error.to_message()))
     }
 
     fn repair_map(&self, id: VolumeId, reply: Reply<bool>) {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use futures::future::{LocalBoxFuture, select};
 
 use super::access::Access;
-use super::pool::Pool;
+use super::disk_pool::DiskPool;
 use super::reservations::has_sanitize_mark;
 use super::volumes::Unit;
 use gemel_base::runtime::RuntimeHandle;
@@ -24,25 +24,25 @@ use gemel_message::{Message, message};
 use gemel_pair::{Hosts, ServedStore};
 use gemel_scsi::asymmetric_access::{AccessState, GroupAccess};
 use gemel_scsi::forward::forwarder::Forwarder;
-use gemel_scsi::forward::service::{Restrict, Service};
+use gemel_scsi::forward::service::Service;
 use gemel_scsi::reservation::PersistedReservations;
-use gemel_scsi::sanitize::SanitizeMark;
+use gemel_store::Store;
 use gemel_volume::Volume;
 
 /// The exported LUNs of this node, and both ends of command forwarding.
-pub(super) struct ExportedLuns<P: Pool> {
+pub(super) struct ExportedLuns {
     pub(super) own: NodeName,
-    pub(super) known: RefCell<BTreeMap<VolumeId, ExportedLun<P>>>,
+    pub(super) known: RefCell<BTreeMap<VolumeId, ExportedLun>>,
     pub(super) front: Forwarder,
-    pub(super) service: Service<Volume<ServedStore<P::Store>>>,
+    pub(super) service: Service<Volume<ServedStore<Store>>>,
     runtime: RuntimeHandle,
     /// Whether this node has been without a lease for so long that the other node may have taken over.
     pub(super) is_isolated: Cell<bool>,
 }
 
 /// An exported LUN: a mirrored volume as this node presents it to hosts.
-pub(super) struct ExportedLun<P: Pool> {
-    pub(super) unit: Rc<Unit<P>>,
+pub(super) struct ExportedLun {
+    pub(super) unit: Rc<Unit>,
     pub(super) saver_epoch: Rc<Cell<u32>>,
     pub(super) record: Arc<VolumeRecord>,
     /// Whether the unit had its device at the last update. If so, parts of that update were skipped.
@@ -53,7 +53,7 @@ pub(super) struct ExportedLun<P: Pool> {
     /// When forwarding became unavailable. Meaningful only while commands are not forwarded.
     pub(super) unreached: Instant,
 }
-impl<P: Pool> ExportedLuns<P> {
+impl ExportedLuns {
     pub(super) fn new(own: NodeName, runtime: RuntimeHandle, access: Rc<Access>) -> Rc<Self> {
         Rc::new_cyclic(|luns: &Weak<Self>| {
             let (of_front, of_service) = (luns.clone(), luns.clone());
@@ -115,12 +115,12 @@ impl<P: Pool> ExportedLuns<P> {
     }
 
     /// Whether this node is the primary according to a possibly stale record, while the other node may have taken over.
-    fn may_be_replaced(&self, lun: &ExportedLun<P>) -> bool {
+    fn may_be_replaced(&self, lun: &ExportedLun) -> bool {
         self.is_isolated.get() && lun.record.primary == self.own && lun.record.in_sync.len() == 2
     }
 
     /// The states of this node's group and of the other node's group.
-    fn states(&self, volume: VolumeId, lun: &ExportedLun<P>, serves: bool) -> (AccessState, AccessState) {
+    fn states(&self, volume: VolumeId, lun: &ExportedLun, serves: bool) -> (AccessState, AccessState) {
         if serves {
             // The other node rejects commands that it cannot forward.
             let is_reached = self.service.has_front();
@@ -145,19 +145,19 @@ impl<P: Pool> ExportedLuns<P> {
 }
 
 /// Attaches the volumes that this node serves to their logical units.
-pub(super) struct HostAccess<P: Pool> {
-    pub(super) luns: Rc<ExportedLuns<P>>,
-    pub(super) pool: Rc<P>,
+pub(super) struct HostAccess {
+    pub(super) luns: Rc<ExportedLuns>,
+    pub(super) pool: Rc<DiskPool>,
     pub(super) access: Rc<Access>,
 }
 
-impl<P: Pool> HostAccess<P> {
-    fn lun(&self, volume: VolumeId) -> Option<(Rc<Unit<P>>, Arc<VolumeRecord>)> {
+impl HostAccess {
+    fn lun(&self, volume: VolumeId) -> Option<(Rc<Unit>, Arc<VolumeRecord>)> {
         let known = self.luns.known.borrow();
         known.get(&volume).map(|lun| (lun.unit.clone(), lun.record.clone()))
     }
 
-    fn attach_volume(&self, id: VolumeId, volume: Volume<ServedStore<P::Store>>) -> Result<(), Message> {
+    fn attach_volume(&self, id: VolumeId, volume: Volume<ServedStore<Store>>) -> Result<(), Message> {
         let (unit, record) = self.lun(id).ok_or_else(|| message!("lun-not-exported"))?;
         let unreadable = |error: &dyn std::fmt::Display| message!("lun-reservations-unreadable", error);
         let saved = reservations(&record).map_err(|error| unreadable(&error))?;
@@ -166,18 +166,18 @@ impl<P: Pool> HostAccess<P> {
         volume.pin(self.access.pinned(id));
         unit.attach_device(volume, &saved).map_err(|error| unreadable(&error))?;
         unit.restore_sanitize_mark(has_sanitize_mark(&record.reservations.encoded));
-        self.pool.bind_space(id, true);
+        self.pool.store().bind_space(id, true);
         self.luns.update_states(id);
         self.luns.service.serve(id, &unit);
         Ok(())
     }
 }
 
-impl<P: Pool> Hosts<P::Store> for HostAccess<P> {
+impl Hosts<Store> for HostAccess {
     fn attach(
         &self,
         record: &VolumeRecord,
-        volume: Volume<ServedStore<P::Store>>,
+        volume: Volume<ServedStore<Store>>,
     ) -> LocalBoxFuture<'static, Result<(), Message>> {
         let presented =
             Self { luns: self.luns.clone(), pool: self.pool.clone(), access: self.access.clone() };
@@ -196,7 +196,7 @@ impl<P: Pool> Hosts<P::Store> for HostAccess<P> {
 
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()> {
         // Writes that the other node acknowledges from now on must be accepted here, regardless of space limits.
-        self.pool.bind_space(volume, false);
+        self.pool.store().bind_space(volume, false);
         let Some((unit, _)) = self.lun(volume) else { return Box::pin(std::future::ready(())) };
         self.luns.unreached(volume);
         self.luns.update_states_as(volume, false);

@@ -2,31 +2,31 @@
 
 use std::rc::Rc;
 
-use super::pool::Pool;
 use super::replica_records::recorded_coverage;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
-use gemel_message::{ToMessage, message};
+use gemel_message::ToMessage;
 use gemel_migration::{Copier, Copies, may_copy};
 use gemel_mirror::Coverage;
 use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::MigrationRequest;
-use gemel_store::Store;
 use gemel_store_api::source::ForeignDisk;
 
-impl<P: Pool> DataThread<P> {
+impl DataThread {
     pub(super) fn handle_migration(self: &Rc<Self>, request: MigrationRequest) {
         match request {
             MigrationRequest::Attach(id, source, reply) => {
                 let source = source.map(|source| Rc::from(source as Box<dyn ForeignDisk>));
-                answer(reply, self.disk_store().map(|store| store.attach_source(id, source)));
+                self.pool.store().attach_source(id, source);
+                answer(reply, Ok(()));
             }
             MigrationRequest::SetKnown(volumes, reply) => {
-                answer(reply, self.disk_store().map(|store| store.set_known_migrations(volumes)));
+                self.pool.store().set_known_migrations(volumes);
+                answer(reply, Ok(()));
             }
             MigrationRequest::Step(volume, source, step, reply) => {
                 self.spawn_on(reply, async move |thread| {
-                    let store = thread.disk_store()?;
+                    let store = &**thread.pool.store();
                     if !thread.is_ready_for_copies(volume) || store.source_link(volume).is_none() {
                         return Ok(None);
                     }
@@ -38,11 +38,11 @@ impl<P: Pool> DataThread<P> {
                 if !thread.is_ready_for_copies(id) {
                     return Ok(false);
                 }
-                let unlinked = thread.disk_store()?.unlink_source(id).await;
+                let unlinked = thread.pool.store().unlink_source(id).await;
                 unlinked.map(|()| true).map_err(|error| EngineError::Failed(error.to_message()))
             }),
             MigrationRequest::Survey(volume, reply) => self.spawn_on(reply, async move |thread| {
-                let (store, _) = (thread.disk_store()?, thread.device(volume)?);
+                let (store, _) = (&**thread.pool.store(), thread.device(volume)?);
                 let end = store.source_link(volume).map_or(0, |link| link.blocks);
                 Copies { store, volume }
                     .survey(&*thread.runtime, end)
@@ -50,25 +50,21 @@ impl<P: Pool> DataThread<P> {
                     .map_err(|error| EngineError::Failed(error.to_message()))
             }),
             MigrationRequest::ReadCopy(volume, blocks, reply) => self.spawn_on(reply, async move |thread| {
-                Ok(Copies { store: thread.disk_store()?, volume }.read(blocks).await)
+                Ok(Copies { store: &**thread.pool.store(), volume }.read(blocks).await)
             }),
             MigrationRequest::Compare(volume, disk, end, reply) => {
                 self.spawn_on(reply, async move |thread| {
                     let deadline = thread.runtime.now().after(COMPARING_TIME);
-                    Ok(Copies { store: thread.disk_store()?, volume }
+                    Ok(Copies { store: &**thread.pool.store(), volume }
                         .compare_with(&*disk, end, &*thread.runtime, deadline)
                         .await)
                 })
             }
             MigrationRequest::Links(reply) => {
-                let link = |id| Some((id, self.pool.disk_store()?.source_link(id)?));
+                let link = |id| Some((id, self.pool.store().source_link(id)?));
                 answer(reply, Ok(self.volumes.all().iter().filter_map(|served| link(served.id)).collect()));
             }
         }
-    }
-
-    fn disk_store(&self) -> Result<&Store, EngineError> {
-        self.pool.disk_store().ok_or_else(|| EngineError::Failed(message!("pool-takes-no-migration")))
     }
 
     fn is_ready_for_copies(&self, id: VolumeId) -> bool {
@@ -77,7 +73,7 @@ impl<P: Pool> DataThread<P> {
             return false;
         }
         self.device(id).is_ok()
-            || (self.volumes.get(id).is_some() && recorded_coverage(&*self.pool, id) == Coverage::Whole)
+            || (self.volumes.get(id).is_some() && recorded_coverage(&self.pool, id) == Coverage::Whole)
     }
 }
 

@@ -20,10 +20,11 @@ use self::authority::Authority;
 use self::floating::Floating;
 use super::blocking::Records;
 use super::cluster_context::NodeContext;
+use super::disk_pool::DiskPool;
 use super::follower::Follower;
 use super::luns::{ExportedLun, ExportedLuns, HostAccess, reservations};
 use super::peer_space;
-use super::pool::{Pool, PoolError};
+use super::pool::PoolError;
 use super::promises::PromiseSaver;
 use super::replica_records::{ReplicaRecords, recorded_coverage};
 use super::volumes::Volumes;
@@ -50,9 +51,9 @@ use gemel_peer::quorum::PeerStatus;
 use gemel_peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::Keys;
-use gemel_scsi::asymmetric_access::Freshness;
 use gemel_scsi::forward::forwarder::ForwardingUnit;
 use gemel_service::listen::listen_on_links;
+use gemel_store::Store;
 use gemel_volume::device::DeviceGeometry;
 
 /// Derives how a volume is served from its record.
@@ -76,15 +77,15 @@ pub struct PairSetup {
 }
 
 /// The mirrored volumes of a node.
-pub struct Mirrored<P: Pool> {
+pub struct Mirrored {
     own: NodeName,
     peer: NodeName,
     events: EventReporter,
     own_group: u16,
-    node: Node<P::Store>,
-    volumes: Rc<Volumes<P>>,
-    pub(super) follower: Rc<Follower<P>>,
-    pool: Rc<P>,
+    node: Node<Store>,
+    volumes: Rc<Volumes>,
+    pub(super) follower: Rc<Follower>,
+    pool: Rc<DiskPool>,
     buffers: BufferPool,
     records: Arc<StateDirectory>,
     quorum: QuorumHandle,
@@ -105,19 +106,19 @@ pub struct Mirrored<P: Pool> {
     /// Volumes that could not be exported yet, such as clones that wait for their origin.
     awaited: RefCell<BTreeSet<VolumeId>>,
     outdated_links: RefCell<OutdatedLinks>,
-    luns: Rc<ExportedLuns<P>>,
+    luns: Rc<ExportedLuns>,
     floating: RefCell<Option<Floating>>,
 }
 
 /// Ends the sessions at these addresses, and rejects new ones.
 pub type RefuseAt = Box<dyn Fn(&[IpAddr])>;
 
-impl<P: Pool> Mirrored<P> {
+impl Mirrored {
     /// Creates the state without any volumes.
     pub fn new(
         setup: PairSetup,
         own_group: u16,
-        volumes: Rc<Volumes<P>>,
+        volumes: Rc<Volumes>,
         runtime: RuntimeHandle,
         buffers: BufferPool,
         events: EventReporter,
@@ -243,7 +244,7 @@ impl<P: Pool> Mirrored<P> {
     }
 
     /// The node's replicas.
-    pub fn node(&self) -> &Node<P::Store> {
+    pub fn node(&self) -> &Node<Store> {
         &self.node
     }
 
@@ -358,7 +359,7 @@ impl<P: Pool> Mirrored<P> {
                 && gemel_pair::should_give_way(&self.quorum.state(), &self.own)
         };
         let of_pool = match self.pool.health() {
-            StoreHealth::Well if self.pool.is_write_stalled() && gives_way() => StoreHealth::Stuck,
+            StoreHealth::Well if self.pool.store().poll_write_stall() && gives_way() => StoreHealth::Stuck,
             health => health,
         };
         let is_ending = self.is_leaving.get() || of_pool == StoreHealth::Gone;
@@ -465,7 +466,7 @@ impl<P: Pool> Mirrored<P> {
             Ok(origin) => self.pool.create_replica(record.id, &coverage.encode(), origin).await,
             Err(why) => Err(PoolError::from(why)),
         };
-        let is_whole = recorded_coverage(&*self.pool, record.id) == Coverage::Whole;
+        let is_whole = recorded_coverage(&self.pool, record.id) == Coverage::Whole;
         if !is_whole && is_member && !is_forced && self.lost.add(record.id) {
             tracing::warn!(volume = %record.name, "the replica was in sync, but its data is not in the pool");
         }
@@ -510,7 +511,7 @@ impl<P: Pool> Mirrored<P> {
         let Some(origin) = record.inherited_origin() else { return Ok(state.source_origin(record.id)) };
         let is_known = self.pool.volume_record(record.id).is_some();
         let is_whole = state.volume_by_id(origin.volume).is_some_and(|of| of.in_sync.contains(&self.own))
-            && recorded_coverage(&*self.pool, origin.volume) == Coverage::Whole;
+            && recorded_coverage(&self.pool, origin.volume) == Coverage::Whole;
         if !is_known && !is_whole {
             return Err(message!("clone-origin-out-of-sync"));
         }
@@ -531,7 +532,7 @@ impl<P: Pool> Mirrored<P> {
                 lun.unreached = Instant::now();
             }
             lun.record = record.clone();
-            self.pool.set_on_both(record.id, record.in_sync.len() == 2);
+            self.pool.store().set_on_both(record.id, record.in_sync.len() == 2);
             if !lun.unit.has_device() {
                 lun.unit.set_geometry(DeviceGeometry::of_bytes(record.size_bytes, record.sector.bytes()));
                 if let Ok(saved) = reservations(record)

@@ -24,8 +24,6 @@ mod internal_requests;
 mod labels;
 mod lost_pool;
 mod luns;
-#[cfg(any(test, feature = "memory-pool"))]
-pub mod memory_pool;
 mod migrations;
 pub mod mirrored;
 mod new_pool;
@@ -68,7 +66,7 @@ use gemel_message::{Message, argument, message};
 use gemel_mirror_stream::MirrorConnections;
 use gemel_node::config::{Config, EngineChoice};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
-use gemel_node::engine::{AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
+use gemel_node::engine::{AccessRules, EngineError, EngineReport, Reply, Request};
 use gemel_node::event_log::EventReporter;
 use gemel_node::pool_recreation;
 use gemel_pair::ForceRefused;
@@ -77,7 +75,6 @@ use gemel_threads::IoThreads;
 use gemel_volume::cuts::CutClock;
 use lost_pool::PoolRecreator;
 use mirrored::{Mirrored, PairSetup};
-use pool::Pool;
 use runtime::TokioRuntime;
 use thread_times::ThreadTimes;
 use volumes::Volumes;
@@ -86,13 +83,8 @@ use volumes::Volumes;
 pub struct Setup {
     /// The configuration.
     pub config: Config,
-    /// The size in bytes of an in-memory pool to use instead of the configured disks.
-    #[cfg(feature = "memory-pool")]
-    pub memory_pool: Option<u64>,
     /// The control state known to this node at startup.
     pub state: ControlState,
-    /// Volumes to serve. If the pool has an inventory, the control thread provides the list instead.
-    pub volumes: Vec<VolumeSpec>,
     /// Deleted volumes whose space has not been freed yet.
     pub purge: Vec<VolumeId>,
     /// The portal group of this node.
@@ -112,26 +104,8 @@ pub struct Setup {
     pub requests: mpsc::Receiver<Request>,
 }
 
-/// A data plane that has started, on one of the kinds of pool.
-pub enum Running {
-    /// On disks.
-    Disks(Parts<DiskPool>),
-    #[cfg(feature = "memory-pool")]
-    Memory(Parts<memory_pool::MemoryPool>),
-}
-
-/// The parts of a running data plane. They cannot leave its thread.
-pub struct Parts<P: Pool> {
-    /// The volumes, and through them the pool.
-    pub volumes: Rc<Volumes<P>>,
-    /// The access rules.
-    pub access: Rc<Access>,
-    /// The server of both protocols.
-    pub server: Rc<Server<P>>,
-}
-
 /// Is called on the data plane's thread once initiators can log in, or with the startup error.
-pub type Started = Box<dyn FnOnce(Result<Running, Message>) + Send>;
+pub type Started = Box<dyn FnOnce(Result<(), Message>) + Send>;
 
 /// Starts the data plane's thread.
 pub fn spawn(setup: Setup, started: Started) -> std::io::Result<std::thread::JoinHandle<()>> {
@@ -162,14 +136,15 @@ async fn run(setup: Setup, started: Started) {
 async fn open_and_serve(setup: Setup, started: Started) {
     let world =
         World { runtime: TokioRuntime::start().handle(), buffers: BufferPool::new(KEPT_BUFFER_BYTES) };
-    #[cfg(feature = "memory-pool")]
-    if let Some(capacity_bytes) = setup.memory_pool {
-        let pool = memory_pool::MemoryPool::new(capacity_bytes);
-        return run_on(setup, world, pool, "memory", |result| started(result.map(Running::Memory))).await;
-    }
-    match open_disks(&setup, &world).await {
-        Ok((pool, engine)) => {
-            run_on(setup, world, pool, engine, |result| started(result.map(Running::Disks))).await
+    let starting = async {
+        let (pool, engine) = open_disks(&setup, &world).await?;
+        DataThread::start(setup, world, Rc::new(pool), engine).await
+    };
+    match starting.await {
+        Ok((thread, requests)) => {
+            started(Ok(()));
+            gemel_threads::spawn_local(heartbeat());
+            thread.serve(requests).await;
         }
         Err(error) => started(Err(error)),
     }
@@ -217,24 +192,6 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
     Ok((pool.map_err(|(PoolOpenError::TooFew(why) | PoolOpenError::Other(why))| why)?, name))
 }
 
-async fn run_on<P: Pool>(
-    setup: Setup,
-    world: World,
-    pool: P,
-    engine: &'static str,
-    started: impl FnOnce(Result<Parts<P>, Message>),
-) {
-    match DataThread::start(setup, world, Rc::new(pool), engine).await {
-        Ok((thread, requests)) => {
-            let DataThread { volumes, access, server, .. } = &*thread;
-            started(Ok(Parts { volumes: volumes.clone(), access: access.clone(), server: server.clone() }));
-            gemel_threads::spawn_local(heartbeat());
-            thread.serve(requests).await;
-        }
-        Err(error) => started(Err(error)),
-    }
-}
-
 /// Pings the service manager's watchdog. This task waits for no disk, host or node, so the pings stop only if the whole
 /// thread is stalled and serves no host.
 async fn heartbeat() {
@@ -260,13 +217,12 @@ fn start_engine(config: &Config) -> Result<Engine, Message> {
 }
 
 /// The running data plane.
-struct DataThread<P: Pool> {
-    pool: Rc<P>,
-    volumes: Rc<Volumes<P>>,
-    follower: Rc<follower::Follower<P>>,
-    access: Rc<Access>,
-    server: Rc<Server<P>>,
-    mirrored: Option<Rc<Mirrored<P>>>,
+struct DataThread {
+    pool: Rc<DiskPool>,
+    volumes: Rc<Volumes>,
+    follower: Rc<follower::Follower>,
+    server: Rc<Server>,
+    mirrored: Option<Rc<Mirrored>>,
     /// The connections between the data planes of the two nodes.
     connections: Option<MirrorConnections>,
     engine: &'static str,
@@ -280,17 +236,16 @@ struct DataThread<P: Pool> {
     thread_times: ThreadTimes,
 }
 
-impl<P: Pool> DataThread<P> {
+impl DataThread {
     async fn start(
         setup: Setup,
         world: World,
-        pool: Rc<P>,
+        pool: Rc<DiskPool>,
         engine: &'static str,
     ) -> Result<(Rc<Self>, mpsc::Receiver<Request>), Message> {
         let Setup {
             config,
             state,
-            volumes: specs,
             purge,
             portal_group_tag,
             access: rules,
@@ -303,13 +258,12 @@ impl<P: Pool> DataThread<P> {
         } = setup;
         let World { runtime, buffers } = world;
         let thread_times = ThreadTimes::start().await;
-        let specs = match pool.inventory().filter(|_| pair.is_none()) {
-            Some(inventory) => {
-                let opened = control.ask(|reply| ControlRequest::PoolOpened(inventory, reply)).await;
-                opened.map_err(|error| message!("start-cannot-open-volumes", error))?
-            }
-            None => specs,
-        };
+        // A node of a pair opens its volumes once there is quorum, which may take a while.
+        let mut specs = Vec::new();
+        if pair.is_none() {
+            let opened = control.ask(|reply| ControlRequest::PoolOpened(pool.inventory(), reply)).await;
+            specs = opened.map_err(|error| message!("start-cannot-open-volumes", error))?;
+        }
         let access = Rc::new(Access::new(config.iscsi.require_chap));
         access.replace(rules);
         let soft_threshold_percent = config.pool.soft_threshold_percent.get();
@@ -385,7 +339,6 @@ impl<P: Pool> DataThread<P> {
                 pool,
                 volumes,
                 follower,
-                access,
                 server,
                 mirrored,
                 connections,
@@ -410,10 +363,10 @@ impl<P: Pool> DataThread<P> {
         while let Some(request) = requests.recv().await {
             match request {
                 Request::Report(reply) => answer(reply, Ok(Box::new(self.report(None)))),
-                Request::Inventory(reply) => answer(reply, Ok(self.pool.inventory())),
+                Request::Inventory(reply) => answer(reply, Ok(Some(self.pool.inventory()))),
                 Request::Sessions(reply) => answer(reply, Ok(self.server.sessions())),
                 Request::TakeLoad(reply) => answer(reply, Ok(self.server.take_load())),
-                Request::FreeSpace(reply) => answer(reply, Ok(self.pool.room())),
+                Request::FreeSpace(reply) => answer(reply, Ok(self.pool.store().room())),
                 Request::ClearReservations(id, reply) => {
                     let volumes = self.volumes.clone();
                     self.spawn_request(reply, async move { volumes.clear_reservations(id).await });
@@ -462,7 +415,7 @@ impl<P: Pool> DataThread<P> {
                     self.spawn_on(reply, async move |thread| thread.snapshots(id).await);
                 }
                 Request::SnapshotRecords(id, reply) => {
-                    answer(reply, Ok(self.pool.snapshot_summary(id).records));
+                    answer(reply, Ok(self.pool.store().snapshot_summary(id).records));
                 }
                 Request::SetAside(id, reply) => answer(reply, Ok(self.set_aside(id))),
                 Request::DropSetAside(id, version, reply) => {
@@ -533,8 +486,7 @@ impl<P: Pool> DataThread<P> {
         let mut seconds = 0;
         while seconds < SECONDS {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let is_starved = self.pool.disk_store().is_some_and(|store| store.array().is_starved());
-            seconds = if is_starved { seconds + 1 } else { 0 };
+            seconds = if self.pool.store().array().is_starved() { seconds + 1 } else { 0 };
         }
     }
 
@@ -590,10 +542,7 @@ impl<P: Pool> DataThread<P> {
                     answer(reply, self.pool.check_disks(&change).await.map_err(EngineError::from));
                 }
                 Request::ExpandPool(request, parity, reply) => {
-                    answer(
-                        reply,
-                        self.pool.expand_with_parity(request, parity).await.map_err(EngineError::from),
-                    );
+                    answer(reply, self.pool.expand(request, parity).await.map_err(EngineError::from));
                 }
                 Request::CancelShrink(reply) => {
                     answer(reply, self.pool.cancel_shrink().await.map_err(EngineError::from))

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::blocking::Records;
-use super::pool::Pool;
+use super::disk_pool::DiskPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -26,8 +26,8 @@ use gemel_store_api::outlook::UnmirroredUsage;
 use gemel_store_api::space::Headroom;
 
 /// Runs until the quorum service ends.
-pub(super) async fn exchange<P: Pool>(
-    pool: Rc<P>,
+pub(super) async fn exchange(
+    pool: Rc<DiskPool>,
     quorum: QuorumHandle,
     own: NodeName,
     records: Arc<StateDirectory>,
@@ -43,8 +43,8 @@ pub(super) async fn exchange<P: Pool>(
     while let Ok(has_changed) = rooms.has_changed() {
         let state = quorum.state();
         // Measuring may start a sweep, and no report should show the shortage without that.
-        let own_room = pool.room();
-        let (usage, unused_bytes) = unmirrored_usage(&*pool, &state, &own);
+        let own_room = pool.store().room();
+        let (usage, unused_bytes) = unmirrored_usage(&pool, &state, &own);
         quorum.lease().set_room(
             own_room
                 .map(|room| Headroom { free_bytes: room.free_bytes.saturating_sub(unused_bytes), ..room }),
@@ -61,26 +61,29 @@ pub(super) async fn exchange<P: Pool>(
                         room.capacity_bytes.saturating_sub(usage.local_bytes & !FREEING_SPACE),
                     ));
                 }
-                pool.set_peer_freeing_space(room.is_some() && usage.local_bytes & FREEING_SPACE != 0);
-                pool.set_peer_deleted(usage.deleted_bytes);
-                pool.set_peer_room(room.map(without_margin));
+                pool.store().set_peer_freeing_space(room.is_some() && usage.local_bytes & FREEING_SPACE != 0);
+                pool.store().set_peer_deleted(usage.deleted_bytes);
+                pool.store().set_peer_room(room.map(without_margin));
             }
         }
-        pool.set_peer_capacity(*capacity.borrow(), state.has_resync_reserve());
+        pool.store().set_peer_capacity(*capacity.borrow(), state.has_resync_reserve());
         tokio::time::sleep(Timeouts::LAN.tick).await;
     }
-    pool.set_peer_room(None);
+    pool.store().set_peer_room(None);
 }
 
 /// Also returns the unused reservations of the local volumes. The other node does not enforce them, so they are reported as used.
-fn unmirrored_usage(pool: &impl Pool, state: &ControlState, own: &NodeName) -> (UnmirroredUsage, u64) {
+fn unmirrored_usage(pool: &DiskPool, state: &ControlState, own: &NodeName) -> (UnmirroredUsage, u64) {
     let is_in_use = |record: &VolumeRecord| {
         !record.is_deleted() || state.is_held(record.id) || state.descendant_in_use(record.id).is_some()
     };
     let local =
         state.volumes_of(VolumeKind::Local).filter(|record| record.primary == *own && is_in_use(record));
-    let stored = |id| (pool.used_bytes(id) + pool.snapshot_bytes(id)).saturating_sub(pool.saved_bytes(id));
-    let flag = if pool.is_freeing_space() { FREEING_SPACE } else { 0 };
+    let stored = |id| {
+        (pool.store().volume_used_bytes(id) + pool.store().volume_snapshot_bytes(id))
+            .saturating_sub(pool.store().volume_saved_bytes(id))
+    };
+    let flag = if pool.store().is_freeing_space() { FREEING_SPACE } else { 0 };
     let (mut stored_bytes, mut unused_bytes) = (0, 0);
     for record in local {
         let bytes = stored(record.id);
@@ -89,7 +92,7 @@ fn unmirrored_usage(pool: &impl Pool, state: &ControlState, own: &NodeName) -> (
             record.limits.reserved_bytes.saturating_sub(bytes).next_multiple_of(BLOCK_SIZE as u64);
     }
     let local_bytes = (stored_bytes + unused_bytes) | flag;
-    (UnmirroredUsage { local_bytes, deleted_bytes: pool.deleted_bytes() }, unused_bytes)
+    (UnmirroredUsage { local_bytes, deleted_bytes: pool.store().deleted_bytes() }, unused_bytes)
 }
 
 /// Saves the capacity whenever it differs from the saved one by a good part of the margin.

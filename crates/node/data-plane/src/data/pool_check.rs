@@ -103,7 +103,7 @@ pub fn would_start(config: &Config, state: &ControlState) -> bool {
         let encryption = Encryption::load(config.pool.key_file.as_deref(), buffers.clone())?;
         for disk in find_disks(config, &known, &encryption, &mut Vec::new()).await? {
             let pool = pool_of(&disk).await.map(|pool| pool.to_string());
-            let is_ours = pool.is_some() && pool == known.pool.as_ref().map(|own| own.id.clone());
+            let is_ours = pool.is_some() && pool == known.pool.as_ref().map(|seen| seen.id.clone());
             if !is_ours || rewrite_unused_block(Path::new(&disk.properties().path)).is_ok() {
                 writable.push(disk);
             }

@@ -46,8 +46,12 @@ pub(super) fn assign(disks: &[Candidate], [capacity, fast]: [FormerTier; 2]) -> 
     }
     let tiers: Vec<Tier> = tiers.into_iter().map(|tier| tier.unwrap_or(Tier::Capacity)).collect();
     for (tier, former, name) in [(Tier::Fast, fast, "fast"), (Tier::Capacity, capacity, "capacity")] {
-        let own: Vec<_> =
-            disks.iter().zip(&tiers).filter(|(_, own)| **own == tier).map(|(disk, _)| disk).collect();
+        let own: Vec<_> = disks
+            .iter()
+            .zip(&tiers)
+            .filter(|(_, disk_tier)| **disk_tier == tier)
+            .map(|(disk, _)| disk)
+            .collect();
         if own.len() < former.disk_count {
             let (before, after) = (former.disk_count, own.len());
             return Err(message!("pool-recreation-tier-lacks-disks", tier = name, before, after));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 
-use super::pool::Pool;
+use super::disk_pool::DiskPool;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
@@ -16,24 +16,24 @@ use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// Implements [`ReplicaMetadata`] on the pool.
-pub(super) struct ReplicaRecords<P: Pool> {
+pub(super) struct ReplicaRecords {
     pub(super) own: NodeName,
-    pub(super) pool: Rc<P>,
+    pub(super) pool: Rc<DiskPool>,
     pub(super) quorum: QuorumHandle,
     pub(super) clock: Arc<SteadyClock>,
     pub(super) events: EventReporter,
 }
 
-pub(super) fn recorded_coverage(pool: &impl Pool, volume: VolumeId) -> Coverage {
+pub(super) fn recorded_coverage(pool: &DiskPool, volume: VolumeId) -> Coverage {
     let record = pool.volume_record(volume);
     let coverage = record.and_then(|record| Coverage::decode(&record));
     // A missing or undecodable record counts as an empty replica.
     coverage.unwrap_or_else(|| Coverage::through(Version::default()))
 }
 
-impl<P: Pool> ReplicaMetadata for ReplicaRecords<P> {
+impl ReplicaMetadata for ReplicaRecords {
     fn coverage(&self, volume: VolumeId) -> Coverage {
-        recorded_coverage(&*self.pool, volume)
+        recorded_coverage(&self.pool, volume)
     }
 
     fn save_coverage(&self, volume: VolumeId, coverage: Coverage) -> LocalBoxFuture<'static, bool> {
@@ -42,7 +42,7 @@ impl<P: Pool> ReplicaMetadata for ReplicaRecords<P> {
     }
 
     fn settled(&self, volume: VolumeId, version: Version) {
-        self.pool.keep_holes_after(volume, version);
+        self.pool.store().keep_holes_after(volume, version);
     }
 
     fn unix_ms(&self) -> u64 {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::blocking;
-use super::disk_registry::{DiskRegistry, RegistryContents, Stored};
+use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::encryption::Encryption;
 use super::labels;
 use gemel_array::SegmentIndex;
@@ -61,8 +61,8 @@ impl Scrubber {
 
     /// Starts a scrub, unless one is running.
     pub async fn start(&self) -> Result<(), Message> {
-        let begin = |stored: &mut Stored| {
-            let scrub = &mut stored.pages.scrub;
+        let begin = |stored: &mut RegistryContents| {
+            let scrub = &mut stored.scrub;
             if !scrub.is_running {
                 stored.scrub_stopped_unix_ms = None;
                 let ScrubProgress { finished_unix_ms, first_seen_unix_ms, .. } = *scrub;
@@ -75,19 +75,19 @@ impl Scrubber {
                 };
             }
         };
-        self.registry().change_stored(begin).await?;
+        self.registry().change(begin).await?;
         self.wake.notify_one();
         Ok(())
     }
 
     /// Stops the running scrub. Its results so far are kept.
     pub async fn stop(&self) -> Result<(), Message> {
-        let stop = |stored: &mut Stored| {
-            if std::mem::take(&mut stored.pages.scrub.is_running) {
+        let stop = |stored: &mut RegistryContents| {
+            if std::mem::take(&mut stored.scrub.is_running) {
                 stored.scrub_stopped_unix_ms = Some(now_ms());
             }
         };
-        self.registry().change_stored(stop).await
+        self.registry().change(stop).await
     }
 
     /// Runs scrubs when they are due, while the pool is online.
@@ -114,8 +114,12 @@ impl Scrubber {
             return Ok(());
         };
         // A scrub that was stopped may have outlasted the interval.
-        let since =
-            self.registry().scrub_stopped_unix_ms().or(scrub.started_unix_ms).or(scrub.first_seen_unix_ms);
+        let since = self
+            .registry()
+            .pages()
+            .scrub_stopped_unix_ms
+            .or(scrub.started_unix_ms)
+            .or(scrub.first_seen_unix_ms);
         let Some(since) = since else {
             return self.registry().change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
         };

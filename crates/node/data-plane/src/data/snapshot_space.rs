@@ -41,13 +41,15 @@ impl SnapshotSpace {
     ) -> impl Future<Output = Option<u64>> + use<S> {
         let (key, neighbours) =
             ((volume.id(), snapshot), VolumeControl(&volume).neighbours(snapshot).unwrap_or_default());
-        let is_fresh = |own: Measured| neighbours.1 != Version::GREATEST || Instant::now() < own.fresh_until;
-        let is_usable = |own: &Measurement| {
-            own.neighbours == neighbours && own.result.peek().is_none_or(|own| own.is_some_and(is_fresh))
+        let is_fresh =
+            |measured: Measured| neighbours.1 != Version::GREATEST || Instant::now() < measured.fresh_until;
+        let is_usable = |measurement: &Measurement| {
+            measurement.neighbours == neighbours
+                && measurement.result.peek().is_none_or(|measured| measured.is_some_and(is_fresh))
         };
         let mut known = self.known.borrow_mut();
         if known.len() >= MAX_KNOWN {
-            known.retain(|_, own| own.result.peek().is_none());
+            known.retain(|_, measurement| measurement.result.peek().is_none());
         }
         if !known.get(&key).is_some_and(is_usable) && known.len() < MAX_KNOWN {
             let turn = self.turn.clone();
@@ -61,7 +63,7 @@ impl SnapshotSpace {
             gemel_threads::spawn_local(result.clone());
             known.insert(key, Measurement { neighbours, result });
         }
-        let result = known.get(&key).map(|own| own.result.clone());
+        let result = known.get(&key).map(|measurement| measurement.result.clone());
         async move { Some(result?.await?.bytes) }
     }
 }

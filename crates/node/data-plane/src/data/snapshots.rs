@@ -6,19 +6,19 @@
 use std::time::Duration;
 
 use super::DataThread;
-use super::pool::Pool;
 use super::replica_records::recorded_coverage;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_mirror::Coverage;
 use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot};
 use gemel_pair::ServedStore;
+use gemel_store::Store;
 use gemel_store_api::outlook::room_for_window;
 use gemel_store_api::{BlockWrite, INHERITED, LocalStore, SnapshotEntry};
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError, Volume, take_group_snapshot};
 
-impl<P: Pool> DataThread<P> {
+impl DataThread {
     /// Takes a crash-consistent snapshot of these volumes, synchronized with the other node if `in_step` is given.
     pub(super) async fn take_snapshots(
         &self,
@@ -44,7 +44,7 @@ impl<P: Pool> DataThread<P> {
         if !self
             .follower
             .state()
-            .is_some_and(|state| state.volume_by_id(id).is_some_and(|own| own.was_shrunk))
+            .is_some_and(|state| state.volume_by_id(id).is_some_and(|record| record.was_shrunk))
         {
             return Ok(());
         }
@@ -75,11 +75,11 @@ impl<P: Pool> DataThread<P> {
         let volume = self.with_window(id)?;
         let lacks_room = |overcount: u64| {
             let bytes = self.room_for_point(id);
-            (overcount == 0 || bytes > overcount) && !self.pool.has_room(id, bytes - overcount)
+            (overcount == 0 || bytes > overcount) && !self.pool.store().has_room(id, bytes - overcount)
         };
         // The window is closed only on a count that is certain.
         if volume.take_want_of_space()
-            || lacks_room(0) && self.pool.overcount_bytes().await.is_some_and(lacks_room)
+            || lacks_room(0) && self.pool.store().overcount_bytes().await.is_some_and(lacks_room)
         {
             return Ok(true);
         }
@@ -92,14 +92,15 @@ impl<P: Pool> DataThread<P> {
     }
 
     pub(super) fn has_room_for_point(&self, id: VolumeId) -> bool {
-        self.pool.has_room(id, self.room_for_point(id))
+        self.pool.store().has_room(id, self.room_for_point(id))
     }
 
     fn room_for_point(&self, id: VolumeId) -> u64 {
         // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
         // For a compressed block, the point costs only what it keeps.
-        let (used, kept) = (self.pool.used_bytes(id), self.pool.snapshot_bytes(id));
-        let stored_bytes = used.min((used + kept).saturating_sub(self.pool.saved_bytes(id)));
+        let (used, kept) =
+            (self.pool.store().volume_used_bytes(id), self.pool.store().volume_snapshot_bytes(id));
+        let stored_bytes = used.min((used + kept).saturating_sub(self.pool.store().volume_saved_bytes(id)));
         room_for_window(stored_bytes)
     }
 
@@ -170,7 +171,7 @@ impl<P: Pool> DataThread<P> {
     /// Copies the next part of what a clone inherits. Each node does this in its own pool.
     pub(super) async fn copy_inherited(&self, id: VolumeId, from: u64) -> Result<InheritedCopy, EngineError> {
         let is_mirrored = self.mirrored.as_ref().is_some_and(|mirrored| mirrored.is_mirrored(id));
-        if is_mirrored && recorded_coverage(&*self.pool, id) != Coverage::Whole {
+        if is_mirrored && recorded_coverage(&self.pool, id) != Coverage::Whole {
             return Ok(InheritedCopy::NotReady);
         }
         if self.pool.newest(id) <= INHERITED {
@@ -185,7 +186,7 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// A volume that this node serves.
-    pub(super) fn device(&self, id: VolumeId) -> Result<Volume<ServedStore<P::Store>>, EngineError> {
+    pub(super) fn device(&self, id: VolumeId) -> Result<Volume<ServedStore<Store>>, EngineError> {
         let served = self.volumes.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         let device = served.unit.device();
         device.map(|device| (*device).clone()).ok_or_else(|| EngineError::NotServedHere(served.name()))

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use super::DataThread;
-use super::pool::Pool;
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_jobs::damage::VerifiedPart;
 use gemel_mirror::verify::read_through;
@@ -28,24 +27,19 @@ impl Drop for SlowPart {
     }
 }
 
-impl<P: Pool> DataThread<P> {
+impl DataThread {
     /// `None` if no step succeeds, for example because the volume is not in sync. On slow disks the result may be an empty part; the
     /// work then continues for the next request.
     pub(super) fn verify(
         &self,
         volume: VolumeId,
         from: u64,
-    ) -> impl Future<Output = Option<VerifiedPart>> + use<P> {
+    ) -> impl Future<Output = Option<VerifiedPart>> + use<> {
         let (slow, asked_at) = (self.slow_parts.clone(), Instant::now());
         slow.borrow_mut().retain(|_, part| part.asked_at.elapsed() < MAX_UNCLAIMED);
         let begun = slow.borrow_mut().remove(&volume).filter(|part| part.from == from);
         let (pool, work) = (self.pool.clone(), self.verify_part(volume, from));
-        let paced = async move {
-            match pool.disk_store() {
-                Some(store) => store.in_background(SHARE, work).await,
-                None => work.await,
-            }
-        };
+        let paced = async move { pool.store().in_background(SHARE, work).await };
         let mut part =
             begun.unwrap_or_else(|| SlowPart { from, asked_at, task: gemel_threads::spawn_local(paced) });
         part.asked_at = asked_at;
@@ -58,11 +52,7 @@ impl<P: Pool> DataThread<P> {
         }
     }
 
-    fn verify_part(
-        &self,
-        volume: VolumeId,
-        from: u64,
-    ) -> impl Future<Output = Option<VerifiedPart>> + use<P> {
+    fn verify_part(&self, volume: VolumeId, from: u64) -> impl Future<Output = Option<VerifiedPart>> + use<> {
         let mirrored = self.mirrored.clone().filter(|mirrored| mirrored.is_mirrored(volume));
         let (pool, runtime, began) = (self.pool.clone(), self.runtime.clone(), Instant::now());
         async move {

@@ -177,7 +177,7 @@ impl Record {
         let mut bytes = vec![WITH_LABEL];
         bytes.put_u16(self.replica.len() as u16);
         bytes.put(&self.replica);
-        let settings = Some(settings).filter(|own| *own != VolumeSettings::default());
+        let settings = Some(settings).filter(|settings| *settings != VolumeSettings::default());
         bytes.put(
             &serde_json::to_vec(&Labelled { label: Some(label.clone()), settings })
                 .expect("plain values always encode"),

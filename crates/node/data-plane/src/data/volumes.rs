@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use self::conversion::{Mode, Serving};
 use super::access::Access;
-use super::pool::{Pool, PoolError};
+use super::disk_pool::DiskPool;
+use super::pool::PoolError;
 use super::reservations::{ReservationSaver, has_sanitize_mark};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
@@ -29,9 +30,8 @@ use gemel_scsi::identity::{Identity, InitiatorPort, TargetPort};
 use gemel_scsi::logical_unit::{LogicalUnit, Services};
 use gemel_scsi::rate_limit::RateLimits;
 use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
-use gemel_scsi::sanitize::SanitizeMark;
 use gemel_scsi::space::{PoolSpace, Space};
-use gemel_scsi::suspension::Suspend;
+use gemel_store::Store;
 use gemel_store_api::space::SpaceRule;
 use gemel_throttle::Throttles;
 use gemel_volume::device::DeviceGeometry;
@@ -39,10 +39,10 @@ use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{Shrinking, Volume, VolumeParameters, VolumeServices};
 
 /// A logical unit as the daemon serves it.
-pub type Unit<P> = LogicalUnit<Volume<ServedStore<<P as Pool>::Store>>>;
+pub type Unit = LogicalUnit<Volume<ServedStore<Store>>>;
 
 /// A volume in service.
-pub struct ServedVolume<P: Pool> {
+pub struct ServedVolume {
     /// Its number.
     pub id: VolumeId,
     /// Its name when it was opened. [`Self::name`] returns the current one.
@@ -53,11 +53,11 @@ pub struct ServedVolume<P: Pool> {
     /// A deleted volume gives up its target name to a new volume.
     current_target: RefCell<String>,
     /// Its logical unit, LUN 0 of the target.
-    pub unit: Rc<Unit<P>>,
+    pub unit: Rc<Unit>,
     serving: Rc<Serving>,
 }
 
-impl<P: Pool> ServedVolume<P> {
+impl ServedVolume {
     /// Its current name.
     pub fn name(&self) -> String {
         self.new_name.borrow().as_ref().unwrap_or(&self.name).clone()
@@ -70,9 +70,9 @@ impl<P: Pool> ServedVolume<P> {
 }
 
 /// All volumes in service, by number.
-pub struct Volumes<P: Pool> {
-    served: RefCell<BTreeMap<VolumeId, Rc<ServedVolume<P>>>>,
-    pool: Rc<P>,
+pub struct Volumes {
+    served: RefCell<BTreeMap<VolumeId, Rc<ServedVolume>>>,
+    pool: Rc<DiskPool>,
     runtime: RuntimeHandle,
     buffers: BufferPool,
     access: Rc<Access>,
@@ -88,10 +88,10 @@ pub struct Volumes<P: Pool> {
     suspended: RefCell<BTreeMap<VolumeId, Version>>,
 }
 
-impl<P: Pool> Volumes<P> {
+impl Volumes {
     /// An empty set of volumes on `pool`.
     pub fn new(
-        pool: Rc<P>,
+        pool: Rc<DiskPool>,
         runtime: RuntimeHandle,
         buffers: BufferPool,
         access: Rc<Access>,
@@ -188,7 +188,9 @@ impl<P: Pool> Volumes<P> {
         epoch: u32,
         next_sequence: u64,
     ) -> Result<(), EngineError> {
-        if self.pool.volume_record(spec.id).and_then(|own| Coverage::decode(&own)) == Some(Coverage::Whole) {
+        if self.pool.volume_record(spec.id).and_then(|record| Coverage::decode(&record))
+            == Some(Coverage::Whole)
+        {
             self.pool.save_volume_record(spec.id, &[]).await?;
         }
         let parameters = VolumeParameters {
@@ -213,18 +215,14 @@ impl<P: Pool> Volumes<P> {
         let saver = self.saver(spec.id, &serving);
         let restored = if is_resumed { saved_reservations(&spec)? } else { restored(&spec, &saver).await? };
         let services = self.services(&spec, &serving);
-        let unit = LogicalUnit::new(
-            identity(&self.with_both_ports(&spec), &*self.pool),
-            volume,
-            services,
-            &restored,
-        )
-        .map_err(|error| unreadable(&spec, &error))?;
+        let unit =
+            LogicalUnit::new(identity(&self.with_both_ports(&spec), &self.pool), volume, services, &restored)
+                .map_err(|error| unreadable(&spec, &error))?;
         unit.restore_sanitize_mark(is_marked);
         if let Some(volume) = unit.device() {
             volume.go_on_with_rollback();
         }
-        self.pool.bind_space(spec.id, true);
+        self.pool.store().bind_space(spec.id, true);
         self.add(spec, unit, serving);
         Ok(())
     }
@@ -236,11 +234,11 @@ impl<P: Pool> Volumes<P> {
         spec: VolumeSpec,
         epoch: Rc<Cell<u32>>,
         access: Rc<dyn AccessAuthority>,
-    ) -> Rc<Unit<P>> {
+    ) -> Rc<Unit> {
         let serving = Serving::new(Mode::Mirrored(access), epoch);
         let services = self.services(&spec, &serving);
         let unit = LogicalUnit::without_device(
-            identity(&spec, &*self.pool),
+            identity(&spec, &self.pool),
             DeviceGeometry::of_bytes(spec.size_bytes, spec.sector_bytes),
             services,
         );
@@ -252,7 +250,7 @@ impl<P: Pool> Volumes<P> {
         self: &Rc<Self>,
         spec: &VolumeSpec,
         serving: &Rc<Serving>,
-    ) -> Services<Volume<ServedStore<P::Store>>> {
+    ) -> Services<Volume<ServedStore<Store>>> {
         Services {
             runtime: self.runtime.clone(),
             reservations: Rc::new(self.saver(spec.id, serving)),
@@ -272,7 +270,7 @@ impl<P: Pool> Volumes<P> {
             .with_sanitize_mark(serving.sanitize_mark.clone())
     }
 
-    fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>, serving: Rc<Serving>) {
+    fn add(&self, spec: VolumeSpec, unit: Rc<Unit>, serving: Rc<Serving>) {
         unit.share_sanitize_mark(serving.sanitize_mark.clone());
         self.apply_access(spec.id, &unit);
         unit.set_suspended(self.rollback_target(spec.id).is_some());
@@ -290,7 +288,7 @@ impl<P: Pool> Volumes<P> {
     }
 
     /// The underlying pool.
-    pub fn pool(&self) -> &Rc<P> {
+    pub fn pool(&self) -> &Rc<DiskPool> {
         &self.pool
     }
 
@@ -298,11 +296,11 @@ impl<P: Pool> Volumes<P> {
     pub fn limit(&self, id: VolumeId, limits: RateLimits, space: SpaceRule) -> Result<(), EngineError> {
         let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         self.set_rate_limits(&served, limits);
-        self.pool.set_space_rule(id, space);
+        self.pool.store().set_space_rule(id, space);
         Ok(())
     }
 
-    fn set_rate_limits(&self, served: &ServedVolume<P>, limits: RateLimits) {
+    fn set_rate_limits(&self, served: &ServedVolume, limits: RateLimits) {
         served.unit.rate_limiter().set(limits);
         self.throttles.set(served.id, limits.operations_per_second, limits.bytes_per_second);
     }
@@ -321,8 +319,8 @@ impl<P: Pool> Volumes<P> {
         served.current_target.replace(spec.target.clone());
         served.unit.set_target_name(spec.target.clone());
         self.set_rate_limits(&served, spec.limits);
-        self.pool.set_space_rule(spec.id, spec.space);
-        self.pool.set_tier_policy(spec.id, spec.tier);
+        self.pool.store().set_space_rule(spec.id, spec.space);
+        self.pool.store().set_tier_policy(spec.id, spec.tier);
     }
 
     /// Tells the logical units which initiators may write and what they read, after the access rules have changed.
@@ -330,7 +328,7 @@ impl<P: Pool> Volumes<P> {
         self.served.borrow().values().for_each(|served| self.apply_access(served.id, &served.unit));
     }
 
-    pub(crate) fn apply_access(&self, id: VolumeId, unit: &Unit<P>) {
+    pub(crate) fn apply_access(&self, id: VolumeId, unit: &Unit) {
         unit.set_write_access(self.access.write_access(id));
         if unit.device().is_some_and(|volume| volume.pin(self.access.pinned(id))) {
             unit.contents_changed();
@@ -411,16 +409,16 @@ impl<P: Pool> Volumes<P> {
     }
 
     /// The volume with this number.
-    pub fn get(&self, id: VolumeId) -> Option<Rc<ServedVolume<P>>> {
+    pub fn get(&self, id: VolumeId) -> Option<Rc<ServedVolume>> {
         self.served.borrow().get(&id).cloned()
     }
 
     /// The volume of a target. A purged volume may still be open when its successor of the same name is.
-    pub fn of_target(&self, target: &str) -> Option<Rc<ServedVolume<P>>> {
+    pub fn of_target(&self, target: &str) -> Option<Rc<ServedVolume>> {
         self.served.borrow().values().rfind(|served| *served.current_target.borrow() == target).cloned()
     }
 
-    pub fn all(&self) -> Vec<Rc<ServedVolume<P>>> {
+    pub fn all(&self) -> Vec<Rc<ServedVolume>> {
         self.served.borrow().values().cloned().collect()
     }
 
@@ -431,9 +429,9 @@ impl<P: Pool> Volumes<P> {
 
     /// The same, or `only` one volume's.
     pub(super) fn report_of(&self, only: Option<VolumeId>) -> Vec<VolumeReport> {
-        let report = |served: &Rc<ServedVolume<P>>| {
+        let report = |served: &Rc<ServedVolume>| {
             let device = served.unit.device();
-            let summary = self.pool.snapshot_summary(served.id);
+            let summary = self.pool.store().snapshot_summary(served.id);
             // Internal snapshots of replicas and rollbacks are not counted.
             let is_listed = |record: &&Bytes| !SnapshotRecord::is_hidden(record);
             let stored = summary.kept_since_unix_ms;
@@ -442,11 +440,11 @@ impl<P: Pool> Volumes<P> {
                 name: served.name(),
                 sessions: 0,
                 commands: device.as_ref().map_or(0, |device| device.in_flight_count() as u64),
-                used_bytes: self.pool.used_bytes(served.id),
+                used_bytes: self.pool.store().volume_used_bytes(served.id),
                 snapshots: summary.records.iter().filter(is_listed).count() as u64,
                 moments: summary.moment_count as u64,
                 kept_since_unix_ms: device.as_ref().map_or(stored, |device| device.kept_since(stored)),
-                snapshot_bytes: self.pool.snapshot_bytes(served.id),
+                snapshot_bytes: self.pool.store().volume_snapshot_bytes(served.id),
                 rollback: device.as_ref().and_then(|device| device.rollback_progress()),
                 part: None,
                 reserved_by: served.unit.reserved_by(),
@@ -460,7 +458,7 @@ impl<P: Pool> Volumes<P> {
     }
 }
 
-fn identity(spec: &VolumeSpec, pool: &impl Pool) -> Identity {
+fn identity(spec: &VolumeSpec, pool: &DiskPool) -> Identity {
     Identity {
         volume: spec.name.clone(),
         uuid: spec.uuid,
@@ -504,12 +502,12 @@ fn unreadable(spec: &VolumeSpec, error: &dyn std::error::Error) -> EngineError {
 }
 
 /// Resolves the logical units of a third-party copy, among those that the initiator may access.
-struct Resolver<P: Pool> {
-    volumes: Weak<Volumes<P>>,
+struct Resolver {
+    volumes: Weak<Volumes>,
 }
 
-impl<P: Pool> CopyResolver<Volume<ServedStore<P::Store>>> for Resolver<P> {
-    fn resolve(&self, initiator: &InitiatorPort, naa: &[u8; 16]) -> Option<Rc<Unit<P>>> {
+impl CopyResolver<Volume<ServedStore<Store>>> for Resolver {
+    fn resolve(&self, initiator: &InitiatorPort, naa: &[u8; 16]) -> Option<Rc<Unit>> {
         let volumes = self.volumes.upgrade()?;
         let found = volumes.all().into_iter().find(|served| served.unit.identity().naa() == *naa)?;
         volumes.access.may_use(&initiator.name, found.id).then(|| found.unit.clone())
@@ -517,17 +515,17 @@ impl<P: Pool> CopyResolver<Volume<ServedStore<P::Store>>> for Resolver<P> {
 }
 
 /// The space available to a volume: in its pool, in the other node's pool, and under its quota.
-struct VolumeSpace<P: Pool> {
-    pool: Rc<P>,
+struct VolumeSpace {
+    pool: Rc<DiskPool>,
     volume: VolumeId,
     soft_threshold_percent: u64,
 }
 
-impl<P: Pool> PoolSpace for VolumeSpace<P> {
+impl PoolSpace for VolumeSpace {
     fn space(&self) -> Space {
         Space {
-            rooms: self.pool.rooms(self.volume),
-            volume_used_bytes: self.pool.used_bytes(self.volume),
+            rooms: self.pool.store().rooms(self.volume),
+            volume_used_bytes: self.pool.store().volume_used_bytes(self.volume),
             threshold_percent: 100 - self.soft_threshold_percent,
         }
     }

@@ -10,7 +10,6 @@ use tokio::net::TcpStream;
 use super::listeners::Listener;
 use super::mailbox::{Mailbox, Message};
 use super::{Server, unmapped};
-use crate::data::pool::Pool;
 use gemel_iscsi::connection::CloseReason;
 use gemel_iscsi::sessions::ConnectionId;
 
@@ -25,7 +24,7 @@ pub struct Accepted {
     pub is_expected: bool,
 }
 
-impl<P: Pool> Server<P> {
+impl Server {
     pub(super) fn spawn_listener(
         self: &Rc<Self>,
         listener: Listener,

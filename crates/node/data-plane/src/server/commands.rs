@@ -6,7 +6,6 @@ use futures::future::LocalBoxFuture;
 use super::machine::Instruction;
 use super::targets::{Attachment, Device};
 use super::ticket::{Arrived, Responder, Ticket};
-use crate::data::pool::Pool;
 use gemel_iscsi::connection::{
     Command as ReceivedCommand, Connection, ManagementId, ScsiResult, TaskId, TaskManagement,
 };
@@ -37,11 +36,7 @@ impl Responder for TaskId {
 }
 
 /// Admits a command. `load` is held until it has ended.
-pub fn admit<P: Pool>(
-    attachment: &Attachment<P>,
-    received: ReceivedCommand,
-    load: InFlight,
-) -> Arrived<Device<P>, TaskId> {
+pub fn admit(attachment: &Attachment, received: ReceivedCommand, load: InFlight) -> Arrived<Device, TaskId> {
     let ReceivedCommand { task: id, lun, cdb, attribute, writes, data_out, expected_in, .. } = received;
     let command = Command { cdb: Cdb::new(cdb.as_slice()), data_out, expected_in: expected_in as usize };
     let admitted = attachment.session.admit(lun, id.number(), attribute_of(attribute), &command);
@@ -107,8 +102,8 @@ pub enum SideEffect {
 }
 
 /// Starts a task management function. The future completes when all affected tasks have drained.
-pub fn manage<P: Pool>(
-    attachment: &Attachment<P>,
+pub fn manage(
+    attachment: &Attachment,
     request: TaskManagement,
 ) -> LocalBoxFuture<'static, (ManagementId, TaskManagementResult, SideEffect)> {
     let TaskManagement { id, function, lun, task } = request;
@@ -131,8 +126,8 @@ pub fn manage<P: Pool>(
     })
 }
 
-fn begin<P: Pool>(
-    attachment: &Attachment<P>,
+fn begin(
+    attachment: &Attachment,
     function: TaskManagementFunction,
     lun: [u8; 8],
     task: Option<TaskId>,

@@ -22,8 +22,6 @@ use super::targets::{Attachment, Device};
 use super::ticket::Arrived;
 use super::transport::MAX_ITERATIONS;
 use super::writes::Writes;
-use crate::data::pool::Pool;
-use gemel_iscsi::connection::SessionSetup;
 use gemel_iscsi::connection::{CloseReason, Connection, Event, ManagementId, TaskId};
 use gemel_iscsi::login::{LoginFault, SessionKind, SessionRequest};
 use gemel_iscsi::pdu::TaskManagementResult;
@@ -33,8 +31,8 @@ use gemel_scsi::identity::{InitiatorPort, Nexus};
 use gemel_scsi::limits::TRANSFER_BYTES;
 
 /// Runs a connection until it ends, and releases its session.
-pub async fn run<P: Pool>(
-    server: Rc<Server<P>>,
+pub async fn run(
+    server: Rc<Server>,
     id: ConnectionId,
     (peer, portal): (SocketAddr, SocketAddr),
     transport: Placement<Connection>,
@@ -71,18 +69,18 @@ pub async fn run<P: Pool>(
     server.finish(id, is_logged_in, transport.into_open_stream()).await;
 }
 
-struct ConnectionTask<P: Pool> {
-    server: Rc<Server<P>>,
+struct ConnectionTask {
+    server: Rc<Server>,
     id: ConnectionId,
     peer: SocketAddr,
     portal: SocketAddr,
     transport: Placement<Connection>,
     mailbox: Mailbox,
-    attachment: Option<Rc<Attachment<P>>>,
+    attachment: Option<Rc<Attachment>>,
     /// The session that a login has requested, until it is admitted.
     requested: Option<Box<SessionRequest>>,
-    reads: Reads<Device<P>, TaskId>,
-    writes: Writes<Device<P>, TaskId>,
+    reads: Reads<Device, TaskId>,
+    writes: Writes<Device, TaskId>,
     managements: FuturesUnordered<LocalBoxFuture<'static, (ManagementId, TaskManagementResult, SideEffect)>>,
     /// Drains the nexus after the connection has ended.
     drain: Option<LocalBoxFuture<'static, ()>>,
@@ -93,13 +91,13 @@ struct ConnectionTask<P: Pool> {
     stalls: u64,
 }
 
-impl<P: Pool> ConnectionTask<P> {
+impl ConnectionTask {
     /// Makes as much progress as possible. Ready when the connection has ended.
     fn poll<F: Future<Output = Instruction>>(
         &mut self,
         context: &mut Context<'_>,
         executions: &mut FuturesUnordered<F>,
-        start: impl Fn(Arrived<Device<P>, TaskId>) -> F,
+        start: impl Fn(Arrived<Device, TaskId>) -> F,
     ) -> Poll<()> {
         for _ in 0..MAX_ITERATIONS {
             let mut is_busy = self.drop_after_stall();
@@ -168,7 +166,7 @@ impl<P: Pool> ConnectionTask<P> {
     fn handle_events<F: Future<Output = Instruction>>(
         &mut self,
         executions: &FuturesUnordered<F>,
-        start: &impl Fn(Arrived<Device<P>, TaskId>) -> F,
+        start: &impl Fn(Arrived<Device, TaskId>) -> F,
     ) -> bool {
         let (mut any, mut has_other_write) = (false, false);
         while let Some((event, ahead)) = self.transport.poll_event() {

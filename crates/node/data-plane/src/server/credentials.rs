@@ -1,7 +1,6 @@
 //! A host's secrets in the forms of both protocols, and whether those of a session would still be accepted.
 
 use super::Server;
-use crate::data::pool::Pool;
 use gemel_base::dhchap_key::DhchapKey;
 use gemel_iscsi::policy::{ChapCredential, ChapSecret, Credentials};
 use gemel_iscsi::sessions::ConnectionId;
@@ -9,7 +8,7 @@ use gemel_node::engine::ChapSecrets;
 use gemel_node::sessions::Validity;
 use gemel_nvme::authentication::Keys;
 
-impl<P: Pool> Server<P> {
+impl Server {
     /// The validity of the credentials that a session has used.
     pub(super) fn validity(&self, connection: ConnectionId, initiator: &str) -> Validity {
         let access = &self.targets.access;
@@ -23,8 +22,9 @@ impl<P: Pool> Server<P> {
             // Without a usable key, Connect fails before any former one is tried.
             return validity(queue.used_keys().map(texts), accepted.map_while(for_nvme).map(texts));
         }
-        let pair = |own: Credentials| (own.incoming, own.outgoing);
-        let used = self.attachments.borrow().get(&connection).and_then(|own| own.credentials.clone());
+        let pair = |credentials: Credentials| (credentials.incoming, credentials.outgoing);
+        let used =
+            self.attachments.borrow().get(&connection).and_then(|attachment| attachment.credentials.clone());
         validity(used.map(pair), accepted.map(for_iscsi).map(pair))
     }
 }
@@ -50,8 +50,8 @@ fn validity<S: PartialEq>(
     accepted: impl Iterator<Item = (S, Option<S>)>,
 ) -> Validity {
     let Some((host, target)) = used else { return Validity::Refused };
-    let selected = accepted.enumerate().find(|(_, own)| own.0 == host);
-    match selected.filter(|(_, own)| target.is_none() || own.1 == target) {
+    let selected = accepted.enumerate().find(|(_, rule)| rule.0 == host);
+    match selected.filter(|(_, rule)| target.is_none() || rule.1 == target) {
         Some((0, _)) => Validity::Current,
         Some(_) => Validity::Former,
         None => Validity::Refused,

@@ -9,7 +9,6 @@ use super::ahead::Preview;
 use super::commands::{Done, counted_lun, result_of_read};
 use super::transport::Machine;
 use gemel_base::runtime::Instant;
-use gemel_iscsi::connection::SessionSetup;
 use gemel_iscsi::connection::{CloseReason, Connection, Event, ManagementId, PortableConnection, TaskId};
 use gemel_iscsi::pdu::TaskManagementResult;
 use gemel_iscsi::pdu::login::LoginStatus;

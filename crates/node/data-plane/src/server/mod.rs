@@ -47,7 +47,6 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::data::access::Access;
-use crate::data::pool::Pool;
 use crate::data::volumes::{Volumes, target_port};
 use crate::memory::{available_bytes, command_bytes, max_sessions};
 use accepting::Accepted;
@@ -56,11 +55,10 @@ use gemel_base::buffer::BufferPool;
 use gemel_base::nqn::is_nqn;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_iscsi::DataBudget;
-use gemel_iscsi::connection::SessionSetup;
 use gemel_iscsi::connection::{CloseReason, Connection, ConnectionContext};
 use gemel_iscsi::login::{LoginClaim, LoginFailure, LoginRandom, SessionKind, SessionRequest};
 use gemel_iscsi::pdu::login::LoginStatus;
-use gemel_iscsi::policy::{PolicyHistory, Portal};
+use gemel_iscsi::policy::{LoginPolicy, Portal};
 use gemel_iscsi::sessions::{Admission, ConnectionId, Sessions};
 use gemel_iscsi::settings::{DigestOffer, TargetSettings};
 use gemel_node::config::{Config, Digest, IscsiConfig};
@@ -103,17 +101,17 @@ const MAX_SHARED_SESSIONS: usize = 16;
 const FLOATING_PORT: u16 = 1;
 
 /// The server of one node.
-pub struct Server<P: Pool> {
+pub struct Server {
     config: IscsiConfig,
     nvme_portals: RefCell<Vec<SocketAddr>>,
     group_tag: u16,
     settings: Rc<TargetSettings>,
-    targets: Rc<Targets<P>>,
+    targets: Rc<Targets>,
     /// The normal sessions, until their commands have ended.
-    attachments: Rc<RefCell<HashMap<ConnectionId, Rc<Attachment<P>>>>>,
+    attachments: Rc<RefCell<HashMap<ConnectionId, Rc<Attachment>>>>,
     /// Changes of the access rules whose drains may not have completed.
     revocations: RefCell<Vec<Shared<LocalBoxFuture<'static, ()>>>>,
-    controllers: Rc<Controllers<Device<P>>>,
+    controllers: Rc<Controllers<Device>>,
     workers: Rc<Workers>,
     buffers: BufferPool,
     budget: DataBudget,
@@ -123,7 +121,7 @@ pub struct Server<P: Pool> {
     next_connection: Cell<u64>,
     logins: Logins,
     /// The admin queues of the NVMe sessions.
-    admin_queues: RefCell<HashMap<ConnectionId, nvme::AdminQueue<P>>>,
+    admin_queues: RefCell<HashMap<ConnectionId, nvme::AdminQueue>>,
     /// Connections with a discovery session.
     discovering: RefCell<Shares<ConnectionId>>,
     portals: RefCell<Vec<SocketAddr>>,
@@ -150,12 +148,12 @@ struct Counters {
     traffic: Arc<Traffic>,
 }
 
-impl<P: Pool> Server<P> {
+impl Server {
     /// A server that does not listen yet.
     pub fn new(
         config: &Config,
         group_tag: u16,
-        volumes: Rc<Volumes<P>>,
+        volumes: Rc<Volumes>,
         access: Rc<Access>,
         runtime: RuntimeHandle,
         buffers: BufferPool,
@@ -214,7 +212,7 @@ impl<P: Pool> Server<P> {
         self.nvme_portals.replace(nvme_sockets.iter().map(|(address, _)| *address).collect());
         let discovery =
             Rc::new(nvme::Discovery { listening: self.nvme_portals.borrow().clone(), other: other.clone() });
-        let policy: Rc<dyn PolicyHistory> = Rc::new(Policy::new(
+        let policy: Rc<dyn LoginPolicy> = Rc::new(Policy::new(
             self.targets.clone(),
             Portals::new(self.config.clone(), portals, self.group_tag, other),
             self.refusals.clone(),
@@ -270,7 +268,7 @@ impl<P: Pool> Server<P> {
         self.stall_detector.is_some() && (self.stalls() != stalls || is_thread_stalled())
     }
 
-    fn begin_iscsi(self: &Rc<Self>, accepted: Accepted, policy: Rc<dyn PolicyHistory>) {
+    fn begin_iscsi(self: &Rc<Self>, accepted: Accepted, policy: Rc<dyn LoginPolicy>) {
         let Accepted { id, stream, peer, local, mailbox, .. } = accepted;
         let mut random = [0; LoginRandom::LENGTH];
         fill_random(&mut random);
@@ -287,7 +285,6 @@ impl<P: Pool> Server<P> {
         let transport =
             Transport::new(stream, self.buffers.clone(), self.counters.traffic.clone(), |now, waker| {
                 let mut machine = Connection::new(context, now);
-                machine.set_history(policy.clone());
                 machine.set_waker(waker);
                 machine
             });
@@ -392,7 +389,7 @@ impl<P: Pool> Server<P> {
 }
 
 /// The server's interface for connection tasks.
-impl<P: Pool> Server<P> {
+impl Server {
     /// The port of a session at `portal`. Registrations belong to a port, so a floating address is the same one on both nodes,
     /// unless it redirects hosts to the nodes' own ports.
     fn port_at(&self, portal: SocketAddr) -> TargetPort {
@@ -417,8 +414,8 @@ impl<P: Pool> Server<P> {
                 return Admission::Refused(LoginStatus::SERVICE_UNAVAILABLE);
             }
             let sessions = self.sessions.borrow();
-            let others = sessions.iter().filter(|(own, ..)| {
-                own.initiator == request.initiator && own.target == *target && own.isid != request.isid
+            let others = sessions.iter().filter(|(other, ..)| {
+                other.initiator == request.initiator && other.target == *target && other.isid != request.isid
             });
             if matches!(found, Target::Shared(_)) && others.count() >= MAX_SHARED_SESSIONS {
                 return Admission::Refused(LoginStatus::OUT_OF_RESOURCES);
@@ -475,7 +472,7 @@ impl<P: Pool> Server<P> {
         &self,
         connection: ConnectionId,
         (peer, portal): (SocketAddr, SocketAddr),
-        attachment: &Rc<Attachment<P>>,
+        attachment: &Rc<Attachment>,
     ) {
         let Attachment { initiator, target, volume, meter, .. } = &**attachment;
         let session = SessionReport {

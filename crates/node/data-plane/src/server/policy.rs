@@ -8,17 +8,16 @@ use super::hosts::Hosts;
 use super::portals::Portals;
 use super::refusals::Refusals;
 use super::targets::{Target, Targets};
-use crate::data::pool::Pool;
 use gemel_base::units::VolumeId;
 use gemel_iscsi::names::IscsiName;
 use gemel_iscsi::policy::{
     Authentication, Authorization, ChapCredential, ChapSecret, Credentials, DiscoveredTarget, LoginPolicy,
-    PolicyHistory, Portal,
+    Portal,
 };
 
 /// The policy of a node, from its access rules and volumes.
-pub struct Policy<P: Pool> {
-    targets: Rc<Targets<P>>,
+pub struct Policy {
+    targets: Rc<Targets>,
     portals: Portals,
     refusals: Rc<Refusals>,
     hosts: Rc<Hosts>,
@@ -26,10 +25,10 @@ pub struct Policy<P: Pool> {
     impossible: ChapSecret,
 }
 
-impl<P: Pool> Policy<P> {
+impl Policy {
     /// The policy for initiators on these portals. `random` must be secret random bytes.
     pub fn new(
-        targets: Rc<Targets<P>>,
+        targets: Rc<Targets>,
         portals: Portals,
         refusals: Rc<Refusals>,
         hosts: Rc<Hosts>,
@@ -40,7 +39,7 @@ impl<P: Pool> Policy<P> {
     }
 }
 
-impl<P: Pool> PolicyHistory for Policy<P> {
+impl LoginPolicy for Policy {
     fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials> {
         self.targets.access.former_chap(initiator.as_str()).into_iter().map(for_iscsi).collect()
     }
@@ -48,9 +47,7 @@ impl<P: Pool> PolicyHistory for Policy<P> {
     fn may_be_outdated(&self) -> bool {
         self.targets.access.may_be_outdated.get() || !self.targets.access.has_rules.get()
     }
-}
 
-impl<P: Pool> LoginPolicy for Policy<P> {
     fn authentication(&self, initiator: &IscsiName, _target: Option<&IscsiName>) -> Authentication {
         let rule = self.targets.access.chap(initiator.as_str());
         let is_refused =
@@ -89,9 +86,12 @@ impl<P: Pool> LoginPolicy for Policy<P> {
         let Targets { volumes, access, .. } = &*self.targets;
         let shared = access.targets().borrow();
         let shared: Vec<_> =
-            shared.iter().filter(|(_, own)| own.members.contains(initiator.as_str())).collect();
+            shared.iter().filter(|(_, target)| target.members.contains(initiator.as_str())).collect();
         // The own target of a LUN still accepts the host, so that it can change over by multipath, but is not offered.
-        let luns = shared.iter().flat_map(|(_, own)| own.luns.iter().chain(&own.elsewhere)).map(|(_, id)| id);
+        let luns = shared
+            .iter()
+            .flat_map(|(_, target)| target.luns.iter().chain(&target.elsewhere))
+            .map(|(_, id)| id);
         let luns: BTreeSet<&VolumeId> = luns.collect();
         let may_use =
             |volume: VolumeId| !luns.contains(&volume) && access.may_use(initiator.as_str(), volume);

@@ -141,7 +141,7 @@ fn elsewhere(state: &ControlState, other: &NodeName, reached: SocketAddr, own: &
         reachable(&node.portals, reached).map(portal).collect()
     });
     // An address that both machines have, such as that of a container bridge, would lead to this node.
-    portals.retain(|portal| own.iter().all(|own| own.address != portal.address));
+    portals.retain(|portal| own.iter().all(|local| local.address != portal.address));
     if portals.is_empty() {
         return PeerPortals::default();
     }
@@ -161,7 +161,7 @@ fn reachable(portals: &[NodePortal], reached: SocketAddr) -> impl Iterator<Item 
             && prefix.is_none_or(|prefix| Address { ip, prefix }.is_beside(reached.ip()))
     };
     portals.iter().filter_map(move |portal| {
-        portal.address.parse().ok().filter(|own: &SocketAddr| is_reachable(own.ip(), portal.prefix))
+        portal.address.parse().ok().filter(|parsed: &SocketAddr| is_reachable(parsed.ip(), portal.prefix))
     })
 }
 

@@ -246,7 +246,7 @@ impl Takeovers {
             self.0.pop_front();
         }
         self.0.push_back((initiator.to_owned(), [old, new], now));
-        self.0.iter().any(|(own, addresses, _)| own == initiator && *addresses == [new, old])
+        self.0.iter().any(|(name, addresses, _)| name == initiator && *addresses == [new, old])
     }
 }
 

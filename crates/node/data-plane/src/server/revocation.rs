@@ -12,7 +12,6 @@ use super::Server;
 use super::mailbox::Message;
 use super::targets::Attachment;
 use crate::data::access_follower::AccessChange;
-use crate::data::pool::Pool;
 use gemel_base::units::VolumeId;
 use gemel_iscsi::connection::CloseReason;
 use gemel_iscsi::sessions::ConnectionId;
@@ -20,7 +19,7 @@ use gemel_node::sessions::Validity;
 use gemel_node::volume_access::VolumeAccess;
 use gemel_scsi::task_set::Drain;
 
-impl<P: Pool> Server<P> {
+impl Server {
     /// Notifies the logical units and the hosts of a change, and starts to end what it forbids.
     pub(crate) fn enforce(self: &Rc<Self>, change: &AccessChange) {
         let volumes = &self.targets.volumes;
@@ -42,10 +41,11 @@ impl<P: Pool> Server<P> {
         drains.extend(
             change.narrowed.iter().filter_map(|id| volumes.get(*id)).map(|volume| volume.unit.end_copies()),
         );
-        let may_be_writing = |own: &Attachment<P>| {
-            own.session.is_closed() && own.volume.is_none() && !change.narrowed.is_empty()
+        let may_be_writing = |attachment: &Attachment| {
+            attachment.session.is_closed() && attachment.volume.is_none() && !change.narrowed.is_empty()
         };
-        let ended = self.drop_sessions(|own| !self.targets.allows(own) || may_be_writing(own));
+        let ended =
+            self.drop_sessions(|attachment| !self.targets.allows(attachment) || may_be_writing(attachment));
         let drained = futures::future::join(ended, join_all(drains.into_iter().map(Drain::wait)));
         let drained = drained.map(drop).boxed_local().shared();
         gemel_threads::spawn_local(drained.clone());
@@ -66,15 +66,15 @@ impl<P: Pool> Server<P> {
     pub(super) fn confirm_sessions(&self) {
         if !self.targets.access.may_be_outdated.get() {
             self.drop_wrongly_admitted();
-            self.attachments.borrow().values().for_each(|own| own.is_provisional.set(false));
+            self.attachments.borrow().values().for_each(|attachment| attachment.is_provisional.set(false));
         }
     }
 
     fn wrongly_admitted(&self) -> Vec<ConnectionId> {
         let attachments = self.attachments.borrow();
-        let provisional = attachments.iter().filter(|(_, own)| own.is_provisional.get());
+        let provisional = attachments.iter().filter(|(_, attachment)| attachment.is_provisional.get());
         provisional
-            .filter(|(id, own)| self.validity(**id, &own.initiator) == Validity::Refused)
+            .filter(|(id, attachment)| self.validity(**id, &attachment.initiator) == Validity::Refused)
             .map(|(id, _)| *id)
             .collect()
     }
@@ -84,23 +84,12 @@ impl<P: Pool> Server<P> {
         join_all(self.revocations.borrow().clone()).map(drop).boxed_local()
     }
 
-    /// Ends what initiators may no longer do with these volumes, and waits until that has drained.
-    pub fn revoke(self: &Rc<Self>, narrowed: Vec<VolumeId>) -> LocalBoxFuture<'static, ()> {
-        self.enforce(&AccessChange { narrowed: narrowed.into_iter().collect(), ..AccessChange::default() });
-        self.revocations_drained()
-    }
-
     /// Ends the sessions of a volume that is to be deleted, and waits until they have drained.
     pub async fn end_sessions_of(&self, volume: VolumeId) {
         self.targets.access.set(volume, VolumeAccess::default());
-        let drains = self.drop_stale_paths(|own| own == volume);
-        self.drop_sessions(|own| own.volume == Some(volume)).await;
+        let drains = self.drop_stale_paths(|id| id == volume);
+        self.drop_sessions(|attachment| attachment.volume == Some(volume)).await;
         join_all(drains.into_iter().map(Drain::wait)).await;
-    }
-
-    /// Ends the sessions that the access rules do not allow any more, and waits until they have drained.
-    pub async fn end_sessions_without_access(&self) {
-        self.drop_sessions(|own| !self.targets.allows(own)).await;
     }
 
     /// Ends the sessions of hosts that can fail over only after losing them, when this node can no longer serve those
@@ -109,9 +98,9 @@ impl<P: Pool> Server<P> {
         let is_any =
             self.targets.volumes.all().iter().any(|volume| !volume.unit.stranded_registrants().is_empty());
         if is_any {
-            drop(self.drop_sessions(|own| {
-                let target = self.targets.find(&own.initiator, &own.target);
-                target.is_some_and(|target| self.targets.is_stranded(&own.initiator, &target))
+            drop(self.drop_sessions(|attachment| {
+                let target = self.targets.find(&attachment.initiator, &attachment.target);
+                target.is_some_and(|target| self.targets.is_stranded(&attachment.initiator, &target))
             }));
         }
     }
@@ -119,11 +108,11 @@ impl<P: Pool> Server<P> {
     /// Drops the selected sessions at once. The future completes when they have drained.
     pub(super) fn drop_sessions(
         &self,
-        is_meant: impl Fn(&Attachment<P>) -> bool,
+        is_meant: impl Fn(&Attachment) -> bool,
     ) -> LocalBoxFuture<'static, ()> {
         let attachments = self.attachments.borrow();
         let meant: Vec<ConnectionId> =
-            attachments.iter().filter(|(_, own)| is_meant(own)).map(|(id, _)| *id).collect();
+            attachments.iter().filter(|(_, attachment)| is_meant(attachment)).map(|(id, _)| *id).collect();
         meant.iter().for_each(|id| self.send(*id, Message::Drop(CloseReason::Dropped)));
         let (attachments, connection_ended) = (self.attachments.clone(), self.connection_ended.clone());
         Box::pin(async move {
@@ -137,8 +126,8 @@ impl<P: Pool> Server<P> {
 
     fn drop_stale_paths(&self, is_affected: impl Fn(VolumeId) -> bool) -> Vec<Drain> {
         let attachments = self.attachments.borrow();
-        let shared = attachments.values().filter(|own| own.volume.is_none());
-        shared.flat_map(|own| own.session.drop_stale_paths(&is_affected)).collect()
+        let shared = attachments.values().filter(|attachment| attachment.volume.is_none());
+        shared.flat_map(|attachment| attachment.session.drop_stale_paths(&is_affected)).collect()
     }
 }
 
@@ -146,39 +135,61 @@ impl<P: Pool> Server<P> {
 mod tests {
     use std::net::SocketAddr;
     use std::sync::Arc;
+    use std::time::Duration;
 
     use super::*;
     use crate::data::access::{Access, SharedTarget};
-    use crate::data::memory_pool::MemoryPool;
+    use crate::data::disk_pool::DiskPool;
+    use crate::data::driver;
     use crate::data::runtime::TokioRuntime;
     use crate::data::volumes::{Volumes, target_port};
     use gemel_base::buffer::BufferPool;
+    use gemel_cluster::state::ControlState;
+    use gemel_disk::{Engine, EnginePreference};
     use gemel_node::config::Config;
     use gemel_node::control_requests::ControlHandle;
     use gemel_node::engine::ChapRule;
     use gemel_node::state_directory::StateDirectory;
     use gemel_scsi::identity::{InitiatorPort, Nexus};
 
-    fn with_server(test: impl FnOnce(&Rc<Server<MemoryPool>>)) {
+    fn with_server(test: impl FnOnce(&Rc<Server>)) {
         let folder = tempfile::tempdir().unwrap();
         let directory = Arc::new(StateDirectory::open(folder.path()).unwrap());
-        let text = "node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\"]\n";
-        let config = Config::parse("gemeld.toml".as_ref(), text).unwrap();
+        let disks = [0, 1, 2].map(|number| folder.path().join(format!("disk-{number}")));
+        for disk in &disks {
+            std::fs::File::create(disk).unwrap().set_len(128 << 20).unwrap();
+        }
+        let text = format!(
+            "node = 'a'\ncluster = 'demo'\nstate_dir = {:?}\n[pool]\ndisks = {disks:?}\n",
+            folder.path()
+        );
+        let config = Config::parse("gemeld.toml".as_ref(), &text).unwrap();
+        crate::data::format(&config, false).unwrap();
         let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&tokio, async {
             let (runtime, buffers, access) =
                 (TokioRuntime::start().handle(), BufferPool::new(0), Rc::new(Access::new(false)));
             let target = SharedTarget { members: ["host".to_owned()].into(), ..SharedTarget::default() };
             access.targets().borrow_mut().insert("subsystem".to_owned(), target.into());
-            let (pool, control) = (Rc::new(MemoryPool::new(1 << 20)), ControlHandle::channel().0);
-            let volumes = Volumes::new(pool, runtime.clone(), buffers.clone(), access.clone(), control, 80);
             let (events, ..) = gemel_node::event_log::open(directory, 10).unwrap();
+            let engine = Engine::start(EnginePreference::Threads).unwrap();
+            let (state, kick) = (ControlState::default(), driver::spawn(engine.clone(), Duration::ZERO));
+            let opening = DiskPool::open_for(
+                &state,
+                (&engine, &kick),
+                &config,
+                runtime.clone(),
+                buffers.clone(),
+                &events,
+            );
+            let (pool, control) = (Rc::new(opening.await.unwrap()), ControlHandle::channel().0);
+            let volumes = Volumes::new(pool, runtime.clone(), buffers.clone(), access.clone(), control, 80);
             let server = Server::new(&config, 1, volumes, access, runtime, buffers, events);
             test(&server);
         });
     }
 
-    fn begin_session(server: &Server<MemoryPool>, number: u8) -> Rc<Attachment<MemoryPool>> {
+    fn begin_session(server: &Server, number: u8) -> Rc<Attachment> {
         let initiator = InitiatorPort { name: "host".to_owned(), isid: [number; 6] };
         let (nexus, address) =
             (Nexus { initiator, target_port: target_port(1) }, SocketAddr::from(([127, 0, 0, 1], 1)));

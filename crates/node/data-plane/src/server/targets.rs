@@ -11,7 +11,6 @@ use super::placement::Placement;
 use super::refusals::{Cause, Refusals};
 use super::transport::Machine;
 use crate::data::access::{Access, SharedTarget};
-use crate::data::pool::Pool;
 use crate::data::volumes::{ServedVolume, Volumes};
 use gemel_base::nqn::is_nqn;
 use gemel_base::units::VolumeId;
@@ -20,17 +19,18 @@ use gemel_pair::ServedStore;
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::limits;
 use gemel_scsi::session::{Admitted, Inventory, Presence, Session};
+use gemel_store::Store;
 use gemel_volume::Volume;
 
-pub type Device<P> = Volume<ServedStore<<P as Pool>::Store>>;
+pub type Device = Volume<ServedStore<Store>>;
 
 /// A session's attachment to its target.
-pub struct Attachment<P: Pool> {
+pub struct Attachment {
     pub initiator: String,
     pub target: String,
     /// The volume, if this is its own target.
     pub volume: Option<VolumeId>,
-    pub session: Rc<Session<Device<P>>>,
+    pub session: Rc<Session<Device>>,
     /// Counts the session's reads and writes.
     pub meter: Rc<Meter>,
     /// Those of an iSCSI login.
@@ -40,8 +40,8 @@ pub struct Attachment<P: Pool> {
 }
 
 /// The targets of a node.
-pub struct Targets<P: Pool> {
-    pub volumes: Rc<Volumes<P>>,
+pub struct Targets {
+    pub volumes: Rc<Volumes>,
     pub access: Rc<Access>,
     refusals: Rc<Refusals>,
     /// The paths of all sessions with shared targets.
@@ -49,18 +49,18 @@ pub struct Targets<P: Pool> {
 }
 
 /// A target that an initiator may use.
-pub enum Target<P: Pool> {
-    Own(Rc<ServedVolume<P>>),
+pub enum Target {
+    Own(Rc<ServedVolume>),
     Shared(Arc<SharedTarget>),
 }
 
-impl<P: Pool> Targets<P> {
-    pub fn new(volumes: Rc<Volumes<P>>, access: Rc<Access>, refusals: Rc<Refusals>) -> Rc<Self> {
+impl Targets {
+    pub fn new(volumes: Rc<Volumes>, access: Rc<Access>, refusals: Rc<Refusals>) -> Rc<Self> {
         Rc::new(Self { volumes, access, refusals, path_count: Cell::new(0) })
     }
 
     /// The target with this name, if `initiator` may use it.
-    pub fn find(&self, initiator: &str, target: &str) -> Option<Target<P>> {
+    pub fn find(&self, initiator: &str, target: &str) -> Option<Target> {
         if let Some(shared) = self.access.target_for(initiator, target) {
             return Some(Target::Shared(shared));
         }
@@ -73,19 +73,18 @@ impl<P: Pool> Targets<P> {
     pub fn renew_searcher<M: Machine>(
         &self,
         ahead: &Ahead,
-        admitted: &Admitted<Device<P>>,
+        admitted: &Admitted<Device>,
         transport: &mut Placement<M>,
     ) {
         if let Ahead::NeedsSearcher(unit) = ahead
-            && let Some(store) = self.volumes.pool().disk_store()
-            && let Ok(searcher) = store.searcher(admitted.volume())
+            && let Ok(searcher) = self.volumes.pool().store().searcher(admitted.volume())
         {
             transport.set_searcher(*unit, UnitSearcher { searcher, block_bytes: admitted.block_bytes() });
         }
     }
 
     /// The volumes of a target that are open on this node.
-    pub fn volumes_of(&self, target: &Target<P>) -> Vec<Rc<ServedVolume<P>>> {
+    pub fn volumes_of(&self, target: &Target) -> Vec<Rc<ServedVolume>> {
         match target {
             Target::Own(volume) => vec![volume.clone()],
             Target::Shared(shared) => {
@@ -96,7 +95,7 @@ impl<P: Pool> Targets<P> {
 
     /// Whether `initiator` can fail over only after losing its sessions with this target. A session stays as long as one of
     /// its LUNs works.
-    pub fn is_stranded(&self, initiator: &str, target: &Target<P>) -> bool {
+    pub fn is_stranded(&self, initiator: &str, target: &Target) -> bool {
         let volumes = self.volumes_of(target);
         volumes.iter().all(|volume| !volume.unit.serves() && !volume.unit.is_forwarding())
             && volumes.iter().any(|volume| volume.unit.stranded_registrants().contains(initiator))
@@ -108,7 +107,7 @@ impl<P: Pool> Targets<P> {
         (initiator, target): (&str, &str),
         nexus: Nexus,
         peer: SocketAddr,
-    ) -> Option<Attachment<P>> {
+    ) -> Option<Attachment> {
         let (initiator, target) = (initiator.to_owned(), target.to_owned());
         let throttle = self.volumes.throttles.session();
         let (volume, session) = match self.find(&initiator, &target)? {
@@ -139,7 +138,7 @@ impl<P: Pool> Targets<P> {
     }
 
     /// Whether a session may go on.
-    pub fn allows(&self, attachment: &Attachment<P>) -> bool {
+    pub fn allows(&self, attachment: &Attachment) -> bool {
         let (initiator, target) = (attachment.initiator.as_str(), attachment.target.as_str());
         match attachment.volume {
             Some(volume) => self.access.may_use(initiator, volume),
@@ -149,14 +148,14 @@ impl<P: Pool> Targets<P> {
 }
 
 /// A volume's own target. Its sessions end with the access to the volume.
-struct OneVolume<P: Pool>(Rc<ServedVolume<P>>);
+struct OneVolume(Rc<ServedVolume>);
 
-impl<P: Pool> Inventory<Device<P>> for OneVolume<P> {
+impl Inventory<Device> for OneVolume {
     fn luns(&self) -> Vec<u16> {
         vec![0]
     }
 
-    fn find(&self, lun: u16) -> Presence<Device<P>> {
+    fn find(&self, lun: u16) -> Presence<Device> {
         if lun == 0 { Presence::Online(self.0.id, self.0.unit.clone()) } else { Presence::Missing }
     }
 
@@ -168,30 +167,30 @@ impl<P: Pool> Inventory<Device<P>> for OneVolume<P> {
 }
 
 /// A shared target, as one initiator sees it.
-struct Luns<P: Pool> {
-    targets: Rc<Targets<P>>,
+struct Luns {
+    targets: Rc<Targets>,
     initiator: String,
     target: String,
     peer: SocketAddr,
 }
 
-impl<P: Pool> Luns<P> {
+impl Luns {
     fn current(&self) -> Option<Arc<SharedTarget>> {
         self.targets.access.target_for(self.initiator.as_str(), self.target.as_str())
     }
 }
 
-impl<P: Pool> Inventory<Device<P>> for Luns<P> {
+impl Inventory<Device> for Luns {
     fn luns(&self) -> Vec<u16> {
         self.current().iter().flat_map(|target| &target.luns).map(|(lun, _)| *lun).collect()
     }
 
-    fn find(&self, lun: u16) -> Presence<Device<P>> {
+    fn find(&self, lun: u16) -> Presence<Device> {
         let Some(target) = self.current() else { return Presence::Missing };
         let Some(id) = target.volume(lun) else {
             // Multipath tries another path after a missing LUN, but not after an invalid namespace.
             let has_other_path =
-                is_nqn(&self.initiator) && target.elsewhere.iter().any(|(own, _)| *own == lun);
+                is_nqn(&self.initiator) && target.elsewhere.iter().any(|(number, _)| *number == lun);
             return if has_other_path { Presence::Offline } else { Presence::Missing };
         };
         let volume =

@@ -52,7 +52,6 @@ use self::local_wake::LocalWake;
 use self::portable::LocalPolicy;
 pub use self::portable::PortableConnection;
 use self::receive::{Destination, Received, Receiver};
-pub use self::setup::SessionSetup;
 use self::transmit::Transmitter;
 use super::budget::{DataBudget, MemberBudget, Wake};
 use super::login::{
@@ -193,13 +192,8 @@ impl Connection {
             last_transmitted: now,
         };
         let deadline = after(now, settings.login_timeout);
-        let login = Login::new(LoginContext {
-            settings: settings.clone(),
-            policy,
-            history: None,
-            portal: portal.clone(),
-            random,
-        });
+        let login =
+            Login::new(LoginContext { settings: settings.clone(), policy, portal: portal.clone(), random });
         let (wake, waker) = LocalWake::register(wake);
         let basis = Resources {
             settings: TargetSettings::clone(&settings),

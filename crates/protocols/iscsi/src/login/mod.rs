@@ -24,7 +24,6 @@ use super::pdu::{InitiatorTaskTag, ResponseSerials, SerialNumber};
 use super::policy::{Authentication, Authorization, Credentials, LoginPolicy, Portal};
 use super::settings::{Parameters, TargetSettings};
 use super::text::{KeyValue, TextAssembler, TextError, TextWriter, parse_keys};
-use crate::policy::PolicyHistory;
 
 /// Random bytes that one login may need, from the system's generator.
 #[derive(Clone)]
@@ -153,7 +152,6 @@ pub(super) struct Login {
 pub(super) struct LoginContext {
     pub(super) settings: Rc<TargetSettings>,
     pub(super) policy: Rc<dyn LoginPolicy>,
-    pub(super) history: Option<Rc<dyn PolicyHistory>>,
     pub(super) portal: Portal,
     pub(super) random: LoginRandom,
 }
@@ -220,7 +218,7 @@ impl Login {
             Err(mut failure) => {
                 self.phase = Phase::Failed;
                 if matches!(failure.status, LoginStatus::AUTHENTICATION_FAILURE | LoginStatus::NOT_FOUND)
-                    && self.context.history.as_ref().is_some_and(|history| history.may_be_outdated())
+                    && self.context.policy.may_be_outdated()
                 {
                     failure.status = LoginStatus::SERVICE_UNAVAILABLE;
                 }
@@ -330,9 +328,7 @@ impl Login {
         let identity = Identity { initiator, initiator_alias, kind, negotiation, credentials: None };
         match (request.current_stage, authentication) {
             (Stage::Security, authentication) => {
-                let history = self.context.history.as_ref();
-                let former =
-                    history.map_or_else(Vec::new, |history| history.former_credentials(&identity.initiator));
+                let former = self.context.policy.former_credentials(&identity.initiator);
                 Ok(Phase::Security(identity, SecurityStage::new(authentication, former)))
             }
             (_, Authentication::None) => {

@@ -128,8 +128,8 @@ fn check_response<'a>(
     };
     let response = parse_binary(response, MAXIMUM_RESPONSE_LENGTH).ok_or(LoginFault::ValueInvalid)?;
     // The name is not secret, but both are always checked, so that a failure does not reveal which was wrong.
-    let is_proved = |own: &&Credentials| {
-        (*name == own.incoming.name) & challenge.accepts(&own.incoming.secret, &response)
+    let is_proved = |credentials: &&Credentials| {
+        (*name == credentials.incoming.name) & challenge.accepts(&credentials.incoming.secret, &response)
     };
     let credentials = accepted.find(is_proved).ok_or(LoginFault::WrongResponse)?;
     match (keys.identifier, keys.challenge) {

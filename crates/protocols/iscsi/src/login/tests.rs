@@ -34,7 +34,6 @@ fn chap(outgoing: Option<ChapCredential>) -> Authentication {
 
 fn login_with(authentication: Authentication, authorization: Authorization) -> Login {
     Login::new(LoginContext {
-        history: None,
         settings: Rc::new(TargetSettings { alias: "gemel".to_owned(), ..TargetSettings::default() }),
         policy: Rc::new(Policy(authentication, authorization)),
         portal: Portal { address: "127.0.0.1:3260".to_owned(), group_tag: 2 },

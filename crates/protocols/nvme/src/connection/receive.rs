@@ -45,7 +45,10 @@ impl Receiver {
 
     pub(crate) fn buffer(&mut self) -> &mut [u8] {
         if self.is_direct() {
-            return self.incoming.as_mut().map_or(&mut [], |own| &mut own.buffer[own.next..own.part.end]);
+            return self
+                .incoming
+                .as_mut()
+                .map_or(&mut [], |incoming| &mut incoming.buffer[incoming.next..incoming.part.end]);
         }
         let ring = self.ring.get_or_insert_with(|| self.pool.get(self.ring_bytes));
         ring.copy_within(self.unread.clone(), 0);
@@ -102,7 +105,10 @@ impl Receiver {
 
     fn is_direct(&self) -> bool {
         self.unread.is_empty()
-            && self.incoming.as_ref().is_some_and(|own| own.part.end - own.next >= DIRECT_BYTES)
+            && self
+                .incoming
+                .as_ref()
+                .is_some_and(|incoming| incoming.part.end - incoming.next >= DIRECT_BYTES)
     }
 }
 

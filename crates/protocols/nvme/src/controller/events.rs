@@ -11,7 +11,6 @@ use crate::limits;
 use crate::status::Status;
 use gemel_base::signal::Signal;
 use gemel_scsi::asymmetric_access::AccessState;
-use gemel_scsi::asymmetric_access::Freshness;
 use gemel_scsi::sense::AdditionalSense;
 use gemel_scsi::session::{Presence, Session};
 use gemel_volume::device::BlockDevice;
@@ -91,21 +90,21 @@ impl Events {
                     Some((unit.identity().uuid, unit.geometry().block_count, unit.is_read_only_for(host))),
                     ana_state(unit.access_state(portal_group)),
                 ),
-                _ => (before.and_then(|own| own.attributes), INACCESSIBLE),
+                _ => (before.and_then(|seen| seen.attributes), INACCESSIBLE),
             };
-            if before.is_none_or(|own| own.attributes.map(|known| known.0) != attributes.map(|now| now.0)) {
+            if before.is_none_or(|seen| seen.attributes.map(|known| known.0) != attributes.map(|now| now.0)) {
                 state.repeats.insert(id, REPEAT_DELAY);
             }
-            if is_due || before.is_none_or(|own| own.attributes != attributes) {
+            if is_due || before.is_none_or(|seen| seen.attributes != attributes) {
                 state.withheld.remove(&id);
                 state.changed_namespaces.insert(id);
                 state.pending.insert(CHANGED_NAMESPACES);
             }
-            let is_changed = before.is_none_or(|own| own.ana_state != ana_state);
+            let is_changed = before.is_none_or(|seen| seen.ana_state != ana_state);
             state.generation += u64::from(is_changed);
             // A host that hears of a transition stops using the path, although its commands would only wait.
             state.pending.extend((is_changed && ana_state != CHANGE).then_some(ANA));
-            let changes = before.map_or(0, |own| own.changes) + u64::from(is_changed);
+            let changes = before.map_or(0, |seen| seen.changes) + u64::from(is_changed);
             state.namespaces.insert(id, Namespace { attributes, ana_state, changes });
         }
         state.pending.extend((!former.is_empty()).then_some(CHANGED_NAMESPACES));

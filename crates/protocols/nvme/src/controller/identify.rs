@@ -8,7 +8,6 @@ use crate::command::{Entry, Reply};
 use crate::fields::Put;
 use crate::status::Status;
 use crate::{io, limits};
-use gemel_scsi::asymmetric_access::Freshness;
 use gemel_scsi::logical_unit::LogicalUnit;
 use gemel_scsi::session::Presence;
 use gemel_volume::device::BlockDevice;
@@ -21,7 +20,7 @@ impl<D: BlockDevice + 'static> Controller<D> {
             (CONTROLLER, _) => self.describe(&mut data),
             (ACTIVE_NAMESPACES, Some(inventory)) if id < 0xffff_fffe => {
                 let all = inventory.luns().into_iter().map(|lun| u32::from(lun) + 1);
-                let later = all.filter(|own| *own > id && *own <= limits::NAMESPACES);
+                let later = all.filter(|other| *other > id && *other <= limits::NAMESPACES);
                 data.chunks_mut(4).zip(later).for_each(|(field, id)| field.put(0, id.to_le_bytes()));
             }
             (kind @ (NAMESPACE | DESCRIPTORS), Some(inventory)) => match inventory.find(io::lun_of(id)?) {

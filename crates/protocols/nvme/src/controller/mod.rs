@@ -163,7 +163,7 @@ impl<D: BlockDevice + 'static> Controller<D> {
         let begin = || {
             (
                 self.runtime.now(),
-                join_all(self.session().map(|own| own.close())).map(drop).boxed_local().shared(),
+                join_all(self.session().map(|session| session.close())).map(drop).boxed_local().shared(),
             )
         };
         let drained = self.fence.get_or_init(begin).1.clone();

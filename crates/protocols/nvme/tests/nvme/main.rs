@@ -89,7 +89,7 @@ impl BlockDevice for Disk {
     }
 
     async fn unmap(&self, address: u64, count: u64) -> Result<(), DeviceError> {
-        self.0.blocks.borrow_mut().retain(|own, _| !(address..address + count).contains(own));
+        self.0.blocks.borrow_mut().retain(|block, _| !(address..address + count).contains(block));
         Ok(())
     }
 

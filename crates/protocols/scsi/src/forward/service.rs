@@ -3,7 +3,7 @@
 //! Guarantees: messages are handled immediately and in order, so a task management function or the end of a session
 //! applies to every command sent before it. When a connection ends, all tasks of its nexuses are aborted, and no later
 //! connection gets Welcome until they have drained (I16). Only messages that name the current term are executed.
-//! The forwarding node's access rules may be outdated, so this node's apply too ([`Restrict`]).
+//! The forwarding node's access rules may be outdated, so this node's apply too ([`Service::restrict`]).
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -45,12 +45,6 @@ struct Shared<D: BlockDevice + 'static> {
 
 /// Whether the initiator with this name may use a volume.
 type AccessCheck = Box<dyn Fn(&str, VolumeId) -> bool>;
-
-/// Access control for forwarded commands. A trait, because the frozen library exports [`Service`].
-pub trait Restrict {
-    /// Sets the check whether the initiator with a name may use a volume. Without one, all may.
-    fn restrict(&self, may_use: impl Fn(&str, VolumeId) -> bool + 'static);
-}
 
 struct Served<D> {
     unit: Rc<LogicalUnit<D>>,
@@ -165,10 +159,9 @@ impl<D: BlockDevice + 'static> Service<D> {
         }));
         connection
     }
-}
 
-impl<D: BlockDevice + 'static> Restrict for Service<D> {
-    fn restrict(&self, may_use: impl Fn(&str, VolumeId) -> bool + 'static) {
+    /// Sets the check whether the initiator with a name may use a volume. Without one, all may.
+    pub fn restrict(&self, may_use: impl Fn(&str, VolumeId) -> bool + 'static) {
         self.shared.may_use.replace(Some(Box::new(may_use)));
     }
 }
@@ -176,7 +169,8 @@ impl<D: BlockDevice + 'static> Restrict for Service<D> {
 impl<D: BlockDevice + 'static> Shared<D> {
     fn allows(&self, volume: VolumeId, unit: &LogicalUnit<D>, nexus: NexusId) -> bool {
         self.may_use.borrow().as_ref().is_none_or(|may_use| {
-            unit.with_nexus(nexus, |own| may_use(without_host_id(&own.initiator.name), volume)) == Some(true)
+            unit.with_nexus(nexus, |nexus| may_use(without_host_id(&nexus.initiator.name), volume))
+                == Some(true)
         })
     }
 

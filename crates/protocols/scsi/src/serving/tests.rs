@@ -12,7 +12,6 @@ use super::super::asymmetric_access::AccessState;
 use super::super::command::{Command, Response, Status};
 use super::super::identity::NexusId;
 use super::super::reservation::{ReservationStore, SaveFailed, Volatile};
-use super::super::sanitize::SanitizeMark;
 use super::super::task_set::TaskAttribute;
 use super::super::testing::{Bench, MemoryDevice, good, run, sense_of};
 use super::*;

@@ -21,7 +21,6 @@ use gemel_jobs::Wait;
 use gemel_jobs::group_rollback::{GroupMember, PhaseResults};
 use gemel_message::Message;
 use gemel_pair::group_rollback::carry_out_phase;
-use gemel_scsi::suspension::Suspend;
 use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
 

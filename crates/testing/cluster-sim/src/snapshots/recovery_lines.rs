@@ -15,7 +15,6 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_pair::ServedStore;
-use gemel_scsi::suspension::Suspend;
 use gemel_store::Store;
 use gemel_volume::VolumeControl;
 use gemel_volume::cuts::{Cut, MAX_HOLD};

@@ -26,8 +26,6 @@ pub struct NodeSettings {
     pub allocation: Allocation,
     /// Extra bytes at the end of each disk, as a sparse hole.
     pub hole_bytes: u64,
-    /// Bytes of a pool in memory instead of disks.
-    pub memory_pool: Option<u64>,
     /// The CPU that it is pinned to.
     pub cpu: Option<usize>,
     pub setup: Setup,
@@ -50,7 +48,6 @@ impl Default for NodeSettings {
             // Flushing a sparse file waits for the file system's journal, and so for other processes' writes.
             allocation: Allocation::Preallocated,
             hole_bytes: 0,
-            memory_pool: None,
             cpu: None,
             setup: Setup::of_this_test(),
             io_threads: None,
@@ -114,21 +111,18 @@ impl Node {
             child: None,
             devices: Vec::new(),
         };
-        if node.settings.memory_pool.is_none() {
-            for disk in &disks {
-                create(disk, node.settings.disk_bytes, node.settings.allocation)
-                    .expect("a disk can be created");
-                let length = node.settings.disk_bytes + node.settings.hole_bytes;
-                File::options()
-                    .write(true)
-                    .open(disk)
-                    .and_then(|file| file.set_len(length))
-                    .expect("it can grow");
-                node.devices.extend(setup.attach(disk));
-            }
-            let output = node.gemeld().args(["format", "--force"]).output().expect("gemeld can be run");
-            assert!(output.status.success(), "gemeld format: {}", text_of(&output));
+        for disk in &disks {
+            create(disk, node.settings.disk_bytes, node.settings.allocation).expect("a disk can be created");
+            let length = node.settings.disk_bytes + node.settings.hole_bytes;
+            File::options()
+                .write(true)
+                .open(disk)
+                .and_then(|file| file.set_len(length))
+                .expect("it can grow");
+            node.devices.extend(setup.attach(disk));
         }
+        let output = node.gemeld().args(["format", "--force"]).output().expect("gemeld can be run");
+        assert!(output.status.success(), "gemeld format: {}", text_of(&output));
         node.restart();
         node
     }
@@ -138,11 +132,8 @@ impl Node {
         assert!(self.child.is_none(), "the node is still running");
         let log =
             File::options().create(true).append(true).open(self.log_path()).expect("the log can be written");
-        let mut command = self.gemeld();
-        if let Some(bytes) = self.settings.memory_pool {
-            command.arg("--volatile-memory-pool").arg(format!("{}M", bytes >> 20));
-        }
-        let child = command
+        let child = self
+            .gemeld()
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a file descriptor can be duplicated"))
             .stderr(log)

@@ -55,14 +55,7 @@ impl Shared {
                     for block in extent.each_block() {
                         let (address, data) = (block.address(), block.data());
                         assert!(is_block_aligned(data), "block {} is not aligned in memory", address.0);
-                        if self.verifies_checksums.get() {
-                            assert_eq!(
-                                block.checksums(),
-                                [Crc32::of(data)],
-                                "checksum of block {}",
-                                address.0
-                            );
-                        }
+                        assert_eq!(block.checksums(), [Crc32::of(data)], "checksum of block {}", address.0);
                         data_count += u64::from(!learned.contains(&(volume, address)));
                     }
                     (extent.address(), extent.checksums().len() as u64)

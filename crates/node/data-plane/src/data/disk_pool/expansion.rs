@@ -19,7 +19,9 @@ use gemel_message::{ToMessage, message};
 use gemel_node::engine::{ExpandRequest, ExpansionPlan};
 
 impl DiskPool {
-    pub(super) async fn expand_pool(
+    /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan. Also returns the tier's
+    /// parity before and after.
+    pub(crate) async fn expand(
         &self,
         request: ExpandRequest,
         parity: Option<u32>,
@@ -94,7 +96,8 @@ impl DiskPool {
         Ok((plan, parity))
     }
 
-    pub(super) async fn shrink_pool(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
+    /// Begins to take disks out, unless it is a dry run. Returns the remaining capacity in bytes.
+    pub(crate) async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
         let slots = slots.iter().copied().map(Slot).fold(MemberSet::EMPTY, MemberSet::with);
         if slots == self.store.array().leaving() {
             return Ok(self.store.usage().capacity_bytes);
@@ -107,7 +110,8 @@ impl DiskPool {
         Ok(capacity_bytes)
     }
 
-    pub(super) async fn cancel_shrinking(&self) -> Result<(), PoolError> {
+    /// Makes the leaving disks ordinary members again.
+    pub(crate) async fn cancel_shrink(&self) -> Result<(), PoolError> {
         self.store.cancel_shrink().await?;
         Ok(self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await?)
     }

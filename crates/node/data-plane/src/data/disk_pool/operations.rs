@@ -1,4 +1,4 @@
-//! Implements [`Pool`] for the store on real disks.
+//! The pool's operations beyond block I/O: volumes, their records, disks and shutdown.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::pool::{Pool, PoolError};
+use super::super::pool::{PoolError, id_conflict};
 use super::super::{labels, ownership, pool_format};
 use super::DiskPool;
 use gemel_array::superblock::{KEYED_FORMAT, SHARING_FORMAT};
@@ -16,35 +16,24 @@ use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::DiskChange;
-use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolReport};
-use gemel_node::internal_requests::PoolOutlook;
 use gemel_store::Store;
-use gemel_store_api::outlook::Compression;
+use gemel_store_api::StoreError;
 use gemel_store_api::pool::TierPolicy;
 use gemel_store_api::source::SourceLink;
-use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
-use gemel_store_api::{SnapshotSummary, StoreError};
+use gemel_store_api::space::SpaceRule;
 
-impl Pool for DiskPool {
-    type Store = Store;
-
-    fn store(&self) -> &Rc<Store> {
+impl DiskPool {
+    pub(crate) fn store(&self) -> &Rc<Store> {
         &self.store
     }
 
-    fn report(&self) -> PoolReport {
-        self.pool_report()
-    }
-
-    fn performance(&self) -> PerformanceReport {
-        self.performance_report()
-    }
-
-    fn polled(&self) -> Duration {
+    /// The time that the ordering thread has spent polling for disk I/O with nothing else to do.
+    pub(crate) fn polled(&self) -> Duration {
         self.discovery.kick.polled()
     }
 
-    fn health(&self) -> StoreHealth {
+    /// The health of the pool, for the lease and for the other node.
+    pub(crate) fn health(&self) -> StoreHealth {
         if self.store.is_offline() {
             StoreHealth::Gone
         } else if self.store.array().stalled_for() >= STALL_TIMEOUT {
@@ -54,27 +43,9 @@ impl Pool for DiskPool {
         }
     }
 
-    fn is_write_stalled(&self) -> bool {
-        self.store.poll_write_stall()
-    }
-
-    fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
-        self.store.snapshot_summary(volume)
-    }
-
-    fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
-        self.store.has_room(volume, bytes)
-    }
-
-    fn used_bytes(&self, volume: VolumeId) -> u64 {
-        self.store.volume_used_bytes(volume)
-    }
-
-    fn snapshot_bytes(&self, volume: VolumeId) -> u64 {
-        self.store.volume_snapshot_bytes(volume)
-    }
-
-    async fn open_volume(
+    /// Opens a volume and returns the first sequence number for its writes. A new volume is created, as a clone of the
+    /// snapshot `origin` if given. An existing volume that is not in the pool has lost its data, which is an error.
+    pub(crate) async fn open_volume(
         &self,
         volume: VolumeId,
         is_new: bool,
@@ -91,11 +62,14 @@ impl Pool for DiskPool {
         }
     }
 
-    fn newest(&self, volume: VolumeId) -> Version {
+    /// The newest version of anything in a volume.
+    pub(crate) fn newest(&self, volume: VolumeId) -> Version {
         self.store.newest(volume).unwrap_or_default()
     }
 
-    async fn create_replica(
+    /// Creates a replica with `record`, unless it exists. With `origin`, it is a clone of that snapshot, which must be
+    /// in sync here.
+    pub(crate) async fn create_replica(
         &self,
         volume: VolumeId,
         record: &[u8],
@@ -107,7 +81,8 @@ impl Pool for DiskPool {
         self.create(volume, record, origin).await
     }
 
-    async fn copy_inherited(
+    /// Copies the next part of what a clone inherits, from the given block on. Returns where to continue.
+    pub(crate) async fn copy_inherited(
         &self,
         clone: VolumeId,
         from: BlockAddress,
@@ -118,36 +93,24 @@ impl Pool for DiskPool {
             .map_err(|error| error.to_message().into())
     }
 
-    fn disk_store(&self) -> Option<&Store> {
-        Some(&self.store)
-    }
-
-    async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
-        self.shrink_pool(slots, is_dry_run).await
-    }
-
-    async fn cancel_shrink(&self) -> Result<(), PoolError> {
-        self.cancel_shrinking().await
-    }
-
-    fn set_paces(&self, [scrub, restripe]: [gemel_cluster::state::job::Pace; 2]) {
+    /// Pauses or limits the scrub, and restriping.
+    pub(crate) fn set_paces(&self, [scrub, restripe]: [gemel_cluster::state::job::Pace; 2]) {
         self.scrubber.pace.set(scrub);
         self.store.set_restripe_pace(restripe.is_paused, restripe.bytes_per_second);
     }
 
-    async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {
+    /// Copies whatever a clone still inherits, and durably removes its link to its origin.
+    pub(crate) async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {
         self.store.unlink_clone(clone).await.map_err(|error| error.to_message().into())
     }
 
-    async fn recount(&self) -> Result<(), PoolError> {
+    /// Makes the space counts exact.
+    pub(crate) async fn recount(&self) -> Result<(), PoolError> {
         self.store.merge_map().await.map_err(|error| error.to_message().into())
     }
 
-    async fn overcount_bytes(&self) -> Option<u64> {
-        self.store.overcount_bytes().await
-    }
-
-    async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError> {
+    /// Lets the map do without the unreadable rows of a local volume, if they block the merges that other volumes need.
+    pub(crate) async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError> {
         /// The errors may be transient. After twice as long, the pool may have to go offline.
         const DELAY: std::time::Duration = std::time::Duration::from_secs(15);
         if gemel_store::merges_blocked_for(&self.store) < DELAY {
@@ -156,39 +119,49 @@ impl Pool for DiskPool {
         gemel_store::abandon_lost_rows(&self.store, volume).await.map_err(|error| error.to_message().into())
     }
 
-    fn is_linked(&self, volume: VolumeId) -> bool {
+    /// Whether a volume is a clone that is linked to its origin in this pool.
+    pub(crate) fn is_linked(&self, volume: VolumeId) -> bool {
         self.store.origin(volume).is_some()
     }
 
-    fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
+    pub(crate) fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
         self.records.get(volume).map(|record| record.replica.into())
     }
 
-    async fn save_volume_record(&self, volume: VolumeId, replica: &[u8]) -> Result<(), PoolError> {
+    /// Replaces the record durably.
+    pub(crate) async fn save_volume_record(&self, volume: VolumeId, replica: &[u8]) -> Result<(), PoolError> {
         self.records.change(volume, |record| record.replica = replica.to_vec()).await
     }
 
-    fn label(&self, volume: VolumeId) -> Option<VolumeLabel> {
+    pub(crate) fn label(&self, volume: VolumeId) -> Option<VolumeLabel> {
         self.records.get(volume)?.label
     }
 
-    async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
+    /// Stores the label of a volume durably, if the pool has that volume and no newer label.
+    pub(crate) async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
         self.records.set_label(volume, label, None).await
     }
 
-    fn inventory(&self) -> Option<Inventory> {
-        Some(self.records.inventory(self.is_rolled_back))
+    /// Fails if the pool holds a different volume with the same ID.
+    pub(crate) fn check_label(&self, volume: VolumeId, label: Option<&VolumeLabel>) -> Result<(), PoolError> {
+        match self.label(volume).zip(label) {
+            Some((stored, label)) if !stored.is_same_volume(label) => Err(id_conflict(&stored).into()),
+            _ => Ok(()),
+        }
     }
 
-    fn is_rotational(&self) -> bool {
+    pub(crate) fn inventory(&self) -> Inventory {
+        self.records.inventory(self.is_rolled_back)
+    }
+
+    /// Whether any of its disks is a hard disk.
+    pub(crate) fn is_rotational(&self) -> bool {
         self.is_rotational
     }
 
-    fn keep_holes_after(&self, volume: VolumeId, through: Version) {
-        self.store.keep_holes_after(volume, through);
-    }
-
-    fn allow_format(&self, format: u32) {
+    /// Enables the features of a control state format that all members support. Older releases cannot open a pool that
+    /// uses them.
+    pub(crate) fn allow_format(&self, format: u32) {
         self.store.array().allow_format(pool_format::of_control_format(format));
         self.store.allow_sharing(self.store.array().allows(SHARING_FORMAT));
         if self.store.array().allows(KEYED_FORMAT)
@@ -199,104 +172,23 @@ impl Pool for DiskPool {
         }
     }
 
-    fn set_tier_policy(&self, volume: VolumeId, policy: TierPolicy) {
-        self.store.set_tier_policy(volume, policy);
-    }
-
-    async fn expand_with_parity(
-        &self,
-        request: ExpandRequest,
-        parity: Option<u32>,
-    ) -> Result<(ExpansionPlan, (u32, u32)), PoolError> {
-        self.expand_pool(request, parity).await
-    }
-
-    fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {
-        self.store.set_space_rule(volume, rule);
-    }
-
-    fn bind_space(&self, volume: VolumeId, is_bound: bool) {
-        self.store.bind_space(volume, is_bound);
-    }
-
-    fn set_on_both(&self, volume: VolumeId, is_on_both: bool) {
-        self.store.set_on_both(volume, is_on_both);
-    }
-
-    fn set_local(&self, volume: VolumeId) {
-        self.store.set_local(volume);
-    }
-
-    fn room(&self) -> Option<Headroom> {
-        self.store.room()
-    }
-
-    fn set_peer_room(&self, room: Option<Headroom>) {
-        self.store.set_peer_room(room);
-    }
-
-    fn set_peer_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool) {
-        self.store.set_peer_capacity(capacity_bytes, is_enforced);
-    }
-
-    fn set_peer_deleted(&self, bytes: u64) {
-        self.store.set_peer_deleted(bytes);
-    }
-
-    fn set_deleted(&self, volumes: BTreeSet<VolumeId>) {
-        self.store.set_deleted(volumes);
-    }
-
-    fn deleted_bytes(&self) -> u64 {
-        self.store.deleted_bytes()
-    }
-
-    fn outlook(&self) -> PoolOutlook {
-        self.pool_outlook()
-    }
-
-    fn set_compression(&self, volume: VolumeId, compression: Compression) {
-        self.store.set_compression(volume, compression);
-    }
-
-    fn begin_compressing(&self) {
-        self.store.begin_compressing();
-    }
-
-    fn shortage_bytes(&self, free_bytes: u64) -> u64 {
-        self.store.shortage_bytes(free_bytes)
-    }
-
-    fn is_freeing_space(&self) -> bool {
-        self.store.is_freeing_space()
-    }
-
-    fn set_peer_freeing_space(&self, is_freeing: bool) {
-        self.store.set_peer_freeing_space(is_freeing);
-    }
-
-    fn settings(&self, volume: VolumeId) -> VolumeSettings {
+    /// The settings that are stored with a volume's label.
+    pub(crate) fn settings(&self, volume: VolumeId) -> VolumeSettings {
         self.records.settings(volume)
     }
 
-    async fn set_settings(
+    /// Like [`Self::set_label`], and stores the settings with it.
+    pub(crate) async fn set_settings(
         &self,
         id: VolumeId,
         label: VolumeLabel,
-        own: VolumeSettings,
+        settings: VolumeSettings,
     ) -> Result<(), PoolError> {
-        self.records.set_label(id, label, Some(own)).await
+        self.records.set_label(id, label, Some(settings)).await
     }
 
-    fn saved_bytes(&self, volume: VolumeId) -> u64 {
-        self.store.volume_saved_bytes(volume)
-    }
-
-    fn rooms(&self, volume: VolumeId) -> SpaceLimits {
-        self.store.rooms(volume)
-    }
-
-    async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
+    /// Frees all space of a volume that is no longer in use. An unknown volume is not an error.
+    pub(crate) async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
         self.store.set_space_rule(volume, SpaceRule::default());
         self.store.set_tier_policy(volume, TierPolicy::Auto);
         self.store.bind_space(volume, false);
@@ -306,31 +198,30 @@ impl Pool for DiskPool {
         }
     }
 
-    fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
-        self.store.take_damaged()
-    }
-
-    fn awaited(&self) -> BTreeSet<(VolumeId, BlockAddress)> {
+    /// The last saved list of blocks to fetch from the other node. It survives restarts.
+    pub(crate) fn awaited(&self) -> BTreeSet<(VolumeId, BlockAddress)> {
         let awaited = self.registry.pages().awaited.into_iter();
         awaited.map(|(volume, address)| (VolumeId(volume), BlockAddress(address))).collect()
     }
 
-    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), Message> {
+    /// Saves that list durably.
+    pub(crate) async fn note_awaited(
+        &self,
+        blocks: &BTreeSet<(VolumeId, BlockAddress)>,
+    ) -> Result<(), Message> {
         let blocks = blocks.iter().map(|(volume, address)| (volume.0, address.0)).collect();
         self.registry.change(|pages| pages.awaited = blocks).await
     }
 
-    async fn check_disks(&self, change: &DiskChange) -> Result<(), PoolError> {
-        self.check_change(change).await
-    }
-
-    async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
+    /// Applies a change to the disks.
+    pub(crate) async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
         let changed = self.do_change(change).await;
         self.departures.save(self.store.array()).await;
         changed
     }
 
-    async fn close(&self) -> Result<(), PoolError> {
+    /// Closes the pool cleanly, so that the next start needs no recovery.
+    pub(crate) async fn close(&self) -> Result<(), PoolError> {
         self.damage.save().await;
         if !self.store.is_offline() {
             labels::scrub_headers(self.store.array(), &self.encryption, CLOSE_TIMEOUT).await;
@@ -340,10 +231,7 @@ impl Pool for DiskPool {
         let _ = self.registry.change(|pages| ownership::note_generation(self.store.array(), pages)).await;
         Ok(())
     }
-}
 
-impl DiskPool {
-    /// Creates a volume in the store.
     async fn create(
         &self,
         volume: VolumeId,

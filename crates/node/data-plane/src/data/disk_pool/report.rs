@@ -9,7 +9,7 @@ use gemel_node::engine::{
 use gemel_node::internal_requests::PoolOutlook;
 
 impl DiskPool {
-    pub(super) fn pool_report(&self) -> PoolReport {
+    pub(crate) fn report(&self) -> PoolReport {
         let (usage, statistics) = (self.store.usage(), self.store.statistics());
         let array = self.store.array();
         let pages = self.registry.pages();
@@ -51,7 +51,8 @@ impl DiskPool {
         }
     }
 
-    pub(super) fn pool_outlook(&self) -> PoolOutlook {
+    /// What the next write or the next disk failure would meet.
+    pub(crate) fn outlook(&self) -> PoolOutlook {
         let array = self.store.array();
         let (disks, needed) = (array.status(), array.needed_disks());
         let ids = |is_wanted: &dyn Fn(Slot) -> bool| {
@@ -82,7 +83,8 @@ impl DiskPool {
         }
     }
 
-    pub(super) fn performance_report(&self) -> PerformanceReport {
+    /// The pool's share of the performance counters: map cache, cleaner and flushes.
+    pub(crate) fn performance(&self) -> PerformanceReport {
         let activity = self.store.activity();
         PerformanceReport {
             map_cache_hits: activity.map_cache_hits,

@@ -6,21 +6,20 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 
 use super::Mirrored;
-use crate::data::pool::Pool;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_message::{Message, message};
 use gemel_scsi::asymmetric_access::{AccessAuthority, ActivationFailed};
 
 /// Decides on access to a mirrored volume's logical unit.
-pub(super) struct Authority<P: Pool> {
+pub(super) struct Authority {
     pub(super) own_group: u16,
     pub(super) volume: VolumeId,
     pub(super) is_moved_by_hosts: bool,
-    pub(super) mirrored: Weak<Mirrored<P>>,
+    pub(super) mirrored: Weak<Mirrored>,
 }
 
-impl<P: Pool> AccessAuthority for Authority<P> {
+impl AccessAuthority for Authority {
     fn is_local(&self, portal_group: u16) -> bool {
         portal_group == self.own_group
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use super::Mirrored;
-use crate::data::pool::Pool;
 use crate::data::replica_records::recorded_coverage;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
@@ -14,7 +13,7 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, ToMessage};
 use gemel_mirror::Coverage;
 
-impl<P: Pool> Mirrored<P> {
+impl Mirrored {
     /// Leaves out the volumes that have become mirrored, until their local service has ended.
     pub(super) fn without_locally_served(
         &self,
@@ -30,7 +29,7 @@ impl<P: Pool> Mirrored<P> {
 
     /// Records that the only copy of a volume that was local is a complete replica.
     pub(super) async fn adopt_local_copy(&self, record: &VolumeRecord) -> Result<(), Message> {
-        let was_local = self.pool.volume_record(record.id).is_some_and(|own| own.is_empty());
+        let was_local = self.pool.volume_record(record.id).is_some_and(|stored| stored.is_empty());
         if was_local && record.primary == self.own && record.in_sync.len() == 1 {
             self.save_coverage(record.id, &Coverage::Whole).await?;
         }
@@ -49,7 +48,7 @@ impl<P: Pool> Mirrored<P> {
                 self.luns.front.remove(id);
                 self.luns.service.stop(id);
                 self.luns.known.borrow_mut().remove(&id);
-                self.pool.set_local(id);
+                self.pool.store().set_local(id);
                 self.volumes.end_mirrored_service(id);
             }
         }
@@ -63,14 +62,12 @@ impl<P: Pool> Mirrored<P> {
         is_exported: bool,
     ) -> Result<(), Message> {
         let (id, links) = (record.id, &self.outdated_links);
-        let is_linked = |store: &&gemel_store::Store| {
-            store.source_link(id).is_some() && self.pool.check_label(id, Some(&state.label(record))).is_ok()
-        };
-        let Some(store) = self.pool.disk_store().filter(is_linked) else {
+        let store = self.pool.store();
+        if store.source_link(id).is_none() || self.pool.check_label(id, Some(&state.label(record))).is_err() {
             links.borrow_mut().forget(id);
             return Ok(());
-        };
-        let is_whole = recorded_coverage(&*self.pool, id) == Coverage::Whole;
+        }
+        let is_whole = recorded_coverage(&self.pool, id) == Coverage::Whole;
         if !is_exported && links.borrow_mut().must_reset(state, record, &self.own, is_whole) {
             let saved = self.save_coverage(id, &Coverage::through(Version::default())).await;
             saved.inspect_err(|_| links.borrow_mut().forget(id))?;

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::{Mirrored, RefuseAt};
-use crate::data::pool::Pool;
 use crate::floating::vacancy::Vacancy;
 use crate::floating::{FloatingAddresses, is_chosen};
 use gemel_cluster::lease::StoreHealth;
@@ -21,7 +20,7 @@ pub(super) struct Floating {
     refusing_since: Option<Instant>,
 }
 
-impl<P: Pool> Mirrored<P> {
+impl Mirrored {
     /// Enables floating addresses. Hosts connect to them at `port`.
     pub fn hold_floating(&self, config: FloatingConfig, port: u16, refuse_at: RefuseAt) {
         let vacancy = Vacancy::new(config.addresses.iter().map(|address| SocketAddr::new(address.ip, port)));

@@ -9,16 +9,15 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 
 use super::{ServedVolume, Unit, Volumes, unreadable};
-use crate::data::pool::Pool;
 use crate::data::reservations::has_sanitize_mark;
 use gemel_base::units::VolumeId;
 use gemel_message::message;
 use gemel_node::engine::{EngineError, VolumeSpec};
 use gemel_pair::ServedStore;
 use gemel_scsi::asymmetric_access::{
-    AccessAuthority, AccessState, ActivationFailed, Freshness, GroupAccess, SingleNode,
+    AccessAuthority, AccessState, ActivationFailed, GroupAccess, SingleNode,
 };
-use gemel_scsi::sanitize::SanitizeMark;
+use gemel_store::Store;
 use gemel_store_api::BlockStore;
 use gemel_volume::Volume;
 
@@ -79,7 +78,7 @@ impl AccessAuthority for Serving {
     }
 }
 
-impl<P: Pool> Volumes<P> {
+impl Volumes {
     /// A unit's ports never change, and a local volume may be opened before the other node has joined.
     pub(super) fn with_both_ports(&self, spec: &VolumeSpec) -> VolumeSpec {
         let is_alone = self.is_in_pair.get() && matches!(spec.portal_groups[..], [1 | 2]);
@@ -97,7 +96,7 @@ impl<P: Pool> Volumes<P> {
             Mode::Draining => return false,
             Mode::Idle | Mode::Mirrored(_) => return true,
         };
-        set_all_groups::<P>(&served.unit, AccessState::Transitioning);
+        set_all_groups(&served.unit, AccessState::Transitioning);
         let (device, detached, pool) = (served.unit.device(), served.unit.detach_device(), self.pool.clone());
         self.runtime.spawn(Box::pin(async move {
             detached.await;
@@ -106,7 +105,7 @@ impl<P: Pool> Volumes<P> {
             }
             // An error means that the store no longer accepts writes.
             let _ = pool.store().flush().await;
-            pool.bind_space(id, false);
+            pool.store().bind_space(id, false);
             served.serving.mode.replace(Mode::Idle);
         }));
         false
@@ -117,7 +116,7 @@ impl<P: Pool> Volumes<P> {
         self: &Rc<Self>,
         spec: VolumeSpec,
         access: Rc<dyn AccessAuthority>,
-    ) -> (Rc<Unit<P>>, Rc<Cell<u32>>) {
+    ) -> (Rc<Unit>, Rc<Cell<u32>>) {
         let Some(served) = self.get(spec.id) else {
             let epoch = Rc::<Cell<u32>>::default();
             return (self.present(spec, epoch.clone(), access), epoch);
@@ -145,10 +144,10 @@ impl<P: Pool> Volumes<P> {
 
     pub(super) fn serve_formerly_mirrored(
         &self,
-        served: &ServedVolume<P>,
+        served: &ServedVolume,
         spec: &VolumeSpec,
         epoch: u32,
-        volume: Volume<ServedStore<P::Store>>,
+        volume: Volume<ServedStore<Store>>,
     ) -> Result<(), EngineError> {
         let saved = super::saved_reservations(spec)?;
         volume.pin(self.access.pinned(spec.id));
@@ -157,14 +156,14 @@ impl<P: Pool> Volumes<P> {
         served.serving.mode.replace(Mode::Local);
         served.serving.epoch.set(epoch);
         served.unit.set_outdated_check(|| false);
-        set_all_groups::<P>(&served.unit, AccessState::ActiveOptimized);
-        self.pool.bind_space(spec.id, true);
+        set_all_groups(&served.unit, AccessState::ActiveOptimized);
+        self.pool.store().bind_space(spec.id, true);
         volume.go_on_with_rollback();
         Ok(())
     }
 }
 
-fn set_all_groups<P: Pool>(unit: &Unit<P>, state: AccessState) {
+fn set_all_groups(unit: &Unit, state: AccessState) {
     let groups = unit.identity().target_ports.iter().map(|port| port.portal_group);
     unit.set_access_states(&Vec::from_iter(groups.map(|portal_group| GroupAccess {
         portal_group,

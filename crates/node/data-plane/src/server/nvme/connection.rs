@@ -10,7 +10,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::View;
 use super::machine::Instruction;
-use crate::data::pool::Pool;
 use crate::server::ahead::Ahead;
 use crate::server::mailbox::Mailbox;
 use crate::server::placement::Placement;
@@ -25,7 +24,7 @@ use gemel_nvme::queue::{Purpose, Queue};
 use gemel_nvme::status::Status;
 use gemel_scsi::command::Response;
 
-pub(super) async fn run<P: Pool>(view: Rc<View<P>>, transport: Placement<Connection>, mailbox: Mailbox) {
+pub(super) async fn run(view: Rc<View>, transport: Placement<Connection>, mailbox: Mailbox) {
     let queue = Queue::new(view.server.controllers.clone(), view.clone());
     let mut task = QueueTask {
         stalls: view.server.stalls(),
@@ -53,18 +52,18 @@ pub(super) async fn run<P: Pool>(view: Rc<View<P>>, transport: Placement<Connect
     view.server.finish(view.id, is_admitted, transport.into_open_stream()).await;
 }
 
-struct QueueTask<P: Pool> {
-    view: Rc<View<P>>,
+struct QueueTask {
+    view: Rc<View>,
     transport: Placement<Connection>,
     mailbox: Mailbox,
-    queue: Rc<Queue<Device<P>>>,
+    queue: Rc<Queue<Device>>,
     /// Completes when the connection is to be closed. `None` once it is closing.
     ended: Option<LocalBoxFuture<'static, ()>>,
     is_admitted: bool,
     /// The session of an I/O queue's controller.
-    attachment: Option<Rc<Attachment<P>>>,
-    reads: Reads<Device<P>, Pending<P>>,
-    writes: Writes<Device<P>, Pending<P>>,
+    attachment: Option<Rc<Attachment>>,
+    reads: Reads<Device, Pending>,
+    writes: Writes<Device, Pending>,
     executions: FuturesUnordered<LocalBoxFuture<'static, Instruction>>,
     drain: Option<LocalBoxFuture<'static, ()>>,
     /// The node's stall count when the connection began.
@@ -72,13 +71,13 @@ struct QueueTask<P: Pool> {
 }
 
 /// A read or a write.
-struct Pending<P: Pool> {
+struct Pending {
     id: u16,
     namespace: u32,
-    queue: Rc<Queue<Device<P>>>,
+    queue: Rc<Queue<Device>>,
 }
 
-impl<P: Pool> Responder for Pending<P> {
+impl Responder for Pending {
     type Machine = Connection;
 
     fn task(&self) -> u16 {
@@ -90,7 +89,7 @@ impl<P: Pool> Responder for Pending<P> {
     }
 }
 
-impl<P: Pool> QueueTask<P> {
+impl QueueTask {
     /// Makes as much progress as possible. Ready when the connection has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         for _ in 0..MAX_ITERATIONS {
@@ -214,9 +213,15 @@ impl<P: Pool> QueueTask<P> {
         self.transport.apply(Instruction::Admit(self.queue.throttle()));
     }
 
-    fn session(&self) -> Option<Rc<Attachment<P>>> {
+    fn session(&self) -> Option<Rc<Attachment>> {
         let session = self.queue.session()?;
-        self.view.server.attachments.borrow().values().find(|own| Rc::ptr_eq(&own.session, &session)).cloned()
+        self.view
+            .server
+            .attachments
+            .borrow()
+            .values()
+            .find(|attachment| Rc::ptr_eq(&attachment.session, &session))
+            .cloned()
     }
 
     fn close(&mut self, reason: CloseReason) {
@@ -226,7 +231,9 @@ impl<P: Pool> QueueTask<P> {
         self.transport.recall();
         // The first queue to end has the cause.
         let is_admin = self.queue.purpose() == Some(Purpose::Admin);
-        if let Some(attachment) = self.session().filter(|own| is_admin || !own.session.is_closed()) {
+        if let Some(attachment) =
+            self.session().filter(|attachment| is_admin || !attachment.session.is_closed())
+        {
             let part = if is_admin { "session" } else { "queue" };
             tracing::info!(target = %attachment.target, peer = %self.view.peer, %reason, "{part} ends");
         }

@@ -15,7 +15,6 @@ use super::refusals::Cause;
 use super::targets::Device;
 use super::transport::Transport;
 use super::{Accepted, Server, fill_random};
-use crate::data::pool::Pool;
 use gemel_iscsi::sessions::ConnectionId;
 use gemel_nvme::authentication::{Failure, Keys};
 use gemel_nvme::connection::Connection;
@@ -31,8 +30,8 @@ pub struct Discovery {
 }
 
 /// The node as one connection sees it.
-struct View<P: Pool> {
-    server: Rc<Server<P>>,
+struct View {
+    server: Rc<Server>,
     discovery: Rc<Discovery>,
     id: ConnectionId,
     peer: SocketAddr,
@@ -40,17 +39,18 @@ struct View<P: Pool> {
 }
 
 /// The address of a controller's host, and its admin queue.
-pub(super) type AdminQueue<P> = (IpAddr, Rc<Queue<Device<P>>>);
+pub(super) type AdminQueue = (IpAddr, Rc<Queue<Device>>);
 
 /// Whether the controllers of the hosts at `address` have granted more queues than those hosts have opened.
-pub(super) fn expects_queue<P: Pool>(server: &Server<P>, address: IpAddr) -> bool {
+pub(super) fn expects_queue(server: &Server, address: IpAddr) -> bool {
     let queues = server.admin_queues.borrow();
-    let awaited = queues.values().filter(|(own, _)| *own == address).map(|(_, queue)| queue.awaited_queues());
+    let awaited =
+        queues.values().filter(|(peer, _)| *peer == address).map(|(_, queue)| queue.awaited_queues());
     awaited.sum::<usize>() > server.logins.expected_from(address)
 }
 
 /// Starts the task of a connection.
-pub(super) fn begin<P: Pool>(server: &Rc<Server<P>>, accepted: Accepted, discovery: Rc<Discovery>) {
+pub(super) fn begin(server: &Rc<Server>, accepted: Accepted, discovery: Rc<Discovery>) {
     let Accepted { id, stream, peer, local, mailbox, is_expected } = accepted;
     let timeout = server.settings.login_timeout * if is_expected { QUEUE_TIMEOUT_FACTOR } else { 1 };
     // A host may turn its keep-alive off, and the controller sends nothing by itself.
@@ -71,7 +71,7 @@ pub(super) fn begin<P: Pool>(server: &Rc<Server<P>>, accepted: Accepted, discove
     ));
 }
 
-impl<P: Pool> Node<Device<P>> for View<P> {
+impl Node<Device> for View {
     fn keys(&self, host: &str, subsystem: &str) -> Result<Option<Keys>, Refusal> {
         let access = &self.server.targets.access;
         access.target_for(host, subsystem).ok_or(Refusal::NoSubsystem)?;
@@ -89,7 +89,7 @@ impl<P: Pool> Node<Device<P>> for View<P> {
         self.server.targets.access.may_be_outdated.get()
     }
 
-    fn attach(&self, host: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<Device<P>>>> {
+    fn attach(&self, host: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<Device>>> {
         let attachment = Rc::new(self.server.targets.attach((host, subsystem), nexus, self.peer)?);
         self.server.session_began(self.id, (self.peer, self.local), &attachment);
         tracing::info!(initiator = host, target = subsystem, peer = %self.peer, "session begins");
@@ -98,8 +98,12 @@ impl<P: Pool> Node<Device<P>> for View<P> {
 
     fn records(&self, host: &str) -> Vec<Record> {
         let Discovery { listening, other } = &*self.discovery;
-        let named = |own: &SocketAddr| {
-            if own.ip().is_unspecified() { SocketAddr::new(self.local.ip(), own.port()) } else { *own }
+        let named = |portal: &SocketAddr| {
+            if portal.ip().is_unspecified() {
+                SocketAddr::new(self.local.ip(), portal.port())
+            } else {
+                *portal
+            }
         };
         let is_floating = self.server.hosts.is_floating(self.local);
         let listening = if is_floating { std::slice::from_ref(&self.local) } else { &listening[..] };

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::budget::DataBudget;
-use crate::connection::SessionSetup;
 use crate::connection::{
     CloseReason, Command, Connection, ConnectionContext, Event, LoginRandom, ScsiResult, TargetSettings,
     TaskId,

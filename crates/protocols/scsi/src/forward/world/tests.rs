@@ -12,7 +12,6 @@ use super::site::{Decided, Site};
 use super::{Common, HOSTS, VOLUME, data_of, poll};
 use crate::command::{Command, Response, Status};
 use crate::forward::Management;
-use crate::forward::service::Restrict;
 use crate::identity::{InitiatorPort, Nexus, NexusId, TargetPort};
 use crate::limits;
 use crate::mutant::{self, Mutant};
