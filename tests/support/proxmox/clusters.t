@@ -75,6 +75,14 @@ for my $case ([1, 'revoked', qr/--scope platform=test/], [0, $first, qr/--scope 
     $plugin->on_update_hook('san', {}, password => $first);
 }
 
+# A record that cannot be read is not taken for none.
+unlink "$folder/san.scope";
+mkdir "$folder/san.scope";
+put('san.pw', 'revoked');
+like(error_of { $plugin->on_update_hook('san', {}, password => $second) }, qr/cannot read .*san[.]scope/);
+rmdir "$folder/san.scope";
+$plugin->on_update_hook('san', {}, password => $first);
+
 # The second cluster uses the same names, also that of a deleted disk.
 my $of_first = names();
 $plugin->on_add_hook(@storage, password => $second);

@@ -9,6 +9,7 @@ pub mod notify;
 pub mod program;
 pub mod small_file;
 pub mod terminal;
+pub mod text;
 
 use std::time::SystemTime;
 

@@ -8,14 +8,15 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
+use zeroize::Zeroizing;
+
+use crate::text;
 
 /// The usual limit. A bundle of all public CA certificates is a quarter of it.
 const MAX_MEBIBYTES: u64 = 1;
-const MAX_LINE_KIBIBYTES: u64 = 64;
-/// Windows editors begin a file with it. It is left out.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+const MAX_LINE_KIBIBYTES: usize = 64;
 
-/// The contents of a file of at most 1 MiB.
+/// The bytes of a file of at most 1 MiB.
 ///
 /// # Errors
 /// Also [`ErrorKind::FileTooLarge`].
@@ -36,21 +37,37 @@ pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
 /// # Errors
 /// Also [`ErrorKind::FileTooLarge`], and [`ErrorKind::InvalidData`] if it is not text.
 pub fn read_text_at_most(path: &Path, mebibytes: u64) -> io::Result<String> {
-    text(read_at_most(path, mebibytes)?)
+    text::decode(&Zeroizing::new(read_at_most(path, mebibytes)?))
 }
 
-/// Appends the next line of `input`, with its line break, to `line`.
+/// The contents of a PEM file of at most 1 MiB. The comments around its sections may be in any encoding.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_pem(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    Ok(text::decode_lossy(&Zeroizing::new(read(path)?)).into_owned().into_bytes())
+}
+
+/// The next line of `input`, with its line break. It does not wait for more.
 ///
 /// # Errors
 /// Also [`ErrorKind::InvalidData`] if the line is too long or is not text.
-pub fn read_line(input: impl BufRead, line: &mut String) -> io::Result<()> {
-    let (mut bytes, limit) = (Vec::new(), MAX_LINE_KIBIBYTES << 10);
-    if input.take(limit + 1).read_until(b'\n', &mut bytes)? as u64 > limit {
-        let reason = format!("the line is longer than {MAX_LINE_KIBIBYTES} KiB, so this is the wrong input");
-        return Err(io::Error::new(ErrorKind::InvalidData, reason));
+pub fn read_line(input: impl BufRead) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    for byte in input.bytes() {
+        if bytes.len() == MAX_LINE_KIBIBYTES << 10 {
+            let reason =
+                format!("the line is longer than {MAX_LINE_KIBIBYTES} KiB, so this is the wrong input");
+            return Err(io::Error::new(ErrorKind::InvalidData, reason));
+        }
+        bytes.push(byte?);
+        // A line break has one or two bytes, and other characters can contain the same.
+        let may_end = bytes.iter().rev().take(2).any(|byte| *byte == b'\n');
+        if may_end && text::decode_lossy(&bytes).ends_with('\n') {
+            break;
+        }
     }
-    line.push_str(&text(bytes)?);
-    Ok(())
+    text::decode(&bytes)
 }
 
 fn read_at_most(path: &Path, mebibytes: u64) -> io::Result<Vec<u8>> {
@@ -67,19 +84,11 @@ fn read_at_most(path: &Path, mebibytes: u64) -> io::Result<Vec<u8>> {
             if bytes.is_empty() && metadata.file_type().is_fifo() {
                 return Err(io::Error::new(ErrorKind::InvalidData, "it is a pipe that nothing writes to"));
             }
-            if bytes.starts_with(BYTE_ORDER_MARK) {
-                bytes.drain(..BYTE_ORDER_MARK.len());
-            }
             return Ok(bytes);
         }
     }
     let reason = format!("it is too large (more than {mebibytes} MiB), so this is the wrong file");
     Err(io::Error::new(ErrorKind::FileTooLarge, reason))
-}
-
-fn text(bytes: Vec<u8>) -> io::Result<String> {
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
 }
 
 #[cfg(test)]
@@ -96,18 +105,22 @@ mod tests {
         assert_eq!(read_back(&[b'#'; 1 << 20]), Ok(1 << 20));
         assert_eq!(read_back(&[b'#'; (1 << 20) + 1]), Err(ErrorKind::FileTooLarge));
         assert_eq!(read_back(&[0; 512]), Err(ErrorKind::InvalidData));
-        assert_eq!(read_back(b"\xff\xfe"), Err(ErrorKind::InvalidData));
-        assert_eq!(read(file.path()).unwrap(), b"\xff\xfe");
+        assert_eq!(read_back(b"caf\xe9"), Err(ErrorKind::InvalidData));
+        assert_eq!(read(file.path()).unwrap(), b"caf\xe9");
         assert_eq!(read("/dev/zero").unwrap_err().kind(), ErrorKind::FileTooLarge);
     }
 
     #[test]
     fn a_line_ends_or_is_refused() {
-        let (mut input, mut line) = (&b"one\ntwo"[..], String::new());
-        read_line(&mut input, &mut line).unwrap();
-        assert_eq!((line.as_str(), input), ("one\n", &b"two"[..]));
+        let mut input = &b"one\nt\xe9"[..];
+        assert_eq!((read_line(&mut input).unwrap().as_str(), input), ("one\n", &b"t\xe9"[..]));
+        assert_eq!(read_line(input).unwrap_err().kind(), ErrorKind::InvalidData);
+        for mark in [b"\xff\xfe", b"\xfe\xff"] {
+            let wide = [mark, &text::encode_after(mark, "Ċ上\r\nnext")[..]].concat();
+            assert_eq!(read_line(&wide[..]).unwrap(), "Ċ上\r\n");
+        }
         let endless = io::BufReader::new(io::repeat(b'x'));
-        assert!(read_line(endless, &mut line).unwrap_err().to_string().contains("64 KiB"));
+        assert!(read_line(endless).unwrap_err().to_string().contains("64 KiB"));
     }
 
     #[test]
@@ -115,7 +128,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (file, pipe) = (folder.path().join("file"), folder.path().join("pipe"));
         std::fs::write(&file, "\u{feff}name\n").unwrap();
-        assert_eq!(read_text(file).unwrap(), "name\n");
+        assert_eq!(read_text(&file).unwrap(), "name\n");
+        assert_eq!(read_pem(&file).unwrap(), b"name\n");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, Mode::RUSR).unwrap();
         assert!(read(pipe).unwrap_err().to_string().contains("nothing writes to"));
     }

@@ -154,5 +154,6 @@ async fn probe(channel: &Channel) -> Result<(), tonic::Status> {
 fn default_identity() -> Option<PathBuf> {
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config/gemel/admin.pem"));
     let usual = PathBuf::from("/etc/gemel/admin.pem");
-    home.into_iter().chain([usual]).find(|path| std::fs::File::open(path).is_ok())
+    // The user's own file is never passed over, because the other may be for another cluster. That one is usually for root only.
+    home.filter(|path| path.exists()).or_else(|| std::fs::File::open(&usual).is_ok().then_some(usual))
 }

@@ -336,17 +336,15 @@ async fn run_alert(client: &mut Client, output: Output, verb: AlertVerb) -> Resu
 
 /// The first line of `file`, or of standard input.
 pub(super) fn read_secret(file: Option<&Path>) -> Result<String, CliError> {
-    let mut line = String::new();
-    let (source, result) = match file {
+    let (source, read) = match file {
         Some(path) => {
-            let opened = std::fs::File::open(path);
-            let read =
-                opened.and_then(|file| small_file::read_line(std::io::BufReader::new(file), &mut line));
-            (path.display().to_string(), read)
+            let opened = std::fs::File::open(path).map(std::io::BufReader::new);
+            (path.display().to_string(), opened.and_then(small_file::read_line))
         }
-        None => ("standard input".to_owned(), small_file::read_line(std::io::stdin().lock(), &mut line)),
+        None => ("standard input".to_owned(), small_file::read_line(std::io::stdin().lock())),
     };
-    result.map_err(|error| CliError::Local(format!("cannot read the secret from {source}: {error}")))?;
+    let line =
+        read.map_err(|error| CliError::Local(format!("cannot read the secret from {source}: {error}")))?;
     crate::secret::in_line(&line, &source)
 }
 

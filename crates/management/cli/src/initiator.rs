@@ -1,10 +1,12 @@
 //! `gemel initiator` and `gemel api`, which run on hosts and use the REST API with a token.
 
+use std::io::Read;
+
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::commands::Output;
-use super::error::CliError;
+use super::error::{CliError, Context};
 use super::show::table;
 use gemel_client::{ApiError, ApiOptions, Client, Method, Protocol};
 use gemel_initiator::{Connector, Disk, Host, HostError, Machine, Owner, Report, Unattached};
@@ -215,7 +217,7 @@ pub async fn call(arguments: &ApiArguments, output: Output) -> Result<(), CliErr
     if let Some(body) = &arguments.body {
         let invalid = |error| CliError::Usage(format!("the body is not JSON: {error}"));
         let parsed = match body.as_str() {
-            "-" => serde_json::from_reader(std::io::Read::take(std::io::stdin().lock(), 1 << 20)),
+            "-" => serde_json::from_str(&read_input().or_cannot("read from standard input")?),
             text => serde_json::from_str(text),
         };
         request = request.body(parsed.map_err(invalid)?);
@@ -231,6 +233,12 @@ pub async fn call(arguments: &ApiArguments, output: Output) -> Result<(), CliErr
             Err(api_error(error))
         }
     }
+}
+
+fn read_input() -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    std::io::stdin().lock().take(1 << 20).read_to_end(&mut bytes)?;
+    gemel_service::text::decode(&bytes)
 }
 
 /// udev's rule already keeps the volume groups from being activated, so a failure is only a warning.

@@ -63,8 +63,6 @@ pub fn is_interactive() -> bool {
 }
 
 fn read_line() -> Result<String, CliError> {
-    let mut line = String::new();
-    let read = small_file::read_line(std::io::stdin().lock(), &mut line);
-    read.or_cannot("read from standard input")?;
+    let line = small_file::read_line(std::io::stdin().lock()).or_cannot("read from standard input")?;
     Ok(line.trim().to_owned())
 }

@@ -6,15 +6,12 @@ use gemel_service::terminal;
 /// The secret in `line`, the first line of `source`. Whitespace around it is invisible in the file, and nobody would
 /// type it on the host, so it is dropped with a warning.
 pub fn in_line(line: &str, source: &str) -> Result<String, CliError> {
-    let line = line.trim_start_matches('\u{feff}').split(['\r', '\n']).next().unwrap_or_default();
+    let line = line.split(['\r', '\n']).next().unwrap_or_default();
     let secret = line.trim_matches(|c: char| c.is_whitespace() || ZERO_WIDTH.contains(&c));
     if secret.is_empty() {
         return Err(CliError::Usage(format!(
             "the first line of {source} is empty: it must contain the secret"
         )));
-    }
-    if secret.contains('\0') {
-        return Err(CliError::Usage(format!("{source} is not plain text: save it as UTF-8")));
     }
     if secret != line {
         terminal::notice(&format!("warning: the whitespace around the secret in {source} is not part of it"));
@@ -45,9 +42,24 @@ mod tests {
     }
 
     #[test]
-    fn a_blank_line_and_utf_16_are_refused() {
-        for (line, cause) in [("", "is empty"), ("\u{feff} \t\r\n", "is empty"), ("k\0e\0y\0\n", "UTF-8")] {
-            assert!(in_line(line, "file").unwrap_err().to_string().contains(cause), "{line:?}");
+    fn a_blank_line_is_refused() {
+        for line in ["", "\u{200b} \t\r\n"] {
+            assert!(in_line(line, "file").unwrap_err().to_string().contains("is empty"), "{line:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_in_an_unknown_encoding_is_refused_by_name_and_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            crate::commands::read_secret(Some(file.path())).map_err(|error| error.to_string())
+        };
+        assert_eq!(read(b"\xff\xfek\0e\0y\0\r\0\n\0").unwrap(), "key");
+        assert_eq!(read(b"\xef\xbb\xbfkey\r\nnot the cl\xe9").unwrap(), "key");
+        for bytes in [&b"k\0e\0y\0\n\0"[..], b"cl\xe9\n"] {
+            let error = read(bytes).unwrap_err();
+            assert!(error.contains(&format!("{}: line 1 is not UTF-8", file.path().display())), "{error}");
         }
     }
 }

@@ -95,10 +95,12 @@ impl Bundle {
             Err(error) => self.add_missing("cluster", &error.to_string())?,
         }
         for path in ["/etc/gemel/gemeld.toml", "/etc/gemel/witness.toml"] {
-            // A machine has one of them, or none.
-            if let Ok(text) = fs::read_to_string(path) {
-                let name = Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned();
-                self.add(&name, &text)?;
+            let name = Path::new(path).file_name().unwrap_or_default().to_string_lossy();
+            match gemel_service::files::read_lossy(path) {
+                // A machine has one of them, or none.
+                Ok(text) if text.is_empty() => {}
+                Ok(text) => self.add(&name, &text)?,
+                Err(error) => self.add_missing(&name, &format!("cannot read {path}: {error}"))?,
             }
         }
         for (name, words) in COMMANDS {

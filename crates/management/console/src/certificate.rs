@@ -194,7 +194,7 @@ pub fn check(config: &Config) -> Result<Option<Message>, CertificateError> {
 
 /// The warning for a file of CA certificates of which even the last expires soon.
 pub fn authority_warning(file: &Path) -> Option<Message> {
-    let pem = gemel_service::small_file::read(file).ok()?;
+    let pem = gemel_service::small_file::read_pem(file).ok()?;
     let end =
         CertificateDer::pem_slice_iter(&pem).filter_map(|found| Some(validity(&found.ok()?)?.end)).max()?;
     let is_near = end <= SystemTime::now() + EXPIRY_WARNING_PERIOD;
@@ -274,7 +274,7 @@ pub(super) fn is_current(certified: &CertifiedKey) -> bool {
 pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError> {
     let failed =
         |path: &Path, error: &dyn std::error::Error| CertificateError(path.to_owned(), Message::plain(error));
-    let pem = |path| gemel_service::small_file::read(path).map_err(|error| failed(path, &error));
+    let pem = |path| gemel_service::small_file::read_pem(path).map_err(|error| failed(path, &error));
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(certificate)?).collect();
     let chain = chain.map_err(|error| failed(certificate, &error))?;
     let secret = PrivateKeyDer::from_pem_slice(&pem(key)?).map_err(|error| failed(key, &error))?;

@@ -149,7 +149,7 @@ impl Rings {
     /// Loads the file. Skips unreadable lines, expired samples, and samples in the future (after the clock was set
     /// back).
     fn load(file: &Path, now_ms: u64) -> Self {
-        let text = std::fs::read(file).unwrap_or_default();
+        let text = gemel_service::files::read_or_set_aside(file).unwrap_or_default();
         let mut rings = Self::default();
         for line in text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             rings.lines += 1;

@@ -122,7 +122,7 @@ fn percent(used: u64, capacity: u64) -> u64 {
 
 impl Growth {
     fn load(path: &Path) -> Self {
-        let read = std::fs::read(path).ok();
+        let read = gemel_service::files::read_or_set_aside(path);
         read.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 

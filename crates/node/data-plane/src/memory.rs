@@ -88,7 +88,7 @@ pub(super) fn command_bytes(config: &Config) -> u64 {
 pub fn available_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
     let machine = machine.totalram * u64::from(machine.mem_unit);
-    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let groups = gemel_service::files::read_lossy("/proc/self/cgroup").unwrap_or_default();
     let group = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
     limit_of(Path::new("/sys/fs/cgroup"), group).map_or(machine, |limit| limit.min(machine))
 }

@@ -215,7 +215,7 @@ impl LdapConfig {
                 let failed = |error: &dyn std::error::Error| {
                     message!("ldap-authority-unreadable", path = path.display(), error)
                 };
-                let pem = gemel_service::small_file::read(path).map_err(|error| failed(&error))?;
+                let pem = gemel_service::small_file::read_pem(path).map_err(|error| failed(&error))?;
                 let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
                 read.map_err(|error| failed(&error))?
             }

@@ -15,7 +15,7 @@ pub fn expand_portals(portals: &[SocketAddr]) -> Vec<NamedPortal> {
     if !portals.iter().any(|portal| portal.ip().is_unspecified()) {
         return named(portals, &[]);
     }
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let read = |path: &str| gemel_service::files::read_lossy(path).unwrap_or_default();
     let mut own = ipv4(&read("/proc/net/fib_trie"));
     own.extend(ipv6(&read("/proc/net/if_inet6")));
     named(portals, &own)

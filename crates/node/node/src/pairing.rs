@@ -88,9 +88,10 @@ pub fn section_path(state_dir: &Path) -> PathBuf {
     state_dir.join("pair.toml")
 }
 
-/// Its text, if there is one that this user may read.
+/// Its text, if there is one. A user who may not enter the state directory sees none, and cannot run the node either.
 pub(crate) fn saved_section(state_dir: &Path) -> std::io::Result<Option<String>> {
-    match std::fs::read_to_string(section_path(state_dir)) {
+    let path = section_path(state_dir);
+    match path.symlink_metadata() {
         Err(error)
             if matches!(
                 error.kind(),
@@ -99,7 +100,7 @@ pub(crate) fn saved_section(state_dir: &Path) -> std::io::Result<Option<String>>
         {
             Ok(None)
         }
-        read => read.map(Some),
+        _ => gemel_service::small_file::read_text(path).map(Some),
     }
 }
 

@@ -19,8 +19,9 @@ pub fn find(taken: &[PathBuf]) -> Vec<UnusedDisk> {
 }
 
 fn find_below(root: &Path, taken: &[PathBuf]) -> Vec<UnusedDisk> {
-    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let (mounts, swaps) = (read("proc/mounts"), read("proc/swaps"));
+    let read = |path: &str| gemel_service::files::read_lossy(root.join(path));
+    // Without these lists, no disk is known to be unused.
+    let (Ok(mounts), Ok(swaps)) = (read("proc/mounts"), read("proc/swaps")) else { return Vec::new() };
     let named = mounts.lines().chain(swaps.lines()).filter_map(|line| line.split_whitespace().next());
     let named =
         named.filter(|name| name.starts_with('/')).map(|name| root.join(name.trim_start_matches('/')));
@@ -93,7 +94,9 @@ mod tests {
         write("sys/block/sdb/holders/dm-0", "");
         write("sys/block/sdf/queue/zoned", "none\n");
         write("sys/block/sdg/queue/zoned", "host-managed\n");
-        write("proc/mounts", "/dev/sdc /data ext4 rw 0 0\nproc /proc proc rw 0 0\n");
+        write("proc/mounts", "");
+        fs::write(root.join("proc/mounts"), b"/dev/sdc /donn\xe9es ext4 rw 0 0\nproc /proc proc rw 0 0\n")
+            .unwrap();
         fs::create_dir_all(root.join("dev/disk/by-id")).unwrap();
         for (name, device) in [("ata-NEW_1", "sde"), ("wwn-0x5", "sde"), ("ata-POOL_2", "sdd")] {
             std::os::unix::fs::symlink(format!("../../{device}"), root.join("dev/disk/by-id").join(name))
@@ -102,5 +105,7 @@ mod tests {
         let taken = [root.join("dev/disk/by-id/ata-POOL_2"), root.join("dev/disk/by-id/ata-GONE_3")];
         let disk = |path: &str| UnusedDisk { path: root.join(path).display().to_string(), bytes: 1 << 20 };
         assert_eq!(find_below(&root, &taken), [disk("dev/disk/by-id/ata-NEW_1"), disk("dev/sdf")]);
+        fs::create_dir(root.join("proc/swaps")).unwrap();
+        assert_eq!(find_below(&root, &taken), []);
     }
 }

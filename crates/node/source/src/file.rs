@@ -1,8 +1,10 @@
 //! A device or a raw file as a source. It is opened for reading, and all checks are made on the open file.
 
+use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,7 +44,7 @@ impl SourceFile {
         if !opened.is_file() && !opened.file_type().is_block_device() {
             return Err(message!("source-not-a-disk"));
         }
-        let backing = attribute(&opened, "loop/backing_file").and_then(|file| std::fs::metadata(file).ok());
+        let backing = backing_file(&opened).and_then(|file| std::fs::metadata(file).ok());
         if backing
             .iter()
             .chain([&opened])
@@ -189,8 +191,8 @@ pub fn is_same_disk(one: &Path, other: &Path) -> bool {
 
 fn is_source(path: &Path, source: &MigrationSettings) -> bool {
     let with_backing = |path: &Path| {
-        let backing = path.metadata().ok().and_then(|own| attribute(&own, "loop/backing_file"));
-        Vec::from_iter(backing.map(PathBuf::from).into_iter().chain([path.to_owned()]))
+        let backing = path.metadata().ok().and_then(|device| backing_file(&device));
+        Vec::from_iter(backing.into_iter().chain([path.to_owned()]))
     };
     let Ok(own) = path.metadata() else { return false };
     let theirs = Some(Path::new(&source.address)).filter(|address| address.is_absolute()).map(with_backing);
@@ -243,6 +245,12 @@ fn device_identifier(device: &Metadata) -> Option<String> {
     let names = ["wwid", "device/wwid", "dm/uuid", "md/uuid", "serial", "loop/backing_file", "dm/name"];
     let disk = names.iter().find_map(|name| attribute(device, &format!("{folder}/{name}")))?;
     Some(start.map_or(disk.clone(), |start| format!("{disk}+{start}")))
+}
+
+/// The file of a loop device. Its name need not be UTF-8.
+fn backing_file(device: &Metadata) -> Option<PathBuf> {
+    let name = std::fs::read(sysfs_folder(device)?.join("loop/backing_file")).ok()?;
+    Some(OsStr::from_bytes(name.strip_suffix(b"\n")?).into())
 }
 
 fn attribute(device: &Metadata, name: &str) -> Option<String> {

@@ -112,7 +112,7 @@ impl Client {
         let file = self.token_file.display();
         let text = small_file::read_text(&self.token_file)
             .map_err(|error| ApiError::Settings(format!("cannot read the API token from {file}: {error}")))?;
-        match text.trim_start_matches('\u{feff}').trim() {
+        match text.trim() {
             token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => {
                 Ok(format!("Bearer {token}"))
             }

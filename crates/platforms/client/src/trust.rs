@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio_rustls::TlsConnector;
 
 use crate::{ApiError, Settings};
-use gemel_service::small_file;
+use gemel_service::{small_file, text};
 
 pub(crate) fn connector(settings: &Settings) -> Result<TlsConnector, ApiError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -110,9 +110,9 @@ fn roots_in(file: &Path) -> Result<RootCertStore, ApiError> {
     let failed =
         |reason: String| ApiError::Settings(format!("cannot use the CA file {}: {reason}", file.display()));
     let bytes = small_file::read(file).map_err(|error| failed(error.to_string()))?;
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    let mut certificates = Vec::from_iter(CertificateDer::pem_slice_iter(bytes).flatten());
-    certificates.push(bytes.to_vec().into());
+    let mut certificates =
+        Vec::from_iter(CertificateDer::pem_slice_iter(text::decode_lossy(&bytes).as_bytes()).flatten());
+    certificates.push(bytes.into());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
     if roots.is_empty() { Err(failed("it contains no certificate".to_owned())) } else { Ok(roots) }
@@ -147,6 +147,19 @@ mod tests {
         assert!(!is_trusted(issue(&ours, "san-b"), &own_chain));
         assert!(!is_trusted(issue(&other, "san-a"), &other_chain));
         assert!(!is_trusted(issue(&other, "san-a"), &[other_chain, own_chain].concat()));
+    }
+
+    #[test]
+    fn a_ca_file_is_read_however_it_was_saved() {
+        let (authority, file) = (authority(), tempfile::NamedTempFile::new().unwrap());
+        let pem = authority.pem().replace('\n', "\r\n");
+        let starts: [&[u8]; 4] =
+            [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff", b"friendlyName: Soci\xe9t\xe9\n"];
+        let texts = starts.map(|start| [start, &text::encode_after(start, &pem)].concat());
+        for bytes in texts.into_iter().chain([authority.der().to_vec()]) {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(roots_in(file.path()).unwrap().len(), 1);
+        }
     }
 
     #[test]

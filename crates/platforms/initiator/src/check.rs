@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::connect::Portals;
 use crate::sysfs::{Device, Session};
-use crate::{Connector, Machine, PROTOCOLS};
+use crate::{Connector, HostError, Machine, PROTOCOLS};
 use gemel_base::nqn::CONTROLLER_IDS_OF_NODE;
 use gemel_client::Protocol;
 
@@ -33,6 +34,14 @@ pub struct Problem {
 impl Report {
     pub(crate) fn add(&mut self, kind: &'static str, message: impl Into<String>, action: impl Into<String>) {
         self.problems.push(Problem { kind, message: message.into(), action: action.into() });
+    }
+
+    /// What a file contains. One that cannot be read is a problem.
+    pub(crate) fn checked<T: Default>(&mut self, read: Result<T, HostError>) -> T {
+        read.unwrap_or_else(|error| {
+            self.add("unchecked", error.to_string(), "make the file readable, and repeat the check");
+            T::default()
+        })
     }
 }
 
@@ -183,7 +192,7 @@ fn check_session(session: &Session, report: &mut Report) {
 }
 
 async fn check_service(connector: &Connector<'_>, sessions: &[(Session, bool)], report: &mut Report) {
-    let (saved, unit) = (connector.portals(), connector.unit());
+    let (Portals { valid: saved, errors }, unit) = (report.checked(connector.portals()), connector.unit());
     let own = sessions.iter().filter(|(own, is_managed)| !is_managed && own.protocol == connector.protocol);
     let mut unwatched =
         BTreeSet::from_iter(own.filter_map(|(own, _)| own.portal).chain(saved.keys().copied()));
@@ -200,12 +209,12 @@ async fn check_service(connector: &Connector<'_>, sessions: &[(Session, bool)], 
             action,
         );
     }
-    if !saved.is_empty() && connector.is_unit_outdated() {
+    if !saved.is_empty() && report.checked(connector.is_unit_outdated()) {
         let action = format!("run `gemel initiator connect --protocol {}`", connector.name());
         report.add("no-boot-wait", "this host does not wait for its disks when it boots", action);
     }
-    for error in connector.entries().into_iter().filter_map(Result::err) {
-        report.add("invalid-portal", error.to_string(), format!("correct {}", connector.file()));
+    for error in errors {
+        report.add("invalid-portal", error, format!("correct {}", connector.file()));
     }
     for portal in saved.keys().filter(|portal| connector.sessions(**portal).is_empty()) {
         let action = format!("see `journalctl -u {unit}`, or remove the address from {}", connector.file());

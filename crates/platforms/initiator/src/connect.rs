@@ -22,6 +22,7 @@ use crate::sysfs::{Device, Session};
 use crate::{HostError, Machine, iscsi, nvme};
 use gemel_client::Protocol;
 use gemel_service::notify;
+use gemel_service::text::{decode_lossy, encode_after};
 
 /// A machine's connections by one protocol.
 pub struct Connector<'a> {
@@ -38,6 +39,15 @@ pub struct Unconnected {
     pub refusals: Vec<String>,
 }
 
+/// The file of the nodes' addresses. A line that is invalid must not keep the others from working.
+#[derive(Debug, Default)]
+pub(crate) struct Portals {
+    /// Each with further options for `nvme connect`.
+    pub(crate) valid: BTreeMap<SocketAddr, Vec<String>>,
+    /// Each names the file and the line.
+    pub(crate) errors: Vec<String>,
+}
+
 impl Connector<'_> {
     /// Saves the nodes' addresses, connects, and enables the service.
     ///
@@ -45,8 +55,10 @@ impl Connector<'_> {
     /// If no node answers, which changes nothing, or if the host lacks something.
     pub async fn install(&self, nodes: &[String]) -> Result<Unconnected, HostError> {
         let given = nodes.iter().flat_map(|text| text.split([',', ';', ' '])).filter(|text| !text.is_empty());
-        let (given, saved) =
-            (given.map(|text| self.address(text)).collect::<Result<BTreeSet<_>, _>>()?, self.portals());
+        let (given, saved) = (
+            given.map(|text| self.address(text)).collect::<Result<BTreeSet<_>, _>>()?,
+            self.portals()?.valid,
+        );
         if given.is_empty() && saved.is_empty() {
             return Err(HostError::Local("name the addresses of both nodes".to_owned()));
         }
@@ -63,12 +75,13 @@ impl Connector<'_> {
         self.save(given.iter().filter(|portal| !saved.contains_key(portal)))?;
         let program = std::env::current_exe()
             .map_err(|error| HostError::Local(format!("cannot find this program: {error}")))?;
-        self.machine.install(UNIT_FILE, &UNIT.replace("/usr/bin/gemel", &program.to_string_lossy()))?;
+        self.machine.install(UNIT_FILE, UNIT.replace("/usr/bin/gemel", &program.to_string_lossy()))?;
         self.machine.run(&["systemctl", "enable", &self.unit()]).await?;
         // Otherwise both could log in at once.
         self.machine.run(&["systemctl", "stop", &self.unit()]).await?;
-        let mut left = Unconnected::default();
-        for (portal, options) in self.portals() {
+        let portals = self.portals()?;
+        let mut left = Unconnected { warnings: portals.errors, refusals: Vec::new() };
+        for (portal, options) in portals.valid {
             if let Err(error) = probe(portal).await {
                 left.warnings.push(error.to_string());
                 continue;
@@ -112,8 +125,12 @@ impl Connector<'_> {
         self.prepare().await?;
         // For each portal: the last outcome, since when it is so, and when the node last answered.
         let mut known = BTreeMap::<SocketAddr, (String, Instant, Option<Instant>)>::new();
+        let mut logged_errors = Vec::new();
         loop {
-            for (portal, options) in self.portals() {
+            let Portals { valid, errors } = self.portals()?;
+            errors.iter().filter(|error| !logged_errors.contains(*error)).for_each(|error| log(error));
+            logged_errors = errors;
+            for (portal, options) in valid {
                 let (last, since, asked) =
                     known.entry(portal).or_insert_with(|| (String::new(), Instant::now(), None));
                 let is_up = self.is_logged_in(portal);
@@ -140,30 +157,29 @@ impl Connector<'_> {
         }
     }
 
-    /// The saved portals, each with further options for `nvme connect`. A line that is invalid must not keep the others from working.
-    pub(crate) fn portals(&self) -> BTreeMap<SocketAddr, Vec<String>> {
-        self.entries().into_iter().flatten().collect()
-    }
-
-    /// The file's addresses, as any editor may have saved them. Without its zero bytes, UTF-16 is ASCII.
-    pub(crate) fn entries(&self) -> Vec<Result<(SocketAddr, Vec<String>), HostError>> {
-        let (text, mut entries) =
-            (self.machine.read(&self.file()).replace(['\0', '\u{feff}', '\u{fffd}'], ""), Vec::new());
-        for line in text.split(['\n', '\r']).filter_map(|line| line.split('#').next()) {
+    pub(crate) fn portals(&self) -> Result<Portals, HostError> {
+        let (file, mut portals) = (self.file(), Portals::default());
+        let text = self.machine.read(&file)?;
+        for (line, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
+            let line = line.split('#').next().unwrap_or_default();
             let words = Vec::from_iter(line.split_whitespace().map(str::to_owned));
             let (addresses, options) =
                 words.split_at(words.iter().take_while(|word| !word.starts_with('-')).count());
             let addresses =
                 addresses.iter().flat_map(|word| word.split([',', ';'])).filter(|text| !text.is_empty());
-            entries.extend(addresses.map(|text| Ok((self.address(text)?, options.to_vec()))));
+            for text in addresses {
+                match self.address(text) {
+                    Ok(portal) => drop(portals.valid.insert(portal, options.to_vec())),
+                    Err(error) => portals.errors.push(format!("{file}, line {number}: {error}")),
+                }
+            }
         }
-        entries
+        Ok(portals)
     }
 
     /// Whether an earlier release has written the service, so that nothing waits for it.
-    pub(crate) fn is_unit_outdated(&self) -> bool {
-        let text = self.machine.read(UNIT_FILE);
-        !text.is_empty() && !text.contains("Type=notify")
+    pub(crate) fn is_unit_outdated(&self) -> Result<bool, HostError> {
+        self.machine.read(UNIT_FILE).map(|text| !text.is_empty() && !text.contains("Type=notify"))
     }
 
     fn is_logged_in(&self, portal: SocketAddr) -> bool {
@@ -199,13 +215,14 @@ impl Connector<'_> {
     }
 
     fn save<'a>(&self, added: impl Iterator<Item = &'a SocketAddr>) -> Result<(), HostError> {
-        let (path, before) = (self.machine.path(self.file()), self.machine.read(&self.file()));
-        let start = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
+        let (path, before) =
+            (self.machine.path(self.file()), self.machine.read_bytes(&self.file())?.unwrap_or_default());
+        let start = if before.is_empty() || decode_lossy(&before).ends_with('\n') { "" } else { "\n" };
         let lines = String::from_iter(added.map(|portal| format!("{portal}\n")));
         let append = || {
             std::fs::create_dir_all(self.machine.path("/etc/gemel"))?;
             let mut file = std::fs::File::options().create(true).append(true).mode(0o600).open(&path)?;
-            file.write_all(format!("{start}{lines}").as_bytes()).and_then(|()| file.sync_all())
+            file.write_all(&encode_after(&before, &format!("{start}{lines}"))).and_then(|()| file.sync_all())
         };
         append().map_err(|error| file_error(&path, &error))
     }
@@ -250,7 +267,10 @@ impl Connector<'_> {
         } else {
             "/etc/iscsi/initiatorname.iscsi"
         };
-        let text = self.machine.read(file);
+        let text = match self.machine.read(file) {
+            Ok(text) => text,
+            Err(error) => return format!("this host ({error})"),
+        };
         let mut lines = text.lines().map(|line| line.trim().trim_start_matches("InitiatorName="));
         lines.find(|line| !line.is_empty() && !line.contains(['#', '='])).unwrap_or("this host").to_owned()
     }
@@ -314,7 +334,7 @@ impl Connector<'_> {
             };
             // A record keeps the CHAP secrets that iscsid.conf had when it was made.
             let record = run(&["--show"]).await.unwrap_or_default();
-            let is_outdated = has_other_secrets(&record, &self.machine.read("/etc/iscsi/iscsid.conf"));
+            let is_outdated = has_other_secrets(&record, &self.machine.read("/etc/iscsi/iscsid.conf")?);
             if is_outdated && !record.is_empty() {
                 run(&["-o", "delete"]).await?;
             }
@@ -384,7 +404,7 @@ impl Connector<'_> {
     async fn add_path(&self, path: &Device) -> Result<(), HostError> {
         let (Some(wwid), Some(name)) = (&path.wwid, &path.name) else { return Ok(()) };
         let is_known =
-            self.machine.read("/etc/multipath/wwids").lines().any(|line| line.trim_matches('/') == wwid);
+            self.machine.read("/etc/multipath/wwids")?.lines().any(|line| line.trim_matches('/') == wwid);
         if !is_known {
             self.machine.claim(wwid).await?;
         }
@@ -453,11 +473,31 @@ mod tests {
     fn both_portals_are_read_however_the_file_was_saved() {
         let root = tempfile::tempdir().unwrap();
         let connector = Connector { machine: &Machine::at(root.path()), protocol: Protocol::Iscsi };
-        let wide = String::from_iter("192.0.2.1\r\n192.0.2.2".chars().flat_map(|own| [own, '\0']));
-        for text in ["# nodes\r192.0.2.1\r192.0.2.2\r", "\u{feff}192.0.2.1,\u{a0}192.0.2.2:3260 # b", &wide] {
-            connector.machine.install(&connector.file(), text).unwrap();
-            let found = Vec::from_iter(connector.portals().keys().map(ToString::to_string));
-            assert_eq!(found, ["192.0.2.1:3260", "192.0.2.2:3260"], "{text:?}");
+        let wide = [b"\xff\xfe", &encode_after(b"\xff\xfe", "192.0.2.1\r\n192.0.2.2")[..]].concat();
+        let marked = "\u{feff}192.0.2.1,\u{a0}192.0.2.2:3260 # b".as_bytes();
+        for bytes in [&b"# n\x9cuds\r192.0.2.1\r192.0.2.2\r"[..], marked, &wide] {
+            connector.machine.install(&connector.file(), bytes).unwrap();
+            connector.save(["192.0.2.3:3260".parse().unwrap()].iter()).unwrap();
+            let Portals { valid, errors } = connector.portals().unwrap();
+            let found = Vec::from_iter(valid.keys().map(ToString::to_string));
+            assert_eq!(found, ["192.0.2.1:3260", "192.0.2.2:3260", "192.0.2.3:3260"], "{bytes:?}");
+            assert!(errors.is_empty(), "{errors:?}");
+            assert!(connector.machine.read_bytes(&connector.file()).unwrap().unwrap().starts_with(bytes));
         }
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_named() {
+        let root = tempfile::tempdir().unwrap();
+        let connector = Connector { machine: &Machine::at(root.path()), protocol: Protocol::Iscsi };
+        connector.machine.install(&connector.file(), "192.0.2.1\r\n1\x009\x002\0").unwrap();
+        let Portals { valid, errors } = connector.portals().unwrap();
+        assert!(
+            valid.len() == 1 && errors[0].starts_with("/etc/gemel/iscsi.portals, line 2: "),
+            "{errors:?}"
+        );
+        connector.machine.remove(connector.file()).unwrap();
+        std::fs::create_dir(connector.machine.path(connector.file())).unwrap();
+        assert!(connector.portals().unwrap_err().to_string().contains("iscsi.portals"));
     }
 }

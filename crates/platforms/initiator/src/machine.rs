@@ -10,6 +10,7 @@ use tokio::process::Command;
 use crate::HostError;
 use crate::identity::is_managed;
 use crate::sysfs::Sysfs;
+use gemel_service::text::decode_lossy;
 
 /// A Linux machine.
 #[derive(Clone, Debug)]
@@ -47,9 +48,20 @@ impl Machine {
         self.root.join(path.as_ref().strip_prefix("/").unwrap_or(path.as_ref()))
     }
 
-    /// The text of one of its files; empty if that cannot be read.
-    pub(crate) fn read(&self, path: &str) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.path(path)).unwrap_or_default()).into_owned()
+    /// The text of one of its files; empty if that is absent. To edit a file, use [`Self::read_bytes`].
+    pub(crate) fn read(&self, path: &str) -> Result<String, HostError> {
+        Ok(decode_lossy(&self.read_bytes(path)?.unwrap_or_default()).into_owned())
+    }
+
+    /// The bytes of one of its files; `None` if that is absent.
+    pub(crate) fn read_bytes(&self, path: &str) -> Result<Option<Vec<u8>>, HostError> {
+        let file = self.path(path);
+        gemel_service::files::read(&file).map_err(|error| cannot("read", &file, &error))
+    }
+
+    /// Whether one of its files is known to have these contents.
+    pub(crate) fn is_installed(&self, path: &str, contents: impl AsRef<[u8]>) -> bool {
+        std::fs::read(self.path(path)).is_ok_and(|present| present == contents.as_ref())
     }
 
     /// Runs one of its programs, which must succeed, and returns the output.
@@ -64,16 +76,16 @@ impl Machine {
         execute(words[0], &[prefix, words].concat(), codes, PROGRAM_TIMEOUT).await
     }
 
-    /// Gives one of its files this text, all at once. Returns whether that changed it.
-    pub(crate) fn install(&self, path: &str, text: &str) -> Result<bool, HostError> {
-        let file = self.path(path);
-        if std::fs::read(&file).is_ok_and(|present| present == text.as_bytes()) {
+    /// Gives one of its files these contents, all at once. Returns whether that changed it.
+    pub(crate) fn install(&self, path: &str, contents: impl AsRef<[u8]>) -> Result<bool, HostError> {
+        let (file, contents) = (self.path(path), contents.as_ref());
+        if self.is_installed(path, contents) {
             return Ok(false);
         }
         let partial = file.with_extension("gemel-new");
         let write = || {
             std::fs::create_dir_all(file.parent().unwrap_or(&self.root))?;
-            std::fs::write(&partial, text)?;
+            std::fs::write(&partial, contents)?;
             std::fs::File::open(&partial)?.sync_all()?;
             std::fs::rename(&partial, &file)
         };
@@ -125,8 +137,12 @@ fn package_of(program: &str) -> &'static str {
 }
 
 pub(crate) fn file_error(file: &Path, error: &std::io::Error) -> HostError {
+    cannot("write", file, error)
+}
+
+fn cannot(verb: &str, file: &Path, error: &std::io::Error) -> HostError {
     let hint = if error.kind() == ErrorKind::PermissionDenied { "; run this as root" } else { "" };
-    HostError::Local(format!("cannot write {}: {error}{hint}", file.display()))
+    HostError::Local(format!("cannot {verb} {}: {error}{hint}", file.display()))
 }
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -3,33 +3,26 @@
 //! RHEL runs multipathd only if `/etc/multipath.conf` exists, and builds it with `find_multipaths off`, which takes every
 //! disk. With `strict`, it takes only registered WWIDs. The setting goes into the main file, so that one in `conf.d` wins.
 
-use std::io::ErrorKind;
-
 use crate::{HostError, Machine};
+use gemel_service::text::decode_lossy;
 
 impl Machine {
     /// Whether an earlier release has written the file, without the setting.
-    pub(crate) fn has_outdated_defaults(&self) -> bool {
-        std::fs::read_to_string(self.path(FILE))
-            .is_ok_and(|text| text.contains(HEAD) && mode(&text).is_none())
+    pub(crate) fn has_outdated_defaults(&self) -> Result<bool, HostError> {
+        self.read(FILE).map(|text| text.contains(HEAD) && mode(&text).is_none())
     }
 
     /// Adds the setting, unless the administrator has chosen one or runs multipath with a file of their own.
     pub(crate) async fn restrict_multipath(&self) -> Result<(), HostError> {
-        let text = match std::fs::read_to_string(self.path(FILE)) {
-            Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                return self.install(FILE, &with_strict(HEAD)).map(drop);
-            }
-            // The administrator's, in another encoding.
-            Err(error) if error.kind() == ErrorKind::InvalidData => return Ok(()),
-            Err(error) => return Err(HostError::Local(format!("cannot read {FILE}: {error}"))),
+        let Some(contents) = self.read_bytes(FILE)? else {
+            return self.install(FILE, with_strict(HEAD.as_bytes())).map(drop);
         };
+        let text = decode_lossy(&contents);
         if mode(&text).is_some() || (!text.contains(HEAD) && self.uses_multipathd().await) {
             return Ok(());
         }
         let took_all = text == HEAD && matches!(self.effective_mode().await.as_deref(), Some("off" | "no"));
-        self.install(FILE, &with_strict(&text))?;
+        self.install(FILE, with_strict(&contents))?;
         if took_all && self.effective_mode().await.as_deref() == Some("strict") {
             self.release_other_disks().await?;
         }
@@ -76,13 +69,16 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-fn with_strict(text: &str) -> String {
-    let mut lines = Vec::from_iter(text.lines());
-    match lines.iter().position(|line| words(line).eq(["defaults"])) {
-        Some(index) => lines.insert(index + 1, SETTING),
-        None => lines.extend(["defaults {", SETTING, "}"]),
+/// All other bytes stay.
+fn with_strict(contents: &[u8]) -> Vec<u8> {
+    let mut lines =
+        Vec::from_iter(contents.strip_suffix(b"\n").unwrap_or(contents).split(|byte| *byte == b'\n'));
+    match lines.iter().position(|line| words(&decode_lossy(line)).eq(["defaults"])) {
+        Some(index) => lines.insert(index + 1, SETTING.as_bytes()),
+        None => lines.extend(["defaults {", SETTING, "}"].map(str::as_bytes)),
     }
-    lines.join("\n") + "\n"
+    lines.push(b"");
+    lines.join(&b'\n')
 }
 
 const FILE: &str = "/etc/multipath.conf";
@@ -91,3 +87,15 @@ const HEAD: &str = "# Written by gemel, because there was none. See also /etc/mu
 const SETTING: &str =
     "    # Added by gemel: take only the disks in /etc/multipath/wwids.\n    find_multipaths strict";
 pub(crate) const OWN_WWIDS: &str = "3602676d";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_keeps_its_other_bytes() {
+        let (start, end, setting) = (&b"# caf\xe9\r\ndefaults {\r\n"[..], b"}\r\n", SETTING.as_bytes());
+        assert_eq!(with_strict(&[start, end].concat()), [start, setting, b"\n", end].concat());
+        assert_eq!(with_strict(b"# caf\xe9"), [b"# caf\xe9\ndefaults {\n", setting, b"\n}\n"].concat());
+    }
+}

@@ -30,7 +30,8 @@ impl Host {
         let seen: HostLuns = self.client.request(Method::GET, self.luns_path()).may_be_stale().send().await?;
         let mut problems =
             Vec::from_iter(self.restore_sessions(&seen).await.err().map(|error| error.to_string()));
-        if self.protocol == Protocol::Iscsi && self.machine.has_outdated_defaults() {
+        // `prepare` reports a file that cannot be read.
+        if self.protocol == Protocol::Iscsi && self.machine.has_outdated_defaults().unwrap_or(true) {
             problems.extend(self.prepare().await.err().map(|error| error.to_string()));
         }
         for wwid in self.suspects(&seen, unattached) {

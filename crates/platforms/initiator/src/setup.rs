@@ -8,23 +8,22 @@ use rustix::fs::FlockOperation;
 use crate::nvme::FABRICS;
 use crate::{HostError, Machine, Owner, map_uuid};
 use gemel_client::Protocol;
+use gemel_service::text::decode_lossy;
 
 impl Machine {
     pub(crate) async fn prepare_iscsi(&self) -> Result<(), HostError> {
         let multipath = multipath_settings();
         let applied = [multipath.as_str(), UDEV_RULES].concat();
         let files = [(MULTIPATH_FILE, multipath.as_str()), (UDEV_FILE, UDEV_RULES), (APPLIED_FILE, &applied)];
-        let is_current = || {
-            !self.has_outdated_defaults()
-                && files.iter().all(|(path, text)| {
-                    std::fs::read(self.path(path)).is_ok_and(|own| own == text.as_bytes())
-                })
+        let is_current = || -> Result<bool, HostError> {
+            Ok(!self.has_outdated_defaults()?
+                && files.iter().all(|(path, text)| self.is_installed(path, text)))
         };
-        if is_current() {
+        if is_current()? {
             return Ok(());
         }
         let _lock = self.lock("setup", FlockOperation::NonBlockingLockExclusive).await?;
-        if is_current() {
+        if is_current()? {
             return Ok(());
         }
         self.remove(APPLIED_FILE)?;
@@ -41,10 +40,7 @@ impl Machine {
     }
 
     pub(crate) async fn prepare_nvme(&self) -> Result<(), HostError> {
-        let is_current = || {
-            self.read(NVME_APPLIED_FILE) == NVME_UDEV_RULES && self.read(NVME_UDEV_FILE) == NVME_UDEV_RULES
-        };
-        if is_current() {
+        if [NVME_APPLIED_FILE, NVME_UDEV_FILE].iter().all(|path| self.is_installed(path, NVME_UDEV_RULES)) {
             return Ok(());
         }
         let _lock = self.lock("setup", FlockOperation::NonBlockingLockExclusive).await?;
@@ -74,7 +70,7 @@ impl Machine {
 
     pub(crate) fn check_nvme_multipath(&self) -> Result<(), HostError> {
         let reason = "this kernel's NVMe multipath is off: boot it with nvme_core.multipath=Y, or use iSCSI";
-        let is_on = match self.read("/sys/module/nvme_core/parameters/multipath").trim() {
+        let is_on = match self.read("/sys/module/nvme_core/parameters/multipath")?.trim() {
             // Where it cannot be switched off, as on RHEL 10, only its other parameters exist.
             "" => self.path("/sys/module/nvme_core/parameters/iopolicy").exists(),
             switch => switch == "Y",
@@ -87,13 +83,14 @@ impl Machine {
     /// # Errors
     /// If the filter cannot be added. The configuration is then as it was.
     pub async fn hide_guests_from_lvm(&self) -> Result<(), HostError> {
-        let read = || std::fs::read_to_string(self.path(LVM_FILE)).ok().filter(|text| !has_filter(text));
-        if read().is_none() {
+        let unfiltered =
+            || self.read_bytes(LVM_FILE).map(|read| read.filter(|contents| !has_filter(contents)));
+        if unfiltered()?.is_none() {
             return Ok(());
         }
         let _lock = self.lock("setup", FlockOperation::NonBlockingLockExclusive).await?;
-        let Some(before) = read() else { return Ok(()) };
-        self.install(LVM_FILE, &with_filter(&before))?;
+        let Some(before) = unfiltered()? else { return Ok(()) };
+        self.install(LVM_FILE, with_filter(&before))?;
         match self.run(&["lvmconfig", "devices/global_filter"]).await {
             Ok(filter) if filter.contains(LVM_FILTER) => Ok(()),
             _ => {
@@ -123,25 +120,28 @@ fn multipath_settings() -> String {
     format!("{MULTIPATH_HEAD}{}", &shipped[shipped.find("devices {").unwrap_or(0)..])
 }
 
-fn active_lines(text: &str) -> impl Iterator<Item = &str> {
-    text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#'))
+fn has_filter(contents: &[u8]) -> bool {
+    decode_lossy(contents)
+        .lines()
+        .any(|line| !line.trim_start().starts_with('#') && line.contains(LVM_FILTER))
 }
 
-fn has_filter(text: &str) -> bool {
-    active_lines(text).any(|line| line.contains(LVM_FILTER))
-}
-
-/// Puts the pattern at the start of each `global_filter`, or adds one.
-fn with_filter(text: &str) -> String {
-    let is_filter = |line: &str| line.trim_start().starts_with("global_filter") && line.contains('[');
-    if text.lines().any(is_filter) {
-        let changed = |line: &str| match is_filter(line) {
-            true => line.replacen('[', &format!("[ {LVM_FILTER}, "), 1),
-            false => line.to_owned(),
-        };
-        return text.split_inclusive('\n').map(changed).collect();
+/// Puts the pattern at the start of each `global_filter`, or adds one. All other bytes stay.
+fn with_filter(contents: &[u8]) -> Vec<u8> {
+    let mut changed = Vec::new();
+    for line in contents.split_inclusive(|byte| *byte == b'\n') {
+        let is_filter = line.trim_ascii_start().starts_with(b"global_filter");
+        match line.iter().position(|byte| *byte == b'[').filter(|_| is_filter) {
+            Some(at) => {
+                changed.extend([&line[..=at], b" ", LVM_FILTER.as_bytes(), b", ", &line[at + 1..]].concat())
+            }
+            None => changed.extend(line),
+        }
     }
-    format!("{text}\ndevices {{\n\tglobal_filter = [ {LVM_FILTER} ]\n}}\n")
+    if changed == contents {
+        changed.extend(format!("\ndevices {{\n\tglobal_filter = [ {LVM_FILTER} ]\n}}\n").bytes());
+    }
+    changed
 }
 
 const MULTIPATH_FILE: &str = "/etc/multipath/conf.d/gemel-initiator.conf";
@@ -185,9 +185,37 @@ mod tests {
     #[test]
     fn the_filter_of_lvm_keeps_its_other_patterns() {
         let proxmox = "devices {\n\t# global_filter = [ \"a|.*|\" ]\n}\ndevices {\n\t global_filter=[\"r|/dev/zd.*|\"]\n}\n";
-        let changed = with_filter(proxmox);
-        assert_eq!(changed, proxmox.replace("=[", &format!("=[ {LVM_FILTER}, ")));
-        assert!(has_filter(&changed) && !has_filter(proxmox) && has_filter(&with_filter("devices {\n}\n")));
+        let changed = with_filter(proxmox.as_bytes());
+        assert_eq!(changed, proxmox.replace("=[", &format!("=[ {LVM_FILTER}, ")).as_bytes());
+        assert!(has_filter(&changed) && !has_filter(proxmox.as_bytes()));
+    }
+
+    #[test]
+    fn the_file_of_lvm_keeps_its_other_bytes() {
+        let start = b"# r\xe9gl\xe9 \xe0 la main\r\ndevices {\r\n";
+        for end in [&b"}"[..], b"global_filter = [ \"a|.*|\" ] # \xe9\r\n}\r\n"] {
+            let changed = with_filter(&[start, end].concat());
+            assert!(has_filter(&changed) && changed.starts_with(start));
+            assert_eq!(changed.ends_with(b"\"a|.*|\" ] # \xe9\r\n}\r\n"), end != b"}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_host_without_lvm_goes_without_the_filter_silently() {
+        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::at(root.path());
+        machine.hide_guests_from_lvm().await.unwrap();
+        // This machine has no lvmconfig to confirm the filter, so the edit is undone.
+        machine.install(LVM_FILE, b"# caf\xe9\r\n").unwrap();
+        let error = machine.hide_guests_from_lvm().await.unwrap_err().to_string();
+        assert!(
+            error.contains("global_filter") && machine.is_installed(LVM_FILE, b"# caf\xe9\r\n"),
+            "{error}"
+        );
+        machine.remove(LVM_FILE).unwrap();
+        std::fs::create_dir(machine.path(LVM_FILE)).unwrap();
+        let error = machine.hide_guests_from_lvm().await.unwrap_err().to_string();
+        assert!(error.contains("cannot read") && error.contains(LVM_FILE), "{error}");
     }
 
     #[test]

@@ -18,7 +18,7 @@ impl Entry<'_> {
 impl Machine {
     /// `paths` are the kernel's names of gemel's disks.
     pub(crate) fn check_tables(&self, paths: &BTreeSet<String>, report: &mut Report) {
-        let (fstab, crypttab) = (self.read("/etc/fstab"), self.read("/etc/crypttab"));
+        let [fstab, crypttab] = ["/etc/fstab", "/etc/crypttab"].map(|file| report.checked(self.read(file)));
         let is_own = |name: &String| self.sysfs().stack(name).iter().any(|below| paths.contains(below));
         let mut points = Vec::new();
         for entry @ Entry(source, point, _) in entries(&fstab) {

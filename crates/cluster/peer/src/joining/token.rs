@@ -92,8 +92,7 @@ impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let rest =
-            text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX).ok_or(TokenError::NoToken)?;
+        let rest = text.trim().strip_prefix(PREFIX).ok_or(TokenError::NoToken)?;
         let (version, encoded) = rest.split_once('-').ok_or(TokenError::Damaged)?;
         if version != VERSION {
             let is_number = version.parse::<u32>().is_ok();
@@ -162,7 +161,7 @@ mod tests {
         let text = token().to_string();
         assert_eq!(text.parse(), Ok(token()));
         assert_eq!(format!(" {text}\n").parse(), Ok(token()));
-        assert_eq!(format!("\u{feff}{text}\r\n").parse(), Ok(token()));
+        assert_eq!(format!("{text}\r\n").parse(), Ok(token()));
         assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{text}");
         assert!(!format!("{:?}", token()).contains(&text[20..40]));
     }

@@ -106,12 +106,13 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
 
 /// Parses the token from the argument, or from the first line of standard input.
 pub(super) fn token(argument: &str) -> Result<JoinToken, CliError> {
-    let mut text = argument.to_owned();
-    if argument == "-" {
-        text.clear();
-        let read = gemel_service::small_file::read_line(std::io::stdin().lock(), &mut text);
-        read.map_err(|error| CliError::Local(format!("cannot read the token from standard input: {error}")))?;
-    }
+    let text = match argument {
+        "-" => gemel_service::small_file::read_line(std::io::stdin().lock()).map_err(|error| {
+            CliError::Local(format!("cannot read the token from standard input: {error}"))
+        })?,
+        // It may be the contents of a file, as in "$(cat FILE)".
+        _ => gemel_service::text::decode_lossy(argument.as_bytes()).into_owned(),
+    };
     text.parse().map_err(|error: gemel_peer::joining::token::TokenError| CliError::Usage(error.to_string()))
 }
 

@@ -121,7 +121,8 @@ impl<'a> Node<'a> {
     /// The last lines of its log.
     pub fn end_of_log(&self) -> String {
         let path = self.log_path();
-        let text = fs::read_to_string(&path).unwrap_or_default();
+        let text = gemel_service::files::read_lossy(&path)
+            .unwrap_or_else(|error| format!("cannot read it: {error}"));
         let lines: Vec<_> = text.lines().collect();
         let end = lines[lines.len().saturating_sub(8)..].join("\n");
         format!("{end}\n(full log: {})", path.display())

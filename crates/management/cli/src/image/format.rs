@@ -191,11 +191,11 @@ pub fn signature(head: &[u8]) -> Signature {
 
 /// Recognizes markup, and any other text that is too short and uneven to be a disk.
 fn text_signature(head: &[u8]) -> Option<Signature> {
-    let text = String::from_utf8_lossy(head);
+    let text = gemel_service::text::decode_lossy(head);
     if text.contains(|c: char| c.is_ascii_control() && !c.is_ascii_whitespace()) {
         return None;
     }
-    let mut start = text.trim_start_matches('\u{feff}').trim_start().chars();
+    let mut start = text.trim_start().chars();
     let is_markup =
         start.next() == Some('<') && start.next().is_some_and(|c| c.is_alphabetic() || "!?".contains(c));
     let is_message = (head.len() as u64) < HEAD_BYTES
@@ -210,8 +210,8 @@ fn text_signature(head: &[u8]) -> Option<Signature> {
 
 /// Whether this is the beginning of the text file that lists a VMDK's extents.
 fn is_vmdk_descriptor(head: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(head);
-    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let text = gemel_service::text::decode_lossy(head);
+    let text = text.trim_start();
     let first_setting = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
     text.starts_with("# Disk DescriptorFile")
         || matches!(first_setting, Some("version=1" | "version=2" | "version=3"))

@@ -2,9 +2,11 @@
 //!
 //! Locks are advisory, and not every writer takes one. [`Stamps`] notices the others afterwards.
 
+use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -106,10 +108,12 @@ fn byte_lock(file: &File, command: i32, kind: i32, (start, length): (i64, i64)) 
 /// The loop driver takes no lock, and a mounted file system keeps its writes in memory.
 fn writable_loop_device(file: &Metadata) -> Option<String> {
     Path::new("/sys/block").read_dir().ok()?.flatten().find_map(|device| {
-        let read = |name| std::fs::read_to_string(device.path().join(name)).ok();
-        let backing = Path::new(read("loop/backing_file")?.trim_end_matches('\n')).metadata().ok()?;
+        let read = |name| std::fs::read(device.path().join(name)).ok();
+        let backing =
+            std::fs::metadata(OsStr::from_bytes(read("loop/backing_file")?.strip_suffix(b"\n")?)).ok()?;
         let is_same = (backing.dev(), backing.ino()) == (file.dev(), file.ino());
-        (is_same && read("ro")?.trim() == "0").then(|| device.file_name().to_string_lossy().into_owned())
+        (is_same && read("ro")?.trim_ascii() == b"0")
+            .then(|| device.file_name().to_string_lossy().into_owned())
     })
 }
 

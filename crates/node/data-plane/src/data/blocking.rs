@@ -115,6 +115,10 @@ pub(super) async fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     on_path(path, |path| std::fs::read(path)).await
 }
 
+pub(super) async fn read_or_set_aside(path: &Path) -> Option<Vec<u8>> {
+    on_path(path, gemel_service::files::read_or_set_aside).await
+}
+
 /// Replaces a file atomically.
 pub(super) async fn write_file(path: PathBuf, text: String) -> Result<(), Message> {
     run(move || gemel_peer::authority::write_secret(&path, &text).map_err(|error| argument!(error))).await

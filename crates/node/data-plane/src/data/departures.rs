@@ -34,7 +34,7 @@ impl Departures {
     pub(super) async fn load(state_dir: &Path) -> Self {
         let path = state_dir.join(NAME);
         let saved =
-            blocking::read_file(&path).await.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+            blocking::read_or_set_aside(&path).await.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         Self { path, saved: RefCell::new(saved.unwrap_or_default()), writing: Mutex::new(()) }
     }
 

@@ -159,7 +159,7 @@ impl PoolKeys {
 
     fn parse(text: &str) -> Result<Self, Message> {
         let mut keys = Vec::new();
-        for (number, line) in (1usize..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        for (number, line) in (1usize..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default().trim();
             if !line.is_empty() {
                 let key = parse_key(line);
@@ -221,7 +221,8 @@ mod tests {
         second.save(&path).unwrap();
         assert_eq!(PoolKeys::load(&path).unwrap(), second);
         let from_notepad = format!("\u{feff}{}", second.text().replace('\n', " \r\n"));
-        assert_eq!(PoolKeys::parse(&from_notepad).unwrap(), second);
+        std::fs::write(&path, from_notepad).unwrap();
+        assert_eq!(PoolKeys::load(&path).unwrap(), second);
         assert_eq!(second.names()[1], first.present().name());
         assert_eq!(second.without_former().names(), [second.present().name()]);
         assert!(second.text().len() <= HEAD.len() + 2 * LINE_BYTES, "it never grew");

@@ -41,7 +41,7 @@ def with_setting(text: str, key: Key, value: Any) -> str:
     present = flattened(tomllib.loads(text))
     if key in present and present[key] == value:
         return text
-    for lines in edits([line + "\n" for line in text.splitlines()], key, value):
+    for lines in edits([line + "\n" for line in text.removesuffix("\n").split("\n")], key, value):
         with suppress(tomllib.TOMLDecodeError):
             if flattened(tomllib.loads("".join(lines))) == {**present, key: value}:
                 return "".join(lines)
@@ -57,7 +57,13 @@ def main() -> None:
     arguments = {name: {"type": kind, "required": True} for name, kind in types.items()}
     module = AnsibleModule(argument_spec=arguments, supports_check_mode=True)
     path = Path(module.params["path"])
-    before = after = path.read_text(encoding="utf-8-sig")
+    contents = path.read_bytes()
+    try:
+        before = after = contents.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        module.fail_json(msg=f"{path}: line {line} is not UTF-8 text: save it as UTF-8")
+    mark = contents.removesuffix(before.encode())
     try:
         for key, value in flattened(module.params["settings"]).items():
             after = with_setting(after, key, value)
@@ -68,7 +74,7 @@ def main() -> None:
     if after != before:
         with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:
             module.add_cleanup_file(file.name)
-            file.write(after.encode())
+            file.write(mark + after.encode())
         if module.params["validate"]:
             module.run_command(["gemeld", "--config", file.name, "check-config"], check_rc=True)
         if not module.check_mode:

@@ -254,20 +254,11 @@ impl Appliance {
             .try_fold(empty, |before, member| Ok(Box::new(before.chain(self.open(member)?)) as Stream))
     }
 
-    /// The text of a descriptor or a manifest. Windows tools write a byte order mark, or UTF-16.
+    /// The text of a descriptor or a manifest.
     fn text(&self, member: &Member) -> io::Result<String> {
         let file = self.open(member)?;
         check_text_length(&member.name, file.length)?;
-        let bytes = file.bytes_at(0, file.length)?;
-        let utf16 = |unit: fn([u8; 2]) -> u16| {
-            String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-        };
-        let text = match bytes[..] {
-            [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
-            [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
-            _ => String::from_utf8_lossy(&bytes).into_owned(),
-        };
-        Ok(text.trim_start_matches('\u{feff}').to_owned())
+        Ok(gemel_service::text::decode_lossy(&file.bytes_at(0, file.length)?).into_owned())
     }
 }
 

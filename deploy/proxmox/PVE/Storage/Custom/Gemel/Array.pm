@@ -5,6 +5,7 @@ package PVE::Storage::Custom::Gemel::Array;
 
 use 5.036;
 
+use Errno ();
 use Fcntl qw(O_CREAT O_TRUNC O_WRONLY);
 use JSON qw(decode_json encode_json);
 
@@ -184,9 +185,10 @@ sub _record_scope ($self, $scope) {
 }
 
 sub _recorded_scope ($self) {
-    open my $file, '<:encoding(UTF-8)', $self->{scope_file} or return;
+    my $path = $self->{scope_file};
+    open my $file, '<:encoding(UTF-8)', $path or return $!{ENOENT} ? () : die "cannot read $path: $!\n";
     my $scope = <$file>;
-    close $file or return;
+    close $file or die "cannot read $path: $!\n";
     return $scope;
 }
 
