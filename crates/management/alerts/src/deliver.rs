@@ -6,9 +6,6 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use lettre::address::AddressError;
 use lettre::message::{Mailbox, header};
 use lettre::transport::smtp::Error as SmtpError;
@@ -21,6 +18,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::json;
 
 use super::message::Message;
+use gemel_client::http::{Connection, HttpError, Request, system_trust};
 use gemel_cluster::state::alert::{Channel, MailSecurity, without_credentials};
 use gemel_cluster::state::secret::Secret;
 use gemel_message::{ToMessage, message};
@@ -310,31 +308,21 @@ fn basic_credentials(url: &str) -> Option<String> {
 async fn post(url: &Secret, token: Option<&Secret>, message: &Message) -> Result<(), DeliveryError> {
     let url = url.clear().ok_or(DeliveryError::Sealed)?;
     let unreachable = |reason: String| DeliveryError::Unreachable { host: without_credentials(url), reason };
-    let connector = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_native_roots()
-        .map_err(|error| unreachable(error.to_string()))?
-        .https_or_http()
-        .enable_http1()
-        .build();
-    let client: Client<_, Full<Bytes>> = Client::builder(TokioExecutor::new()).build(connector);
     let body = body(url, message);
-    let mut request = axum::http::Request::post(url).header("content-type", "application/json");
+    let mut request = Request::post(url).header("content-type", "application/json");
     if let Some(token) = token {
         let token = token.clear().ok_or(DeliveryError::Sealed)?;
         request = request.header("authorization", format!("Bearer {token}"));
     } else if let Some(credentials) = basic_credentials(url) {
         request = request.header("authorization", format!("Basic {credentials}"));
     }
-    let request =
-        request.body(Full::new(Bytes::from(body))).map_err(|error| unreachable(error.to_string()))?;
-    let answer = client.request(request).await.map_err(|error| {
-        let cause = std::error::Error::source(&error).map_or_else(String::new, |cause| format!(": {cause}"));
-        unreachable(format!("{error}{cause}"))
-    })?;
-    let status = answer.status();
+    let request = request.body(Bytes::from(body)).map_err(|error| unreachable(error.to_string()))?;
+    let failed = |error: HttpError| unreachable(error.to_string());
+    let connection = Connection::open(request.uri().clone(), system_trust()).await.map_err(failed)?;
+    let response = connection.send(request).await.map_err(failed)?;
+    let status = response.status;
     // Drain the body so that the connection closes cleanly. Its content is irrelevant.
-    let drained = Limited::new(answer.into_body(), MAX_RESPONSE_BYTES).collect();
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, response.body(MAX_RESPONSE_BYTES)).await;
     if status.is_success() {
         return Ok(());
     }

@@ -1,26 +1,19 @@
-//! A node's address, and one HTTPS exchange with it. Connections are not reused, because a dead node would not close them.
+//! A node's address, and why a connection to it failed.
 
 use std::fmt;
 use std::net::Ipv6Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 use crate::ApiError;
+use crate::http::{Connection, Uri};
 
 pub(crate) struct Endpoint {
-    host: String,
-    port: u16,
-    name: ServerName<'static>,
+    url: Uri,
 }
-
-pub(crate) struct Connection(TlsStream<TcpStream>);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
@@ -47,67 +40,39 @@ impl Endpoint {
             }
             _ => (address, CONSOLE_PORT),
         };
-        let host = host.trim_matches(['[', ']']).to_owned();
-        Ok(Self { name: ServerName::try_from(host.clone()).map_err(|_| invalid())?, host, port })
+        let host = host.trim_matches(['[', ']']);
+        ServerName::try_from(host).map_err(|_| invalid())?;
+        let url = if host.contains(':') {
+            format!("https://[{host}]:{port}")
+        } else {
+            format!("https://{host}:{port}")
+        };
+        Ok(Self { url: url.parse().map_err(|_| invalid())? })
     }
 
-    pub(crate) async fn connect(&self, tls: &TlsConnector) -> Result<Connection, ConnectError> {
-        let connecting = async {
-            let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
-            stream.set_nodelay(true)?;
-            tls.connect(self.name.clone(), stream).await
-        };
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
-        let connected = connected.map_err(|_| ConnectError::Unreachable("timed out".to_owned()))?;
-        connected.map(Connection).map_err(|error| {
-            match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-                Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-                    ConnectError::Untrusted("give the fingerprint or the file of the cluster's CA".to_owned())
-                }
-                Some(rustls::Error::InvalidCertificate(reason)) => {
-                    ConnectError::Untrusted(reason.to_string())
-                }
-                Some(rustls::Error::General(reason)) => ConnectError::Untrusted(reason.clone()),
-                _ => ConnectError::Unreachable(error.to_string()),
+    pub(crate) async fn connect(&self, tls: Arc<ClientConfig>) -> Result<Connection, ConnectError> {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Connection::open(self.url.clone(), tls)).await;
+        connected.map_err(|_| ConnectError::Unreachable("timed out".to_owned()))?.map_err(|error| match error
+            .tls()
+        {
+            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+                ConnectError::Untrusted("give the fingerprint or the file of the cluster's CA".to_owned())
             }
+            Some(rustls::Error::InvalidCertificate(reason)) => ConnectError::Untrusted(reason.to_string()),
+            Some(rustls::Error::General(reason)) => ConnectError::Untrusted(reason.clone()),
+            _ => ConnectError::Unreachable(error.to_string()),
         })
-    }
-}
-
-impl Connection {
-    /// Returns the status and the body, or why there are none.
-    pub(crate) async fn exchange(self, request: http::Request<Full<Bytes>>) -> Result<(u16, Bytes), String> {
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(self.0)).await;
-        let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
-        let answer = async {
-            let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
-            let status = response.status().as_u16();
-            let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await;
-            Ok((status, body.map_err(|error| error.to_string())?.to_bytes()))
-        };
-        // Not a task of its own: giving up must close the connection, so that a stalled node drops the request.
-        let drive = async {
-            // The answer reports a failure.
-            let _ = connection.await;
-            std::future::pending().await
-        };
-        tokio::select! {
-            answer = answer => answer,
-            never = drive => never,
-        }
     }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port, .. } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+        self.url.authority().map_or(Ok(()), |authority| authority.fmt(f))
     }
 }
 
 const CONSOLE_PORT: u16 = 3262;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_ANSWER_BYTES: usize = 256 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -129,5 +94,22 @@ mod tests {
         for typed in ["", "http://san-a", "san-a:x", "san a", "san-a:70000"] {
             assert!(Endpoint::parse(typed).is_err(), "{typed}");
         }
+    }
+
+    #[tokio::test]
+    async fn an_untrusted_node_is_told_from_one_that_is_down() {
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let server = server.with_single_cert(vec![made.cert.into()], key.into()).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
+        let failure = async || endpoint.connect(crate::http::system_trust()).await.err().unwrap();
+        let accept = async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            tokio_rustls::TlsAcceptor::from(Arc::new(server)).accept(stream).await.is_ok()
+        };
+        assert!(matches!(tokio::join!(failure(), accept), (ConnectError::Untrusted(_), false)));
+        assert!(failure().await.to_string().starts_with("Connection refused"));
     }
 }

@@ -6,27 +6,28 @@
 //! - A request that may have taken effect is repeated only if it is marked as repeatable.
 
 mod endpoint;
+pub mod http;
 pub mod models;
 mod options;
 mod trust;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+pub use ::http::Method;
+use ::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-pub use http::Method;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HOST};
-use http_body_util::Full;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsConnector;
 
-use self::endpoint::{ConnectError, Connection, Endpoint};
+use self::endpoint::{ConnectError, Endpoint};
+use self::http::{Connection, HttpError};
 pub use self::options::{ApiOptions, Protocol, Settings};
 use gemel_service::small_file;
 
@@ -35,7 +36,7 @@ pub struct Client {
     endpoints: Vec<Endpoint>,
     /// The index of the endpoint to try first.
     preferred: AtomicUsize,
-    tls: TlsConnector,
+    tls: Arc<rustls::ClientConfig>,
     token_file: PathBuf,
     timeout: Duration,
 }
@@ -86,7 +87,7 @@ impl Client {
         let client = Self {
             endpoints,
             preferred: AtomicUsize::new(0),
-            tls: trust::connector(settings)?,
+            tls: trust::configured_trust(settings)?,
             token_file: settings.token_file.clone(),
             timeout: Duration::from_secs(settings.timeout_seconds),
         };
@@ -125,7 +126,7 @@ impl Client {
         let (first, count) = (self.preferred.load(Ordering::Relaxed), self.endpoints.len());
         let attempt = |(rank, index): (u32, usize)| async move {
             sleep(HEAD_START * rank).await;
-            (index, self.endpoints[index].connect(&self.tls).await)
+            (index, self.endpoints[index].connect(self.tls.clone()).await)
         };
         let mut attempts: FuturesUnordered<_> =
             (0..).zip((first..first + count).map(|index| index % count)).map(attempt).collect();
@@ -226,18 +227,23 @@ impl Request<'_> {
         }
         let mut request = http::Request::builder()
             .method(&self.method)
-            .uri(format!("/api/v1/{}", self.path.trim_start_matches('/')))
-            .header(HOST, self.client.endpoints[index].to_string())
+            .uri(format!(
+                "https://{}/api/v1/{}",
+                self.client.endpoints[index],
+                self.path.trim_start_matches('/')
+            ))
             .header(AUTHORIZATION, self.client.authorization()?)
             .header(CONTENT_TYPE, "application/json");
         if !self.may_be_stale {
             request = request.header(CACHE_CONTROL, "no-cache");
         }
-        let body = Full::new(Bytes::from(self.body.as_ref().map(Value::to_string).unwrap_or_default()));
+        let body = Bytes::from(self.body.as_ref().map(Value::to_string).unwrap_or_default());
         let invalid =
             |error| ApiError::Settings(format!("invalid path {}: {error}", self.path.escape_debug()));
-        let (status, body) =
-            connection.exchange(request.body(body).map_err(invalid)?).await.map_err(ApiError::Unavailable)?;
+        let unavailable = |error: HttpError| ApiError::Unavailable(error.to_string());
+        let response = connection.send(request.body(body).map_err(invalid)?).await.map_err(unavailable)?;
+        let status = response.status.as_u16();
+        let body = response.body(MAX_ANSWER_BYTES).await.map_err(unavailable)?;
         let unexpected =
             |error| ApiError::Unavailable(format!("unexpected answer with status {status}: {error}"));
         if status == 200 {
@@ -288,6 +294,7 @@ pub fn is_wwid(text: &str) -> bool {
         && text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
+const MAX_ANSWER_BYTES: usize = 256 << 20;
 const HEAD_START: Duration = Duration::from_millis(250);
 const MIN_ATTEMPT: Duration = Duration::from_secs(2);
 /// Longer than a node waits for quorum.

@@ -9,18 +9,17 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_t
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, WantsVerifier,
+};
 use sha2::{Digest, Sha256};
-use tokio_rustls::TlsConnector;
 
 use crate::{ApiError, Settings};
 use gemel_service::{small_file, text};
 
-pub(crate) fn connector(settings: &Settings) -> Result<TlsConnector, ApiError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let algorithms = provider.signature_verification_algorithms;
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| ApiError::Settings(error.to_string()))?;
+pub(crate) fn configured_trust(settings: &Settings) -> Result<Arc<ClientConfig>, ApiError> {
+    let builder = builder();
+    let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let config = match (&settings.fingerprint, &settings.ca_file) {
         (Some(_), Some(_)) => {
             return Err(ApiError::Settings("give a fingerprint or a CA file, not both".to_owned()));
@@ -30,13 +29,21 @@ pub(crate) fn connector(settings: &Settings) -> Result<TlsConnector, ApiError> {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(pinned))
         }
         (None, Some(file)) => builder.with_root_certificates(roots_in(file)?),
-        (None, None) => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            builder.with_root_certificates(roots)
-        }
+        (None, None) => return Ok(system_trust()),
     };
-    Ok(TlsConnector::from(Arc::new(config.with_no_client_auth())))
+    Ok(Arc::new(config.with_no_client_auth()))
+}
+
+/// Trusts the system's CAs, as they are now.
+pub fn system_trust() -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(builder().with_root_certificates(roots).with_no_client_auth())
+}
+
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    builder.with_safe_default_protocol_versions().expect("ring has the default versions")
 }
 
 /// Trusts the certificate with a fingerprint, and those that it has signed for the server's name. A node sends its CA's
