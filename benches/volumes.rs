@@ -4,8 +4,6 @@
 
 #![allow(clippy::unwrap_used)] // a failure here ends the benchmark
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use gemel_counterparts::initiator::{Session, read_command, write_command};
@@ -170,13 +168,11 @@ impl Site {
     }
 
     fn metrics_bytes(&self, query: &str) -> usize {
-        let (mut stream, mut page) =
-            (TcpStream::connect(("127.0.0.1", self.console)).unwrap(), String::new());
-        write!(stream, "GET /metrics{query} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-            .unwrap();
-        stream.read_to_string(&mut page).unwrap();
-        assert!(page.starts_with("HTTP/1.1 200"), "{page}");
-        page.len()
+        let console =
+            gemel_counterparts::http::Http::plain(([127, 0, 0, 1], self.console), Duration::from_secs(60));
+        let page = console.get(&format!("/metrics{query}")).unwrap();
+        assert_eq!(page.status, 200, "{}", page.body);
+        page.body.len()
     }
 }
 

@@ -1,12 +1,13 @@
 //! A minimal WebDriver client (W3C Recommendation, JSON over HTTP) for headless Chromium and Debian's chromedriver.
 
-use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+
+use crate::http::Http;
 
 /// Timeout for loading a page.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -215,32 +216,11 @@ impl Browser {
     }
 
     fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        stream.set_read_timeout(Some(2 * LIMIT)).unwrap();
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        write!(
-            stream,
-            "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\
-             Connection: close\r\n\r\n{body}",
-            self.port,
-            body.len()
-        )
-        .unwrap();
-        let mut reader = BufReader::new(stream);
-        let mut length = 0;
-        loop {
-            let mut line = String::new();
-            assert!(reader.read_line(&mut line).unwrap() > 0, "{method} {path}: no answer");
-            if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
-                length = value.trim().parse().unwrap();
-            }
-            if line == "\r\n" {
-                break;
-            }
-        }
-        let mut answer = vec![0; length];
-        reader.read_exact(&mut answer).unwrap();
-        let answer: Value = serde_json::from_slice(&answer).unwrap();
+        let driver = Http::plain(([127, 0, 0, 1], self.port), 2 * LIMIT);
+        let answer = driver.send(method, path, &[("Content-Type", "application/json")], body.clone());
+        let answer = answer.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+        let answer: Value = serde_json::from_str(&answer.body).unwrap();
         let value = answer["value"].clone();
         assert!(value.get("error").is_none(), "{method} {path} {body}: {}", value["message"]);
         value

@@ -5,6 +5,7 @@
 pub mod browser;
 pub mod conformance;
 pub mod host;
+pub mod http;
 pub mod initiator;
 #[cfg(target_arch = "x86_64")] // as the virtual machine is
 pub mod linux_host;

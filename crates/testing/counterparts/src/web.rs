@@ -1,44 +1,31 @@
-//! A small HTTPS client for the console's tests. It trusts the certificates in one file, and keeps the session cookie.
+//! A user of the console, for its tests. It trusts the certificates in one file, and keeps the session cookie.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::time_provider::DefaultTimeProvider;
+
+use crate::http::Http;
+pub use crate::http::Response;
 
 /// An HTTPS client with a cookie jar of one cookie.
 #[derive(Clone)]
 pub struct Web {
     pub address: SocketAddr,
-    config: Arc<ClientConfig>,
+    http: Http,
     /// Extra headers for every request.
     pub headers: Vec<(String, String)>,
     pub cookie: Option<String>,
 }
 
-#[derive(Debug)]
-pub struct Response {
-    pub status: u16,
-    pub head: String,
-    pub body: String,
-}
-
 impl Web {
     /// A client for the console at `address` that trusts only this file, like `curl --cacert`.
     pub fn new(address: SocketAddr, trusted: &Path) -> Self {
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_file_iter(trusted).unwrap() {
-            roots.add(certificate.unwrap()).unwrap();
-        }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-        let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
-        Self { address, config, headers: Vec::new(), cookie: None }
+        let http =
+            Http::tls(address, trusted, Arc::new(DefaultTimeProvider), Duration::from_secs(20)).unwrap();
+        Self { address, http, headers: Vec::new(), cookie: None }
     }
 
     /// A copy that authenticates with this API token.
@@ -97,42 +84,19 @@ impl Web {
     }
 
     pub fn ask(&mut self, method: &str, path: &str, body: Option<(&str, &str)>) -> Response {
-        let stream = TcpStream::connect(self.address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        let name = ServerName::from(self.address.ip());
-        let mut stream = StreamOwned::new(ClientConnection::new(self.config.clone(), name).unwrap(), stream);
-        let mut request =
-            format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", self.address);
-        for (name, value) in &self.headers {
-            request += &format!("{name}: {value}\r\n");
+        // Tests restart nodes and replace certificates between requests.
+        let mut headers = vec![("Connection", "close")];
+        headers.extend(self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        headers.extend(self.cookie.as_deref().map(|cookie| ("Cookie", cookie)));
+        headers.extend(body.map(|(kind, _)| ("Content-Type", kind)));
+        let response = self.http.send(method, path, &headers, body.unwrap_or_default().1.to_owned());
+        let response = response.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+        let cookies =
+            response.head.lines().filter_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
+        for cookie in cookies.filter(|cookie| cookie.to_ascii_lowercase().starts_with("__host-gemel=")) {
+            self.cookie = Some(cookie.to_owned());
         }
-        if let Some(cookie) = &self.cookie {
-            request += &format!("Cookie: {cookie}\r\n");
-        }
-        let body = body.map_or(String::new(), |(kind, body)| {
-            request += &format!("Content-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
-            body.to_owned()
-        });
-        stream.write_all(format!("{request}\r\n{body}").as_bytes()).unwrap();
-        let mut text = Vec::new();
-        // The response is complete even if the server closes without `close_notify`.
-        let read = stream.read_to_end(&mut text);
-        let text = String::from_utf8_lossy(&text).into_owned();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{read:?} {text}"));
-        for line in head.lines() {
-            let cookie = line.to_ascii_lowercase().starts_with("set-cookie: __host-gemel=");
-            if cookie {
-                let value = line.split_once(": ").unwrap().1.split(';').next().unwrap();
-                self.cookie = Some(value.to_owned());
-            }
-        }
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        let body = if head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
-            joined(body)
-        } else {
-            body.to_owned()
-        };
-        Response { status, head: head.to_owned(), body }
+        response
     }
 }
 
@@ -140,18 +104,4 @@ impl Web {
 pub fn value_after(body: &str, before: &str) -> String {
     let start = body.find(before).unwrap_or_else(|| panic!("no {before} in {body}")) + before.len();
     body[start..].split('"').next().unwrap().to_owned()
-}
-
-/// Decodes a chunked body.
-fn joined(mut body: &str) -> String {
-    let mut text = String::new();
-    while let Some((length, rest)) = body.split_once("\r\n") {
-        let length = usize::from_str_radix(length, 16).unwrap();
-        text += &rest[..length];
-        body = &rest[(length + 2).min(rest.len())..];
-        if length == 0 {
-            break;
-        }
-    }
-    text
 }

@@ -1,15 +1,15 @@
 //! The files in `deploy/`, and a real Prometheus that uses them.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use gemel_counterparts::http::Http;
 use gemel_test_support::sources::root;
 use serde_json::Value;
 
 use crate::ports;
-use crate::service::wait_until;
+use crate::service::{LIMIT, wait_until};
 
 pub fn deploy(file: &str) -> PathBuf {
     root().join("deploy").join(file)
@@ -67,26 +67,20 @@ impl Prometheus {
         let mut prometheus = Self { process, port, folder };
         wait_until("Prometheus is ready", || {
             assert!(prometheus.process.try_wait().unwrap().is_none(), "Prometheus has ended");
-            prometheus.get("/-/ready").is_ok_and(|answer| answer.contains(" 200 OK"))
+            prometheus.http().get("/-/ready").is_ok_and(|answer| answer.status == 200)
         });
         prometheus
     }
 
-    /// The response, with headers and body.
-    fn get(&self, path: &str) -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
-        // With HTTP 1.0 the body comes in one piece.
-        write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+    fn http(&self) -> Http {
+        Http::plain(([127, 0, 0, 1], self.port), LIMIT)
     }
 
     /// Calls its API, and asserts success.
     pub fn ask(&self, path: &str) -> Value {
-        let answer = self.get(&format!("/api/v1/{path}")).unwrap();
-        let (_, body) = answer.split_once("\r\n\r\n").unwrap();
-        let mut answer: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("{path}: {answer}"));
+        let answer = self.http().get(&format!("/api/v1/{path}")).unwrap();
+        let mut answer: Value =
+            serde_json::from_str(&answer.body).unwrap_or_else(|_| panic!("{path}: {answer:?}"));
         assert_eq!(answer["status"], "success", "{path}: {answer}");
         answer["data"].take()
     }

@@ -1,8 +1,6 @@
 //! Real `gemeld` and `gemel` processes for the daemon's tests. They use free ports of 127.0.0.1 and a temporary folder,
 //! and are stopped when the test ends.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -210,12 +208,9 @@ impl Service {
 
     /// A page of the console: status line and body.
     pub fn page(&self, path: &str) -> (String, String) {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.console)).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
-        let mut text = String::new();
-        stream.read_to_string(&mut text).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        (head.lines().next().unwrap().to_owned(), body.to_owned())
+        let page =
+            gemel_counterparts::http::Http::plain(([127, 0, 0, 1], self.console), LIMIT).get(path).unwrap();
+        (page.head.lines().next().unwrap().to_owned(), page.body)
     }
 }
 

@@ -4,7 +4,6 @@
 pub mod setup;
 
 use std::fs::File;
-use std::io::{Read, Write};
 use std::net::{Ipv6Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -207,11 +206,8 @@ impl Node {
 
     /// The value of a metric without labels.
     pub fn metric(&self, name: &str) -> f64 {
-        let mut stream = TcpStream::connect(self.console).expect("the console listens");
-        write!(stream, "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-            .expect("a request can be sent");
-        let mut page = String::new();
-        stream.read_to_string(&mut page).expect("the page is text");
+        let console = gemel_counterparts::http::Http::plain(self.console, crate::service::LIMIT);
+        let page = console.get("/metrics").expect("the console answers").body;
         let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {name} in {page}"))
     }

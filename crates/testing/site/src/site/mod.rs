@@ -130,9 +130,10 @@ impl Site {
 
     /// The status is 503 if the node does not answer.
     pub fn request(&mut self, node: &str, token: &str, request: &str, body: &Value) -> (u16, Value) {
+        let authorization = format!("Bearer {}", self.tokens[token]);
+        let mut headers = vec![("Authorization", authorization.as_str())];
         // A view starts with this request, so all of it includes every earlier change.
-        let barrier = if request == FIRST_OF_VIEW { "Cache-Control: no-cache\r\n" } else { "" };
-        let headers = format!("Authorization: Bearer {}\r\n{barrier}", self.tokens[token]);
+        headers.extend((request == FIRST_OF_VIEW).then_some(("Cache-Control", "no-cache")));
         let response = self.member(node).rest.send(request, &headers, body);
         response.unwrap_or_else(|error| (503, json!({ "error": error.to_string() })))
     }
