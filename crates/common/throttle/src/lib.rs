@@ -130,7 +130,7 @@ impl Throttle {
     pub fn request(&self, lun: impl FnOnce() -> Option<u16>, bytes: u64, waker: &Waker) -> Option<Permit> {
         let lun = self.shared.has_limits.load(Relaxed).then(lun)??;
         let luns = lock(&self.luns);
-        let volume = luns[luns.binary_search_by_key(&lun, |(own, _)| *own).ok()?].1;
+        let volume = luns[luns.binary_search_by_key(&lun, |(number, _)| *number).ok()?].1;
         let mut state = lock(&self.shared.state);
         let (share, key) = (state.share(volume)?, (volume, self.session));
         let (lane, number) =

@@ -77,7 +77,7 @@ fn lun_address(text: &str) -> Option<LunAddress> {
     Some(LunAddress {
         portals: portals.split(',').map(portal).collect::<Option<_>>()?,
         target: Some(target.replace("%3A", ":").replace("%3a", ":"))
-            .filter(|own| (1..=223).contains(&own.len()))?,
+            .filter(|name| (1..=223).contains(&name.len()))?,
         lun: lun.parse().ok().filter(|lun| *lun < 1 << 14)?,
     })
 }

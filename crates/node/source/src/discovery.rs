@@ -52,7 +52,7 @@ pub(crate) async fn list(initiator: &Initiator, array: &ArrayAddress) -> Listing
         futures::stream::iter(portals).map(probe).buffered(MAX_SESSIONS).collect::<Vec<_>>().await
     {
         if let Err(error) = reached {
-            paths.retain(|(_, own)| *own != portal);
+            paths.retain(|(_, known)| *known != portal);
             fail(address::show(&portal), error);
         }
     }

@@ -55,7 +55,11 @@ impl PathFailure {
 
     /// What an array says is worth more than a portal that is down.
     fn most_useful(failures: Vec<Self>) -> Message {
-        failures.into_iter().max_by_key(|own| own.is_answered).map(|own| own.reason).unwrap_or_default()
+        failures
+            .into_iter()
+            .max_by_key(|failure| failure.is_answered)
+            .map(|failure| failure.reason)
+            .unwrap_or_default()
     }
 }
 

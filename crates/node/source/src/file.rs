@@ -48,7 +48,7 @@ impl SourceFile {
         if backing
             .iter()
             .chain([&opened])
-            .any(|own| protected.iter().any(|path| contains(path, own, MAX_DEPTH)))
+            .any(|file| protected.iter().any(|path| contains(path, file, MAX_DEPTH)))
         {
             return Err(message!("source-is-own"));
         }
@@ -186,7 +186,7 @@ pub fn is_same_disk(one: &Path, other: &Path) -> bool {
             }
         })
     };
-    one == other || identity(one).is_some_and(|own| identity(other) == Some(own))
+    one == other || identity(one).is_some_and(|first| identity(other) == Some(first))
 }
 
 fn is_source(path: &Path, source: &MigrationSettings) -> bool {
@@ -196,7 +196,7 @@ fn is_source(path: &Path, source: &MigrationSettings) -> bool {
     };
     let Ok(own) = path.metadata() else { return false };
     let theirs = Some(Path::new(&source.address)).filter(|address| address.is_absolute()).map(with_backing);
-    let overlaps = |theirs: Metadata| with_backing(path).iter().any(|own| contains(own, &theirs, 0));
+    let overlaps = |theirs: Metadata| with_backing(path).iter().any(|file| contains(file, &theirs, 0));
     // The same logical unit may be attached here, under any name. A partition's identifier begins with that of its disk.
     let is_same_device = |identifier: String| {
         let is_part = |part: &str, whole: &str| {

@@ -146,8 +146,10 @@ mod tests {
         let (ours, other) = (authority(), authority());
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
         let pinned = Pinned { fingerprint: Sha256::digest(ours.der()).into(), algorithms };
-        let is_trusted = |own: CertificateDer<'_>, chain: &[CertificateDer<'_>]| {
-            pinned.verify_server_cert(&own, chain, &"san-a".try_into().unwrap(), &[], UnixTime::now()).is_ok()
+        let is_trusted = |certificate: CertificateDer<'_>, chain: &[CertificateDer<'_>]| {
+            pinned
+                .verify_server_cert(&certificate, chain, &"san-a".try_into().unwrap(), &[], UnixTime::now())
+                .is_ok()
         };
         let (own_chain, other_chain) = ([ours.der().clone()], [other.der().clone()]);
         assert!(is_trusted(issue(&ours, "san-a"), &own_chain));

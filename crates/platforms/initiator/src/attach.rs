@@ -172,7 +172,9 @@ impl Host {
     async fn reach_nodes(&self, luns: &HostLuns, lun: &Lun) -> Result<(), HostError> {
         let sessions = self.sessions();
         let is_used = |portal: &&Portal| {
-            sessions.iter().any(|own| own.target == luns.target && own.portal == Some(portal.address))
+            sessions
+                .iter()
+                .any(|session| session.target == luns.target && session.portal == Some(portal.address))
         };
         let is_reached =
             |node: &String| luns.portals.iter().filter(is_used).any(|portal| portal.node == *node);
@@ -203,7 +205,9 @@ impl Host {
             self.machine.claim(&lun.wwid).await?;
         }
         let mut outcome = Ok(());
-        for session in self.sessions().iter().filter(|own| own.target == luns.target && own.is_logged_in) {
+        for session in
+            self.sessions().iter().filter(|session| session.target == luns.target && session.is_logged_in)
+        {
             outcome = outcome.and(self.scan(session, lun).await);
         }
         outcome.and(self.assemble(luns, lun).await)
@@ -341,7 +345,7 @@ impl Host {
         let portals: Vec<SocketAddr> =
             paths.iter().filter(works).filter_map(|(session, _)| session.portal).collect();
         let has_path = |node: &&String| {
-            luns.portals.iter().any(|own| own.node == **node && portals.contains(&own.address))
+            luns.portals.iter().any(|portal| portal.node == **node && portals.contains(&portal.address))
         };
         let down = lun.missing_nodes.iter().map(|node| format!("node {node} is down or in maintenance"));
         let lost = lun
@@ -381,7 +385,7 @@ impl Host {
     /// If a link with this name leads to another volume, which has been renamed since, gives that one a link with its new name.
     async fn move_link_of_renamed(&self, name: &str, wwid: &str, owner: Owner) -> Result<(), HostError> {
         let link = Path::new(setup::link_directory(owner)).join(name);
-        let Some((_, other)) = self.links().find(|(own, other)| *own == link && other != wwid) else {
+        let Some((_, other)) = self.links().find(|(path, other)| *path == link && other != wwid) else {
             return Ok(());
         };
         match self.find(&self.luns().await?, &other) {

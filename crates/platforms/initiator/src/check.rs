@@ -53,13 +53,13 @@ impl Machine {
         for (session, _) in &sessions {
             check_session(session, &mut report);
             for (wwid, device) in
-                session.devices().into_iter().filter_map(|own| Some((own.wwid.clone()?, own)))
+                session.devices().into_iter().filter_map(|device| Some((device.wwid.clone()?, device)))
             {
                 disks.entry(wwid).or_default().push((session, device));
             }
         }
         match self.check_nvme_multipath() {
-            Err(error) if sessions.iter().any(|(own, _)| own.protocol == Protocol::Nvme) => {
+            Err(error) if sessions.iter().any(|(session, _)| session.protocol == Protocol::Nvme) => {
                 report.add("no-multipath", error.to_string(), "do not use the disks until then");
             }
             _ if disks.is_empty() => {
@@ -77,7 +77,8 @@ impl Machine {
         for (wwid, paths) in &disks {
             self.check_disk(wwid, paths, local, &mut report).await;
         }
-        let names = BTreeSet::from_iter(disks.values().flatten().filter_map(|(_, own)| own.name.clone()));
+        let names =
+            BTreeSet::from_iter(disks.values().flatten().filter_map(|(_, device)| device.name.clone()));
         self.check_tables(&names, &mut report);
         report
     }
@@ -105,10 +106,11 @@ impl Machine {
         let working = Vec::from_iter(
             paths
                 .iter()
-                .filter(|(own, path)| own.is_logged_in && path.is_running() && is_used(path))
-                .map(|(own, _)| *own),
+                .filter(|(session, path)| session.is_logged_in && path.is_running() && is_used(path))
+                .map(|(session, _)| *session),
         );
-        let sizes = paths.iter().filter(|(own, _)| own.is_logged_in).map(|(_, path)| path.size_bytes());
+        let sizes =
+            paths.iter().filter(|(session, _)| session.is_logged_in).map(|(_, path)| path.size_bytes());
         if BTreeSet::from_iter(sizes.chain(map.iter().map(|map| map.size_bytes)).filter(|size| *size > 0))
             .len()
             > 1
@@ -121,7 +123,7 @@ impl Machine {
         }
         // Each of a disk's names ends with these digits.
         let is_local = local.iter().any(|name| name.trim().ends_with(&wwid[1..]));
-        match BTreeSet::from_iter(working.iter().map(|own| node_of(own))).len() {
+        match BTreeSet::from_iter(working.iter().map(|session| node_of(session))).len() {
             0 => {
                 let action = "see `gemel status`; if the volume is no longer mapped to this host, remove its disk and paths";
                 report.add("no-path", format!("{disk} has no working path"), action);
@@ -153,7 +155,7 @@ impl Machine {
                 Err(error) => report.add("unchecked", format!("{disk}: {error}"), "repeat the check"),
             },
         }
-        report.disks.insert(disk, working.iter().map(|own| portal_of(own)).collect());
+        report.disks.insert(disk, working.iter().map(|session| portal_of(session)).collect());
     }
 }
 
@@ -178,7 +180,7 @@ fn check_session(session: &Session, report: &mut Report) {
     let seconds = |name| session.setting(name).and_then(|text| text.parse::<u64>().ok());
     let slow = limits
         .iter()
-        .filter_map(|(name, max)| Some((*name, seconds(*name).filter(|own| !(1..=*max).contains(own))?)));
+        .filter_map(|(name, max)| Some((*name, seconds(*name).filter(|value| !(1..=*max).contains(value))?)));
     // These are "off" if the controller waits for as long as it takes.
     let impatient =
         ["ctrl_loss_tmo", "fast_io_fail_tmo"].into_iter().filter_map(|name| Some((name, seconds(name)?)));
@@ -193,9 +195,10 @@ fn check_session(session: &Session, report: &mut Report) {
 
 async fn check_service(connector: &Connector<'_>, sessions: &[(Session, bool)], report: &mut Report) {
     let (Portals { valid: saved, errors }, unit) = (report.checked(connector.portals()), connector.unit());
-    let own = sessions.iter().filter(|(own, is_managed)| !is_managed && own.protocol == connector.protocol);
+    let own =
+        sessions.iter().filter(|(session, is_managed)| !is_managed && session.protocol == connector.protocol);
     let mut unwatched =
-        BTreeSet::from_iter(own.filter_map(|(own, _)| own.portal).chain(saved.keys().copied()));
+        BTreeSet::from_iter(own.filter_map(|(session, _)| session.portal).chain(saved.keys().copied()));
     let is = async |verb| connector.machine.run(&["systemctl", verb, &unit]).await.is_ok();
     if !saved.is_empty() && is("is-enabled").await && is("is-active").await {
         unwatched.retain(|portal| !saved.contains_key(portal));

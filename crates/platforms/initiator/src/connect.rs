@@ -183,7 +183,7 @@ impl Connector<'_> {
     }
 
     fn is_logged_in(&self, portal: SocketAddr) -> bool {
-        self.sessions(portal).iter().any(|own| own.is_logged_in)
+        self.sessions(portal).iter().any(|session| session.is_logged_in)
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -200,8 +200,8 @@ impl Connector<'_> {
 
     pub(crate) fn sessions(&self, portal: SocketAddr) -> Vec<Session> {
         let all = self.machine.sysfs().all_sessions().into_iter();
-        all.filter(|(own, is_managed)| !is_managed && own.portal == Some(portal))
-            .map(|(own, _)| own)
+        all.filter(|(session, is_managed)| !is_managed && session.portal == Some(portal))
+            .map(|(session, _)| session)
             .collect()
     }
 
@@ -239,11 +239,11 @@ impl Connector<'_> {
     async fn connect(&self, portal: SocketAddr, options: &[String]) -> Result<usize, HostError> {
         let mut outcome = Ok(());
         for target in self.discover(portal).await? {
-            if self.sessions(portal).iter().all(|own| own.target != target) {
+            if self.sessions(portal).iter().all(|session| session.target != target) {
                 outcome = outcome.and(self.log_in(portal, &target, options).await);
             }
         }
-        for session in self.sessions(portal).iter().filter(|own| own.is_logged_in) {
+        for session in self.sessions(portal).iter().filter(|session| session.is_logged_in) {
             outcome = outcome.and(self.complete(session).await);
         }
         outcome.map_err(|error| HostError::Local(format!("{portal}: {error}")))?;
@@ -251,7 +251,11 @@ impl Connector<'_> {
     }
 
     fn disk_count(&self, portal: SocketAddr) -> usize {
-        self.sessions(portal).iter().flat_map(Session::devices).filter(|own| own.size_bytes() > 0).count()
+        self.sessions(portal)
+            .iter()
+            .flat_map(Session::devices)
+            .filter(|device| device.size_bytes() > 0)
+            .count()
     }
 
     fn describe(&self, portal: SocketAddr, disks: usize) -> String {
@@ -321,8 +325,9 @@ impl Connector<'_> {
 
     async fn log_in(&self, portal: SocketAddr, target: &str, options: &[String]) -> Result<(), HostError> {
         if self.protocol == Protocol::Nvme {
-            let settings =
-                Vec::from_iter(nvme::SETTINGS.split(',').map(|own| format!("--{}", own.replace('_', "-"))));
+            let settings = Vec::from_iter(
+                nvme::SETTINGS.split(',').map(|setting| format!("--{}", setting.replace('_', "-"))),
+            );
             let words = ["connect", "--nqn", target]
                 .into_iter()
                 .chain(settings.iter().chain(options).map(String::as_str));
@@ -349,7 +354,9 @@ impl Connector<'_> {
             run(&["--login"]).await?;
         }
         wait_for(|| {
-            self.sessions(portal).iter().any(|own| own.target == target && !own.devices().is_empty())
+            self.sessions(portal)
+                .iter()
+                .any(|session| session.target == target && !session.devices().is_empty())
         })
         .await;
         Ok(())
@@ -372,16 +379,16 @@ impl Connector<'_> {
             // Something else may have connected first, with timeouts that give up after ten minutes.
             return session.set("ctrl_loss_tmo", "-1").await.and(session.set("reconnect_delay", "2").await);
         }
-        let disks = || session.devices().into_iter().filter(|own| own.wwid.is_some());
+        let disks = || session.devices().into_iter().filter(|device| device.wwid.is_some());
         for path in disks() {
             if self.is_outdated(&path).await {
                 path.delete().await?;
             }
         }
         session.scan_all().await?;
-        wait_for(|| disks().all(|own| own.name.is_some())).await;
+        wait_for(|| disks().all(|device| device.name.is_some())).await;
         let mut outcome = Ok(());
-        for path in disks().filter(|own| own.size_bytes() > 0) {
+        for path in disks().filter(|device| device.size_bytes() > 0) {
             outcome = outcome.and(self.add_path(&path).await);
         }
         outcome
@@ -461,8 +468,8 @@ mod tests {
     #[test]
     fn a_record_is_outdated_by_a_secret_that_was_changed_or_removed() {
         let settings = "node.session.auth.password = new\n#node.session.auth.password_in = old\n";
-        let record = |own: &str, theirs: &str| {
-            format!("node.session.auth.password = {own}\nnode.session.auth.password_in = {theirs}\n")
+        let record = |incoming: &str, theirs: &str| {
+            format!("node.session.auth.password = {incoming}\nnode.session.auth.password_in = {theirs}\n")
         };
         let records = [record("new", "<empty>"), record("old", "<empty>"), record("new", "old")];
         assert_eq!(records.each_ref().map(|record| has_other_secrets(record, settings)), [false, true, true]);

@@ -49,7 +49,9 @@ impl Host {
     /// Removes a volume's devices and links. The caller holds its lock.
     pub(crate) async fn remove_disk(&self, wwid: &str, timeout: Option<Duration>) -> Result<(), HostError> {
         self.remove_devices(wwid, timeout).await?;
-        self.links().filter(|(_, own)| own == wwid).try_for_each(|(link, _)| self.machine.remove(link))?;
+        self.links()
+            .filter(|(_, linked)| linked == wwid)
+            .try_for_each(|(link, _)| self.machine.remove(link))?;
         self.machine.remove(setup::guest_marker(self.protocol, wwid))
     }
 

@@ -205,7 +205,7 @@ impl Host {
 /// The device of the volume with this WWID, by whichever protocol it is attached.
 pub fn device_of(wwid: &str) -> PathBuf {
     Some(device_by(Protocol::Nvme, wwid))
-        .filter(|own| own.exists())
+        .filter(|device| device.exists())
         .unwrap_or_else(|| device_by(Protocol::Iscsi, wwid))
 }
 

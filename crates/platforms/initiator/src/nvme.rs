@@ -72,9 +72,14 @@ impl Host {
             return Ok(());
         }
         let paths = self.paths();
-        let has_other_path =
-            |own: &Device| paths.iter().any(|(other, path)| other.is_logged_in && path.name == own.name);
-        if session.devices().iter().all(|own| is_same(own) || !own.is_used() || has_other_path(own)) {
+        let has_other_path = |device: &Device| {
+            paths.iter().any(|(other, path)| other.is_logged_in && path.name == device.name)
+        };
+        if session
+            .devices()
+            .iter()
+            .all(|device| is_same(device) || !device.is_used() || has_other_path(device))
+        {
             session.delete_controller().await?;
         }
         Ok(())

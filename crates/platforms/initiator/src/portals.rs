@@ -66,7 +66,7 @@ mod tests {
             [portal("10.0.0.1", false), portal("10.1.0.1", true), portal("10.2.0.1", true)];
         let chosen = |beside: &[&Portal], wanted: &[String]| {
             choose(&[&link, &one, &two], wanted, |portal| {
-                beside.iter().any(|own| own.address == portal.address)
+                beside.iter().any(|near| near.address == portal.address)
             })
         };
         assert_eq!(chosen(&[&link, &one], &[]), [one.address]);

@@ -70,9 +70,9 @@ impl Host {
                 suspects.extend(device.wwid.clone());
             }
         }
-        let retired = luns.retired.iter().filter(|own| self.find(luns, &own.wwid).is_err());
+        let retired = luns.retired.iter().filter(|lun| self.find(luns, &lun.wwid).is_err());
         suspects.extend(
-            retired.map(|own| own.wwid.clone()).filter(|wwid| self.machine.sysfs().map(wwid).is_some()),
+            retired.map(|lun| lun.wwid.clone()).filter(|wwid| self.machine.sysfs().map(wwid).is_some()),
         );
         let sessions = self.sessions();
         for lun in &luns.luns {
@@ -83,7 +83,7 @@ impl Host {
                 session.is_logged_in
                     && session.target == luns.target
                     && luns.portals.iter().any(is_of)
-                    && !paths.iter().any(|(own, device)| own.id == session.id && device.lun == lun.lun)
+                    && !paths.iter().any(|(other, device)| other.id == session.id && device.lun == lun.lun)
             };
             let is_suspect = match self.disk(luns, lun, &paths) {
                 Some(disk) => !is_complete(&disk, lun) || sessions.iter().any(is_missing),
@@ -114,7 +114,7 @@ impl Host {
                 // Fail what is queued, so that its user can end, and so that it is never written later.
                 if self.protocol == Protocol::Nvme {
                     for (session, device) in
-                        self.paths().iter().filter(|(_, own)| own.wwid.as_deref() == Some(wwid))
+                        self.paths().iter().filter(|(_, device)| device.wwid.as_deref() == Some(wwid))
                     {
                         self.forget_namespace(session, device).await?;
                     }
@@ -134,8 +134,8 @@ impl Host {
     /// Frees the retired numbers of which the host has neither a path nor a multipath device, which can outlast its paths.
     async fn release_retired(&self) -> Result<(), HostError> {
         let HostLuns { target, retired, .. } = self.luns().await?;
-        let gone = retired.iter().filter(|own| self.machine.sysfs().map(&own.wwid).is_none());
-        let mut free = Vec::from_iter(gone.map(|own| own.lun));
+        let gone = retired.iter().filter(|lun| self.machine.sysfs().map(&lun.wwid).is_none());
+        let mut free = Vec::from_iter(gone.map(|lun| lun.lun));
         for (session, device) in self.paths().iter().filter(|(session, _)| session.target == target) {
             if device.wwid.is_none() && free.contains(&device.lun) {
                 // The scan came after the LUN had gone.

@@ -30,9 +30,11 @@ impl Machine {
                 if map.protocol == Protocol::Iscsi && size_bytes > 0 && map.size_bytes != size_bytes =>
             {
                 // Multipath needs one size on all paths. The service finds a path that is down again when it returns.
-                let all = self.sysfs().all_sessions().into_iter().filter(|(own, _)| !own.is_logged_in);
+                let all =
+                    self.sysfs().all_sessions().into_iter().filter(|(session, _)| !session.is_logged_in);
                 for path in Vec::from_iter(
-                    all.flat_map(|(own, _)| own.devices()).filter(|path| path.wwid.as_deref() == Some(wwid)),
+                    all.flat_map(|(session, _)| session.devices())
+                        .filter(|path| path.wwid.as_deref() == Some(wwid)),
                 ) {
                     if let Some(name) = path.name.as_ref().filter(|name| map.paths.contains(name)) {
                         self.multipathd(&["del", "path", name]).await?;
@@ -46,7 +48,7 @@ impl Machine {
     }
 
     fn working_paths(&self) -> impl Iterator<Item = Device> {
-        let sessions = self.sysfs().all_sessions().into_iter().filter(|(own, _)| own.is_logged_in);
-        sessions.flat_map(|(own, _)| own.devices()).filter(Device::is_running)
+        let sessions = self.sysfs().all_sessions().into_iter().filter(|(session, _)| session.is_logged_in);
+        sessions.flat_map(|(session, _)| session.devices()).filter(Device::is_running)
     }
 }

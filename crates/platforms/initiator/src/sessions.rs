@@ -37,7 +37,9 @@ impl Host {
     /// Logs in at those of the portals that have no session. A session that has failed restores itself.
     pub(crate) async fn log_in(&self, target: &str, portals: &[SocketAddr]) -> Result<(), HostError> {
         let missing = |sessions: &[Session]| {
-            let has = |portal| sessions.iter().any(|own| own.target == target && own.portal == Some(portal));
+            let has = |portal| {
+                sessions.iter().any(|session| session.target == target && session.portal == Some(portal))
+            };
             Vec::from_iter(portals.iter().copied().filter(|portal| !has(*portal)))
         };
         if missing(&self.sessions()).is_empty() {
@@ -56,7 +58,7 @@ impl Host {
                 Chap::random(self.protocol)?
             }
         };
-        if !sessions.iter().any(|own| own.target == target && own.is_logged_in) {
+        if !sessions.iter().any(|session| session.target == target && session.is_logged_in) {
             self.set_chap(&chap).await?;
         }
         match self.protocol {
@@ -70,7 +72,9 @@ impl Host {
         let Some(_users) = self.try_lock(lock::USERS)? else { return Ok(()) };
         let sessions = self.sessions();
         let is_used = |target: &String| {
-            sessions.iter().any(|own| own.target == *target && own.devices().iter().any(Device::is_used))
+            sessions
+                .iter()
+                .any(|session| session.target == *target && session.devices().iter().any(Device::is_used))
         };
         for session in sessions.iter().filter(|session| !is_used(&session.target)) {
             tracing::debug!(session.id, session.target, "logging out");

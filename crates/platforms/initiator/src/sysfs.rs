@@ -80,7 +80,10 @@ impl Sysfs {
     pub(crate) fn initiators(&self) -> impl Iterator<Item = String> + use<> {
         entries(&self.0.join("class/iscsi_session"))
             .filter_map(|(_, session)| read(&session, "initiatorname"))
-            .chain(entries(&self.0.join("class/nvme")).filter_map(|(_, own)| read(&own, "hostnqn")))
+            .chain(
+                entries(&self.0.join("class/nvme"))
+                    .filter_map(|(_, controller)| read(&controller, "hostnqn")),
+            )
     }
 
     /// The sessions with gemel targets, each with whether [`crate::Host`] manages it.
@@ -103,7 +106,7 @@ impl Sysfs {
 
     pub(crate) fn sessions(&self, initiator: &str) -> Vec<Session> {
         let session = |(name, directory): (String, PathBuf)| {
-            read(&directory, "initiatorname").filter(|own| own == initiator)?;
+            read(&directory, "initiatorname").filter(|name| name == initiator)?;
             let id: u32 = name.strip_prefix("session")?.parse().ok()?;
             let connection = self.0.join(format!("class/iscsi_connection/connection{id}:0"));
             let ip = read(&connection, "persistent_address").and_then(|text| text.parse::<IpAddr>().ok());
@@ -118,7 +121,7 @@ impl Sysfs {
             })
         };
         let controller = |(name, directory): (String, PathBuf)| {
-            read(&directory, "hostnqn").filter(|own| own == initiator)?;
+            read(&directory, "hostnqn").filter(|name| name == initiator)?;
             let (address, state) = (read(&directory, "address")?, read(&directory, "state")?);
             let field = |key| address.split(',').find_map(|part| part.strip_prefix(key));
             let ip = field("traddr=").and_then(|text| text.parse::<IpAddr>().ok());
@@ -288,7 +291,8 @@ fn namespace((name, directory): (String, PathBuf)) -> Option<Device> {
     let (subsystem, rest) = name.strip_prefix("nvme")?.split_once('c')?;
     let name = format!("nvme{subsystem}n{}", rest.split_once('n')?.1);
     let wwid = read(&directory, "wwid").and_then(|text| Some(format!("3{}", text.strip_prefix("eui.")?)));
-    let block = Some(directory.ancestors().nth(4)?.join("block").join(&name)).filter(|own| own.exists());
+    let block =
+        Some(directory.ancestors().nth(4)?.join("block").join(&name)).filter(|folder| folder.exists());
     Some(Device {
         lun: read(&directory, "nsid")?.parse::<u16>().ok()?.checked_sub(1)?,
         name: block.as_ref().map(|_| name),

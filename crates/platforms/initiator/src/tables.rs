@@ -11,7 +11,7 @@ struct Entry<'a>(&'a str, &'a str, &'a str);
 
 impl Entry<'_> {
     fn has(&self, wanted: &[&str]) -> bool {
-        self.2.split(',').any(|own| wanted.contains(&own))
+        self.2.split(',').any(|option| wanted.contains(&option))
     }
 }
 
@@ -38,8 +38,11 @@ impl Machine {
         }
         // systemd orders these before the network, and also after their disk.
         let is_early = |entry: &Entry| !entry.has(&["_netdev", "noauto"]);
-        for entry @ Entry(source, point, _) in entries(&fstab).filter(|own| own.has(&["bind", "rbind"])) {
-            if points.iter().any(|own| [source, point].iter().any(|path| Path::new(path).starts_with(own))) {
+        for entry @ Entry(source, point, _) in entries(&fstab).filter(|entry| entry.has(&["bind", "rbind"])) {
+            if points
+                .iter()
+                .any(|mounted| [source, point].iter().any(|path| Path::new(path).starts_with(mounted)))
+            {
                 points.push(point);
                 if is_early(&entry) {
                     let message =
@@ -111,7 +114,8 @@ mod tests {
             machine.install(file, text).unwrap();
         }
         machine.check_tables(&BTreeSet::from(["data".to_owned()]), &mut report);
-        let named = Vec::from_iter(report.problems.iter().filter_map(|own| own.message.split(' ').nth(3)));
+        let named =
+            Vec::from_iter(report.problems.iter().filter_map(|problem| problem.message.split(' ').nth(3)));
         assert_eq!(named, ["/a", "/c", "early"]);
     }
 }

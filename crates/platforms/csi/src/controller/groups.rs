@@ -34,8 +34,11 @@ impl Controller {
         }
         let body = json!({ "volumes": names, "name": name, "if_not_exists": true });
         let taken: Snapshots = self.post("snapshot-groups", body).send().await.map_err(api)?;
-        let snapshots = taken.snapshots.into_iter().filter_map(|own| {
-            volumes.iter().find(|volume| volume.name == own.volume).map(|volume| message(volume, &own))
+        let snapshots = taken.snapshots.into_iter().filter_map(|snapshot| {
+            volumes
+                .iter()
+                .find(|volume| volume.name == snapshot.volume)
+                .map(|volume| message(volume, &snapshot))
         });
         Ok(entry(name, snapshots.collect()))
     }

@@ -23,8 +23,8 @@ impl Controller {
         let claim = volume
             .description
             .strip_prefix(claims::DESCRIPTION_PREFIX)
-            .filter(|own| !own.contains([' ', ',']));
-        if let Some((namespace, name)) = claim.and_then(|own| own.split_once('/')) {
+            .filter(|claim| !claim.contains([' ', ',']));
+        if let Some((namespace, name)) = claim.and_then(|claim| claim.split_once('/')) {
             labels.extend(of_claim(namespace, name));
         }
         labels.retain(|key, _| !volume.labels.contains_key(*key));
@@ -65,7 +65,7 @@ pub(super) fn of_access(all: &[Access]) -> Labels {
     of([
         (claims::ACCESS_MODES, Vec::from_iter(modes).join(" ").as_str()),
         (claims::VOLUME_MODE, if mount.is_some() { "Filesystem" } else { "Block" }),
-        (claims::FILE_SYSTEM, mount.and_then(|own| own.file_system).map_or("", |own| own.name())),
+        (claims::FILE_SYSTEM, mount.and_then(|mount| mount.file_system).map_or("", |kind| kind.name())),
     ])
 }
 
@@ -78,7 +78,7 @@ pub(super) fn of_size(range: CapacityRange) -> Labels {
 /// The size that the volume's claim asks for. An earlier release has not recorded it, and has rounded a decimal size up to
 /// whole blocks.
 pub(super) fn requested_bytes(volume: &Volume) -> u64 {
-    let recorded = volume.labels.get(claims::REQUESTED_BYTES).and_then(|own| own.parse().ok());
+    let recorded = volume.labels.get(claims::REQUESTED_BYTES).and_then(|bytes| bytes.parse().ok());
     let excess_bytes = Some(volume.size_bytes % 1_000_000).filter(|bytes| *bytes < 4096).unwrap_or(0);
     recorded.unwrap_or(volume.size_bytes - excess_bytes).min(volume.size_bytes)
 }

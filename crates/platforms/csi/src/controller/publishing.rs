@@ -29,8 +29,8 @@ impl Controller {
         }
         let entries = self.access(&volume.name).await?;
         let (own, others): (Vec<_>, Vec<_>) =
-            entries.iter().partition(|own| own.initiator.strip_prefix("host:") == Some(node));
-        if own.iter().any(|own| own.read_only != read_only) {
+            entries.iter().partition(|entry| entry.initiator.strip_prefix("host:") == Some(node));
+        if own.iter().any(|entry| entry.read_only != read_only) {
             return Err(Status::already_exists(format!(
                 "volume {} is published to {node} in the other mode",
                 volume.name
@@ -84,7 +84,7 @@ impl Controller {
                 .await?
                 .into_iter()
                 .map(|entry| entry.initiator)
-                .filter(|own| own.starts_with("host:"))
+                .filter(|initiator| initiator.starts_with("host:"))
                 .collect(),
             node if short_name(node, 63) == node => vec![format!("host:{node}")],
             _ => Vec::new(),

@@ -90,8 +90,8 @@ impl Controller {
                     .snapshots_of(&volume)
                     .await?
                     .iter()
-                    .filter(|own| is_own(own))
-                    .map(|own| message(&volume, own))
+                    .filter(|snapshot| is_own(snapshot))
+                    .map(|snapshot| message(&volume, snapshot))
                     .collect(),
                 None => Vec::new(),
             },
@@ -100,8 +100,8 @@ impl Controller {
                 found => vec![found?],
             },
         };
-        snapshots.retain(|own| {
-            request.source_volume_id.is_empty() || own.source_volume_id == request.source_volume_id
+        snapshots.retain(|snapshot| {
+            request.source_volume_id.is_empty() || snapshot.source_volume_id == request.source_volume_id
         });
         let (snapshots, next_token) = page(snapshots, |snapshot| &snapshot.snapshot_id, request)?;
         let entries = snapshots.into_iter().map(|snapshot| proto::SnapshotEntry { snapshot: Some(snapshot) });
@@ -126,7 +126,10 @@ impl Controller {
     pub(super) async fn messages(&self, snapshots: &[Snapshot]) -> Result<Vec<proto::Snapshot>, Status> {
         let volumes = self.client.get::<Volumes>("volumes").await.map_err(api)?.volumes;
         let volumes = BTreeMap::from_iter(volumes.iter().map(|volume| (&volume.name, volume)));
-        Ok(snapshots.iter().filter_map(|own| Some(message(volumes.get(&own.volume)?, own))).collect())
+        Ok(snapshots
+            .iter()
+            .filter_map(|snapshot| Some(message(volumes.get(&snapshot.volume)?, snapshot)))
+            .collect())
     }
 }
 

@@ -44,7 +44,7 @@ impl Controller {
             Some(known) => {
                 let fits = size_in(range, known.size_bytes)
                     .is_ok_and(|size| size == known.size_bytes || source != NO_SOURCE);
-                let is_same = known.labels.get(SOURCE_LABEL).is_some_and(|own| own == source)
+                let is_same = known.labels.get(SOURCE_LABEL).is_some_and(|recorded| recorded == source)
                     && parameters.mirrored.is_none_or(|mirrored| mirrored == known.mirrored);
                 if !(fits && is_same) {
                     return Err(Status::already_exists(format!(
@@ -101,8 +101,11 @@ impl Controller {
     /// Deletes a volume that Kubernetes has deleted, once no snapshot keeps it.
     pub(super) async fn delete_if_unneeded(&self, id: &str) -> Result<(), Status> {
         let Some(volume) = self.stored_volume(id).await?.filter(is_deleted) else { return Ok(()) };
-        let is_kept =
-            self.snapshots_of(&volume).await?.iter().any(|own| claims::keeps_volume(&own.kind, &own.name));
+        let is_kept = self
+            .snapshots_of(&volume)
+            .await?
+            .iter()
+            .any(|snapshot| claims::keeps_volume(&snapshot.kind, &snapshot.name));
         if is_kept { Ok(()) } else { self.delete_in_array(id).await }
     }
 
@@ -165,7 +168,7 @@ impl Controller {
         self.access("")
             .await?
             .into_iter()
-            .for_each(|own| access.entry(own.volume.clone()).or_default().push(own));
+            .for_each(|entry| access.entry(entry.volume.clone()).or_default().push(entry));
         let entries =
             volumes.iter().map(|volume| entry(volume, &access.remove(&volume.name).unwrap_or_default()));
         Ok(proto::VolumeList { entries: entries.collect(), next_token })
@@ -316,7 +319,7 @@ fn entry(volume: &Volume, access: &[AccessEntry]) -> proto::VolumeEntry {
     let status = proto::VolumeStatus {
         published_node_ids: access
             .iter()
-            .filter_map(|own| own.initiator.strip_prefix("host:"))
+            .filter_map(|entry| entry.initiator.strip_prefix("host:"))
             .map(str::to_owned)
             .collect(),
         volume_condition: Some(proto::VolumeCondition {

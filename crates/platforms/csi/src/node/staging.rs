@@ -48,7 +48,7 @@ impl Node {
             Some(mount)
                 if mount.is_read_only
                     && !is_read_only
-                    && !mounts::at(staging)?.is_some_and(|own| own.is_read_only) =>
+                    && !mounts::at(staging)?.is_some_and(|mount| mount.is_read_only) =>
             {
                 return Err(Status::already_exists(format!(
                     "volume {} is published read-only at {target}",
