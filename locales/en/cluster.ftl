@@ -72,7 +72,6 @@ raft-log-unrecognized = the file is not a gemel Raft log
 raft-log-too-new = the Raft log has version { $version }, which is too new for this release
 raft-log-foreign = the Raft log belongs to another cluster
 raft-log-inconsistent = the Raft log is inconsistent at record { $sequence }
-# `gemel status` recognizes this failure by the words "lacks entries".
 raft-log-entries-lost = the Raft log lacks entries that this member had acknowledged: it has { $has } of { $acknowledged }
 versions-single = version { $version }
 versions-range = versions { $oldest } to { $newest }

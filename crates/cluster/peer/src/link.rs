@@ -377,17 +377,24 @@ impl Peer for ControlService {
         let links = self.links.clone();
         let certificates = certificates.as_ref().map(|certificates| certificates.as_slice());
         // Reject unauthenticated clients before waiting for them or revealing anything.
-        links.keys.caller(certificates).map_err(|error| Status::unauthenticated(error.to_string()))?;
+        links
+            .keys
+            .caller(certificates)
+            .map_err(|error| status::refusal(Code::Unauthenticated, gemel_message::argument!(error)))?;
         let hello = next_hello(&mut incoming).await?;
         let checked = links.introduction().check(&hello, Protocol::Control, &links.peers);
         if let Err(status) = &checked {
             links.report_rejection(&hello, certificates, status).await;
         }
         let peer_identity = checked?;
-        let key = links
-            .keys
-            .check_caller(certificates, &peer_identity.name, peer_identity.kind)
-            .map_err(|error| Status::permission_denied(format!("{error}: {}", peer_identity.name)))?;
+        let key = links.keys.check_caller(certificates, &peer_identity.name, peer_identity.kind).map_err(
+            |error| {
+                status::refusal(
+                    Code::PermissionDenied,
+                    message!("link-claimed-name", error, name = peer_identity.name),
+                )
+            },
+        )?;
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(links.introduction().hello(Protocol::Control)));
         frames

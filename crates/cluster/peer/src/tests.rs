@@ -232,12 +232,18 @@ fn a_stranger_is_refused_with_a_reason() {
     other.issue(&name(1), &foreign).unwrap();
     // Trust the real CA, so that the rejection comes from the other members.
     std::fs::copy(trio.directory(0, "tls").join("ca.pem"), foreign.join("ca.pem")).unwrap();
-    let borrowed = trio.directory(2, "tls");
-    for (tls, expected) in [(&foreign, ""), (&borrowed, "certificate does not match the member")] {
+    let (borrowed, distrustful) = (trio.directory(2, "tls"), trio.folder.path().join("distrustful"));
+    other.issue(&name(1), &distrustful).unwrap();
+    for (tls, expected) in [
+        (&foreign, ""),
+        (&borrowed, "certificate does not match the member"),
+        (&distrustful, "invalid peer certificate"),
+    ] {
         trio.members[1] = Some(start(trio.setup(1, tls)).unwrap());
         trio.wait("it is refused", |trio| {
             let reason = reason_at(trio);
-            !reason.is_empty() && !reason.contains("127.0.0.1:9") && reason.contains(expected)
+            let is_marked = expected.is_empty() || reason.has_id("link-certificate-refused");
+            !reason.is_empty() && !reason.contains("127.0.0.1:9") && reason.contains(expected) && is_marked
         });
         assert!(
             trio.member(0).status().peers.iter().all(|peer| peer.name.as_str() != "b" || !peer.is_reachable)

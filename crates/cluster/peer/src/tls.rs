@@ -64,10 +64,10 @@ pub enum KeysError {
         source: std::io::Error,
     },
     /// The files are invalid or do not match.
-    Other {
+    Invalid {
         directory: PathBuf,
         /// What is wrong.
-        reason: String,
+        reason: Message,
     },
 }
 
@@ -75,10 +75,7 @@ impl ToMessage for KeysError {
     fn to_message(&self) -> Message {
         match self {
             Self::Read { path, source } => message!("peer-tls-read-failed", path = path.display(), source),
-            Self::Other { directory, reason } => {
-                // The released field holds only text. All other reasons come from the TLS library.
-                let unreadable = message!("peer-certificate-unreadable");
-                let reason = if unreadable == reason.as_str() { unreadable } else { Message::plain(reason) };
+            Self::Invalid { directory, reason } => {
                 message!("peer-tls-files-invalid", directory = directory.display(), reason)
             }
         }
@@ -447,7 +444,7 @@ pub fn check_own_certificate(
     let reason = format!(
         "the certificate is not that of member {member} of cluster {cluster}: check the name and cluster_uuid"
     );
-    Err(KeysError::Other { directory: directory.to_owned(), reason })
+    Err(KeysError::Invalid { directory: directory.to_owned(), reason: Message::plain(reason) })
 }
 
 /// The name of a member in its certificate.

@@ -73,6 +73,11 @@ impl Message {
         &self.id
     }
 
+    /// Whether this message, or one of its arguments at any depth, has this identifier.
+    pub fn has_id(&self, id: &str) -> bool {
+        self.id == id || self.arguments.iter().any(|(_, argument)| argument.has_id(id))
+    }
+
     /// The arguments, by name.
     pub fn arguments(&self) -> &[(String, Self)] {
         &self.arguments

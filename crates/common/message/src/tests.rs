@@ -33,6 +33,7 @@ fn arguments_are_translated_and_names_are_kept() {
     let disk = "007";
     let failed = message!("failed", disk, reason = Timeout);
     assert_eq!(failed, "disk 007 failed: timed out");
+    assert!(failed.has_id("failed") && failed.has_id("timeout") && !failed.has_id("disks"));
     assert_eq!(FRENCH.translate(&failed).unwrap(), "panne du disque 007 : délai dépassé");
     assert_eq!(FRENCH.label("timeout"), Some("délai dépassé"));
 }

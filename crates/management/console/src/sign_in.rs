@@ -82,7 +82,7 @@ fn refused(error: &SignInError, page: Markup) -> Response {
             let wait = wait.as_secs().max(1).to_string();
             (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, wait)], page).into_response()
         }
-        SignInError::Directory(DirectoryError::Trouble(_), _) => {
+        SignInError::Directory(DirectoryError::Trouble(_)) => {
             (StatusCode::SERVICE_UNAVAILABLE, page).into_response()
         }
         SignInError::Wrong

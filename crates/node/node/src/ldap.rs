@@ -92,7 +92,7 @@ pub enum DirectoryError {
     /// The user is authenticated, but is in none of the configured groups.
     InNoGroup,
     /// The directory could not be queried, or its response is invalid.
-    Trouble(String),
+    Trouble(Message),
 }
 
 impl ToMessage for DirectoryError {
@@ -105,38 +105,16 @@ impl ToMessage for DirectoryError {
     }
 }
 
-/// [`LdapConfig::sign_in`], with the error's whole message. The error itself has its reason only in English.
-///
-/// # Errors
-/// [`DirectoryError`].
-pub async fn sign_in(
-    config: &LdapConfig,
-    user: &str,
-    password: &str,
-) -> Result<Role, (DirectoryError, Message)> {
-    match config.ask(user, password).await {
-        Ok(verdict) => verdict.map_err(|error| (error.clone(), error.to_message())),
-        Err(reason) => {
-            Err((DirectoryError::Trouble(reason.to_string()), message!("ldap-unavailable", reason)))
-        }
-    }
-}
-
 impl LdapConfig {
     /// Authenticates a user and returns their role. `user` must be in lower case.
     ///
     /// # Errors
     /// [`DirectoryError`].
     pub async fn sign_in(&self, user: &str, password: &str) -> Result<Role, DirectoryError> {
-        sign_in(self, user, password).await.map_err(|(error, _)| error)
-    }
-
-    /// The directory's verdict, or why there is none.
-    async fn ask(&self, user: &str, password: &str) -> Result<Result<Role, DirectoryError>, Message> {
         if password.is_empty() || !is_name(user) {
-            return Ok(Err(DirectoryError::Wrong));
+            return Err(DirectoryError::Wrong);
         }
-        let tls = self.tls()?;
+        let tls = self.tls().map_err(DirectoryError::Trouble)?;
         let mut failures = Vec::new();
         for ServerUrl(url) in &self.servers {
             let asked = async {
@@ -149,15 +127,15 @@ impl LdapConfig {
                 role
             };
             match tokio::time::timeout(TIMEOUT * 2, asked).await {
-                Ok(Ok(role)) => return Ok(role.ok_or(DirectoryError::InNoGroup)),
+                Ok(Ok(role)) => return role.ok_or(DirectoryError::InNoGroup),
                 Ok(Err(LdapError::LdapResult { result })) if result.rc == INVALID_CREDENTIALS => {
-                    return Ok(Err(DirectoryError::Wrong));
+                    return Err(DirectoryError::Wrong);
                 }
                 Ok(Err(error)) => failures.push(message!("ldap-server-failed", url, error)),
                 Err(_) => failures.push(message!("ldap-server-timed-out", url)),
             }
         }
-        Err(Message::list(failures))
+        Err(DirectoryError::Trouble(Message::list(failures)))
     }
 
     async fn authenticate(

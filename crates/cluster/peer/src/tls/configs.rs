@@ -14,7 +14,7 @@ use super::{CA_NAME, CERTIFICATE_NAME, KEY_NAME, KeysError, fingerprint, provide
 use crate::authority::generation_of;
 use crate::key_files;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_service::small_file;
 
 pub(super) struct Configs {
@@ -42,7 +42,10 @@ impl Configs {
                 trusted.push(read(path)?);
             }
             Self::build(&trusted, &read(own.join(CERTIFICATE_NAME))?, &read(own.join(KEY_NAME))?, changes)
-                .map_err(|error| KeysError::Other { directory: own, reason: error.to_string() })
+                .map_err(|error| KeysError::Invalid {
+                    directory: own,
+                    reason: error.downcast().map_or_else(Message::plain, |message| *message),
+                })
         })
     }
 
@@ -75,7 +78,7 @@ impl Configs {
             CertificateDer::from_pem_slice(certificate.as_bytes())?,
             PrivateKeyDer::from_pem_slice(key.as_bytes())?,
         );
-        let own = fingerprint(&leaf).ok_or_else(|| message!("peer-certificate-unreadable").to_string())?;
+        let own = fingerprint(&leaf).ok_or_else(|| message!("peer-certificate-unreadable"))?;
         let server = |verifier: ClientCertVerifierBuilder| {
             let versions = ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?;

@@ -143,7 +143,7 @@ pub enum SignInError {
     /// The link or the password was refused, or could not be saved.
     Refused(Message),
     /// LDAP sign-in failed.
-    Directory(DirectoryError, Message),
+    Directory(DirectoryError),
 }
 
 impl ToMessage for SignInError {
@@ -152,7 +152,8 @@ impl ToMessage for SignInError {
             Self::Wrong => message!("sign-in-credentials-wrong"),
             Self::Different => message!("passwords-do-not-match"),
             Self::TooMany(wait) => message!("sign-in-rate-limited", seconds = wait.as_secs().max(1)),
-            Self::Refused(reason) | Self::Directory(_, reason) => reason.clone(),
+            Self::Refused(reason) => reason.clone(),
+            Self::Directory(error) => error.to_message(),
         }
     }
 }
@@ -222,19 +223,19 @@ impl Accounts {
         password: &str,
         (from, keys): (IpAddr, &[ThrottleKey]),
     ) -> Result<String, SignInError> {
-        match gemel_node::ldap::sign_in(directory, name, password).await {
+        match directory.sign_in(name, password).await {
             Ok(role) => {
                 self.inner.lock().throttle.refund(keys);
                 let message = message!("ldap-user-signed-in", name, role, from);
                 self.events.log_info("sign-in", message, &[]);
                 self.begin(Credential::Directory(name.to_owned(), role), from)
             }
-            Err((error, message)) => {
-                self.report_failure(name, from, Some(&message));
+            Err(error) => {
+                self.report_failure(name, from, Some(&error.to_message()));
                 Err(if error == DirectoryError::Wrong {
                     SignInError::Wrong
                 } else {
-                    SignInError::Directory(error, message)
+                    SignInError::Directory(error)
                 })
             }
         }

@@ -18,7 +18,7 @@ impl NodeView<'_> {
         if let Some(reason) = &view.failure {
             let message = message!("status-no-vote", node = own, reason);
             let log = self.state_dir.join(gemel_peer::quorum::NODE_DIRECTORY);
-            let action = match reason.contains("lacks entries") {
+            let action = match reason.has_id("raft-log-entries-lost") {
                 true => message!("action-replace-stale-log", directory = log.display(), node = own),
                 false => message!("action-repair-log"),
             };
@@ -46,8 +46,10 @@ impl NodeView<'_> {
                 let (message, action) = match peer.is_refused {
                     true => (
                         message!("status-member-rejected", member = located, reason, consequence),
-                        // Without "refused:", it is this node that refuses the other's certificate.
-                        match peer.reason.contains("refused: its certificate is revoked") {
+                        // Without `link-rejected`, it is this node that refuses the other's certificate.
+                        match peer.reason.has_id("link-rejected")
+                            && peer.reason.has_id("member-certificate-revoked")
+                        {
                             true => message!("action-rejoin-revoked", node = own),
                             false => message!("action-fix-member-mismatch", member),
                         },
@@ -79,7 +81,8 @@ impl NodeView<'_> {
     }
 
     fn action_for_unreachable(&self, peer: &PeerStatus, peers: &[PeerStatus]) -> Message {
-        let is_untrusted = |peer: &PeerStatus| !peer.is_reachable && peer.reason.contains("certificate");
+        let is_untrusted =
+            |peer: &PeerStatus| !peer.is_reachable && peer.reason.has_id("link-certificate-refused");
         let member = member_name(peer.kind, &peer.name);
         if self.state.key_of(Some(&peer.name).filter(|_| peer.kind == SeatKind::Node)).is_none() {
             message!("action-join-member", member)

@@ -45,7 +45,7 @@ pub enum KeyFileError {
     Contents {
         path: PathBuf,
         /// What is wrong.
-        reason: String,
+        reason: Message,
     },
     /// The system's random number generator failed.
     Random(getrandom::Error),
@@ -60,21 +60,11 @@ impl ToMessage for KeyFileError {
             }
             Self::Open(path) => message!("key-file-permissions", path = path.display()),
             Self::Contents { path, reason } => {
-                message!("key-file-invalid", path = path.display(), reason = contents_message(reason))
+                message!("key-file-invalid", path = path.display(), reason)
             }
             Self::Random(error) => message!("pool-no-random-bytes", error),
         }
     }
-}
-
-/// The message of a [`KeyFileError::Contents`], whose released field holds only the text of one of these two.
-fn contents_message(reason: &str) -> Message {
-    let number = reason
-        .split(|letter: char| !letter.is_ascii_digit())
-        .find(|digits| !digits.is_empty())
-        .unwrap_or_default();
-    let known = [message!("key-file-bad-line", number), message!("key-file-empty")];
-    known.into_iter().find(|known| *known == reason).unwrap_or_else(|| Message::plain(reason))
 }
 
 impl PoolKeys {
@@ -94,8 +84,7 @@ impl PoolKeys {
             return Err(KeyFileError::Open(path.to_owned()));
         }
         let text = Zeroizing::new(gemel_service::small_file::read_text(path).map_err(failed)?);
-        Self::parse(&text)
-            .map_err(|reason| KeyFileError::Contents { path: path.to_owned(), reason: reason.to_string() })
+        Self::parse(&text).map_err(|reason| KeyFileError::Contents { path: path.to_owned(), reason })
     }
 
     /// Creates a key file. Fails if it exists.
