@@ -112,12 +112,7 @@ impl Host {
     /// If the cluster cannot be reached with these settings.
     pub async fn open(settings: &Settings, machine: Machine, name: &str) -> Result<Self, HostError> {
         let client = Client::new(settings)?;
-        let explain = |error: ApiError| match error.status() {
-            Some(404) => ApiError::Settings("the storage array runs an older release: upgrade it".to_owned()),
-            _ => error,
-        };
-        let caller: Caller =
-            client.request(Method::GET, "caller").may_be_stale().send().await.map_err(explain)?;
+        let caller: Caller = client.request(Method::GET, "caller").may_be_stale().send().await?;
         let identity = Identity::new(name, &caller, settings.protocol);
         let (portals, timeout) = (settings.portals.clone(), Duration::from_secs(settings.timeout_seconds));
         Ok(Self { client, machine, caller, identity, protocol: settings.protocol, portals, timeout })
