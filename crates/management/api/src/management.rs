@@ -48,7 +48,6 @@ use super::images::Answers;
 use super::replication::ReplicationHandle;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NameError;
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::user::Role;
 use gemel_control::actor::{Actor, CallSource};
 use gemel_control::alerts::Alerts;
@@ -103,11 +102,6 @@ impl ManagementService {
             history: history.into(),
             replication: ReplicationHandle::default().into(),
         }
-    }
-
-    /// If `is_needed`, refuses until all members have been upgraded: the other node might ignore a request's new fields.
-    fn require_site_format(&self, is_needed: bool) -> Result<(), Status> {
-        if is_needed { self.control.core.check_format(SITE_FORMAT).map_err(status) } else { Ok(()) }
     }
 }
 

@@ -6,10 +6,9 @@ use super::args::{AccessVerb, ChapVerb, GroupVerb};
 use super::client::Client;
 use super::commands::{Output, read_secret};
 use super::error::CliError;
+use super::host;
 use super::selection;
 use super::show::table;
-use super::{client, host, volume};
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::former_chap::FORMER_PREFIX;
 use gemel_rpc::management::{
     AccessEntry, AllowAccessRequest, AllowAccessResponse, ChangeHostGroupRequest, ChapCredential,
@@ -22,8 +21,6 @@ use gemel_service::terminal;
 pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Result<(), CliError> {
     match verb {
         AccessVerb::Allow { volume, initiator, read_only, lun, force } => {
-            volume::require_upgrade(client, read_only).await?;
-            client::require_format(client, lun.as_ref().map(|_| SITE_FORMAT)).await?;
             let has_lun = lun.as_ref().is_some_and(|lun| lun != "none");
             let volumes = selection::names(client, &[volume], false).await?;
             let allow = async |volume: String| {

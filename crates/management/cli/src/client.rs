@@ -16,8 +16,8 @@ use gemel_peer::settings::with_port;
 use gemel_peer::tls::{AdministratorKeys, is_distrust};
 use gemel_rpc as rpc;
 use gemel_rpc::MANAGEMENT_PORT;
-use gemel_rpc::management::GetClusterRequest;
 use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::management::{Cluster, GetClusterRequest};
 
 /// The timeout for connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,17 +39,7 @@ impl Endpoints<'_> {
     }
 }
 
-/// Fails unless the cluster has the `needed` format, if any. An older release would ignore the new fields of a request.
-pub async fn require_format(client: &mut Client, needed: Option<u32>) -> Result<(), CliError> {
-    match needed {
-        Some(needed) if client.get_cluster(GetClusterRequest {}).await?.get_ref().format < needed => {
-            Err(CliError::refused("this command needs a newer release: upgrade both nodes and the witness"))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Connects to the first of `endpoints` that accepts a connection.
+/// Connects to the first of `endpoints` that accepts a connection. Refuses a node that is older than 1.1.0.
 pub async fn connect(endpoints: &[String], identity: Option<&Path>) -> Result<Client, CliError> {
     let (mut failures, mut is_distrusted) = (Vec::new(), false);
     for endpoint in endpoints {
@@ -63,7 +53,8 @@ pub async fn connect(endpoints: &[String], identity: Option<&Path>) -> Result<Cl
             None => connect_remotely(endpoint, identity).await?,
         };
         match connected {
-            Ok(channel) => return Ok(rpc::client(channel)),
+            Ok((_, Some(cluster))) if is_too_old(&cluster) => return Err(CliError::refused(TOO_OLD)),
+            Ok((channel, _)) => return Ok(rpc::client(channel)),
             Err(failure) => {
                 is_distrusted |= failure.is_distrust;
                 failures.push(failure.text);
@@ -82,12 +73,28 @@ pub async fn connect(endpoints: &[String], identity: Option<&Path>) -> Result<Cl
     )))
 }
 
+/// Whether the node that gave this answer is older than 1.1.0. It would ignore the fields that it does not know, and create a token
+/// without its limits, for example.
+fn is_too_old(cluster: &Cluster) -> bool {
+    match cluster.members.iter().find(|member| member.reachable && member.since_ms == 0) {
+        Some(node) => super::upgrade::numbers(&node.version) < vec![1, 1],
+        // A single node names no version, but raises its format when it starts.
+        None => cluster.format < 23,
+    }
+}
+
+const TOO_OLD: &str = "the node runs a release before 1.1.0: upgrade all members to 1.1.0 first, with the `gemel` of that release, \
+                       or stop them all and start them with this release";
+
+/// A channel, and the node's answer to the probe, if it gave one.
+type Connection = (Channel, Option<Cluster>);
+
 struct Failure {
     text: String,
     is_distrust: bool,
 }
 
-async fn connect_locally(path: &Path) -> Result<Channel, Failure> {
+async fn connect_locally(path: &Path) -> Result<Connection, Failure> {
     let failure = |error: &dyn std::error::Error| {
         let cause = root_cause(error);
         Failure { text: format!("{} ({cause})", path.display()), is_distrust: false }
@@ -98,14 +105,18 @@ async fn connect_locally(path: &Path) -> Result<Channel, Failure> {
     }
     let endpoint =
         Endpoint::from_shared(format!("unix:{}", path.display())).map_err(|error| failure(&error))?;
-    endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.map_err(|error| failure(&error))
+    let channel =
+        endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.map_err(|error| failure(&error))?;
+    // A local node that is still starting says so to the command itself.
+    let cluster = probe(&channel).await.unwrap_or_default();
+    Ok((channel, cluster))
 }
 
 /// The outer error is fatal: trying another endpoint would not help.
 async fn connect_remotely(
     endpoint: &str,
     identity: Option<&Path>,
-) -> Result<Result<Channel, Failure>, CliError> {
+) -> Result<Result<Connection, Failure>, CliError> {
     let address = with_port(endpoint, MANAGEMENT_PORT);
     let parsed = Endpoint::from_shared(format!("https://{address}"))
         .map_err(|_| CliError::Usage(format!("invalid endpoint {endpoint:?}: use HOST or HOST:PORT")))?;
@@ -129,7 +140,7 @@ async fn connect_remotely(
         || failed(format!("{} is for a different cluster, or older than its CA", path.display()), true);
     Ok(match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect()).await {
         Ok(Ok(channel)) => match probe(&channel).await {
-            Ok(()) => Ok(channel),
+            Ok(cluster) => Ok((channel, cluster)),
             Err(status) if is_distrust(&status) => Err(distrust()),
             Err(status) => Err(failed(status.message().to_owned(), false)),
         },
@@ -141,12 +152,12 @@ async fn connect_remotely(
 
 /// Checks that the node accepts requests. It may still be starting, and with TLS 1.3 only a response shows that it
 /// accepted our certificate. Other errors are left for the command to report.
-async fn probe(channel: &Channel) -> Result<(), tonic::Status> {
+async fn probe(channel: &Channel) -> Result<Option<Cluster>, tonic::Status> {
     let mut client = ManagementClient::new(channel.clone());
     match tokio::time::timeout(CONNECT_TIMEOUT, client.get_cluster(GetClusterRequest {})).await {
         Err(_) => Err(tonic::Status::deadline_exceeded("timed out")),
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable || is_distrust(&status) => Err(status),
-        Ok(_) => Ok(()),
+        Ok(answer) => Ok(answer.ok().map(tonic::Response::into_inner)),
     }
 }
 
@@ -156,4 +167,29 @@ fn default_identity() -> Option<PathBuf> {
     let usual = PathBuf::from("/etc/gemel/admin.pem");
     // The user's own file is never passed over, because the other may be for another cluster. That one is usually for root only.
     home.filter(|path| path.exists()).or_else(|| std::fs::File::open(&usual).is_ok().then_some(usual))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_rpc::management::Member;
+
+    #[test]
+    fn only_a_node_before_1_1_0_is_refused() {
+        let member = |version: &str, since_ms| Member {
+            version: version.to_owned(),
+            reachable: true,
+            since_ms,
+            ..Member::default()
+        };
+        let pair = |connected, other| Cluster {
+            members: vec![member(other, 7), member(connected, 0)],
+            format: 22,
+            ..Cluster::default()
+        };
+        assert!(is_too_old(&pair("1.0.0", "1.1.0")) && is_too_old(&pair("0.2.0", "0.2.0")));
+        assert!(!is_too_old(&pair("1.1.0", "1.0.0")) && !is_too_old(&pair("1.10.0", "1.1.0")));
+        let single = |format| Cluster { format, ..Cluster::default() };
+        assert!(is_too_old(&single(0)) && is_too_old(&single(22)) && !is_too_old(&single(23)));
+    }
 }

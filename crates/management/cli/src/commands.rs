@@ -9,7 +9,7 @@ use serde_json::json;
 use super::args::{
     AlertVerb, Arguments, DiskVerb, ForceVerb, NodeVerb, Noun, PoolVerb, SpareVerb, Switch, VolumeVerb, word,
 };
-use super::client::{Client, Endpoints, require_format};
+use super::client::{Client, Endpoints};
 use super::cluster::args::{AdministratorVerb, ClusterVerb};
 use super::cluster::init::Created;
 use super::cluster::join::JoinResult;
@@ -20,7 +20,6 @@ use super::{
     RunSetup, access, alert, bench, cluster, demo, drill, event, expand, host, impact, initiator, locate,
     manual, policy, prompt, remote, replication, show, snapshot, top, upgrade, user, volume,
 };
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::{
     Attention, ChangeSettingsRequest, ChangeSpareRequest, ControlScrubRequest, CreateAdministratorRequest,
     CreateJoinTokenRequest, FailDiskRequest, ForcePrimaryRequest, GetBackupRequest, GetClusterRequest,
@@ -136,17 +135,15 @@ async fn run_cluster(endpoints: Endpoints<'_>, output: Output, verb: ClusterVerb
             rebalance,
             compress,
         } => {
-            let mut client = client().await?;
-            require_format(&mut client, rebalance.as_ref().map(|_| SITE_FORMAT)).await?;
             let request = ChangeSettingsRequest {
                 space_warning_percent: space_warning,
                 space_error_percent: space_error,
                 resync_limit_bytes_per_second: resync_limit,
                 resync_reserve: resync_reserve.map(|switch| switch == "on"),
                 rebalance: rebalance.map(|switch| switch == "on"),
-                compress: volume::compression(&mut client, compress).await?,
+                compress: volume::compression(compress.as_deref()),
             };
-            client.change_settings(request).await?
+            client().await?.change_settings(request).await?
         }
         ClusterVerb::Shutdown { force } => {
             let stopped = client().await?.shutdown_cluster(ShutdownClusterRequest { force }).await?;

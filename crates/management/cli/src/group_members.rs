@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
 
-use super::client::{Client, require_format};
+use super::client::Client;
 use super::error::CliError;
 use super::selection;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::policy::is_scratch;
 use gemel_rpc::claims;
 use gemel_rpc::management::{ListSnapshotsRequest, ListVolumesRequest, Volume};
@@ -33,7 +32,6 @@ pub(super) async fn members(
     if typed.is_empty() == labels.is_empty() {
         return Err(CliError::usage("select the volumes either by name or with --label"));
     }
-    require_format(client, Some(INTEGRITY_FORMAT)).await?;
     if typed.is_empty() {
         return labelled(client, labels, target).await;
     }

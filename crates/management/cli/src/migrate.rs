@@ -102,9 +102,6 @@ pub async fn run(client: &mut Client, output: Output, arguments: MigrateArgument
         return Err(CliError::usage("the volume's name comes last: gemel volume migrate SOURCE VOLUME"));
     }
     if is_change {
-        let format = (finish || abandon || trust_holes || sector.is_some() || mutual_user.is_some())
-            .then_some(gemel_cluster::state::format::JOBS_FORMAT);
-        super::client::require_format(client, format).await?;
         let mut request = MigrateVolumeRequest {
             name: name.clone(),
             source: source.unwrap_or_default(),

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::client::{Client, require_format};
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::host;
 use super::show::table;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::policy::DAY_SECONDS;
 use gemel_rpc::management::{
     AttachPolicyRequest, ListPoliciesRequest, Policy, PolicySchedule, RemovePolicyRequest, SetPolicyRequest,
@@ -104,9 +103,6 @@ pub struct Subjects {
 
 /// Runs the command.
 pub async fn run(client: &mut Client, output: Output, verb: PolicyVerb) -> Result<(), CliError> {
-    if let PolicyVerb::Add(rules) | PolicyVerb::Set { rules, .. } = &verb {
-        require_format(client, rules.group_by.as_ref().map(|_| INTEGRITY_FORMAT)).await?;
-    }
     let policy = match verb {
         PolicyVerb::Add(rules) => {
             if rules.keep.is_none() && rules.has_schedule() {

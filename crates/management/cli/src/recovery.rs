@@ -77,7 +77,7 @@ pub(super) async fn promote(
     let (remote, deleted_within_seconds) =
         (from.unwrap_or_default(), deleted_within.map(|time| time.as_secs()));
     let labels_age_seconds = labels_age.map(|time| time.as_secs());
-    let at_ms = time_for(client, at).await?;
+    let at_ms = at.map(gemel_service::unix_ms);
     let wanted = GetRecoveryPlanRequest {
         at_ms,
         volume: volume.clone(),
@@ -129,15 +129,6 @@ pub(super) async fn promote(
     output.one(&plan, show)
 }
 
-/// The time for a request. An older release would ignore it, and use the newest data.
-pub(super) async fn time_for(
-    client: &mut Client,
-    at: Option<std::time::SystemTime>,
-) -> Result<Option<u64>, CliError> {
-    crate::client::require_format(client, at.map(|_| gemel_cluster::state::format::JOBS_FORMAT)).await?;
-    Ok(at.map(gemel_service::unix_ms))
-}
-
 pub(super) async fn points(
     client: &mut Client,
     output: Output,
@@ -146,7 +137,7 @@ pub(super) async fn points(
     let request = gemel_rpc::management::GetRecoveryTimelineRequest {
         label,
         remote: from.unwrap_or_default(),
-        at_ms: time_for(client, at).await?,
+        at_ms: at.map(gemel_service::unix_ms),
     };
     let (mut fewest, mut counted_at) = (usize::MAX, std::time::Instant::now());
     let machines = loop {

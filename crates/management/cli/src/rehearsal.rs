@@ -74,7 +74,7 @@ pub(super) async fn run(
             }
         });
     }
-    let at_ms = crate::recovery::time_for(client, at).await?;
+    let at_ms = at.map(gemel_service::unix_ms);
     let report = client
         .start_rehearsal(StartRehearsalRequest { label, remote, max_age_seconds, at_ms })
         .await?

@@ -4,13 +4,12 @@ use std::time::SystemTime;
 
 use clap::Args;
 
-use super::client::{Client, require_format};
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::group_members::{Target, members};
 use super::show;
 use super::snapshot::point_in_time;
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::{
     CloneGroupRequest, CloneVolumeRequest, RollBackGroupRequest, RollBackGroupResponse,
     RollBackSnapshotRequest, Snapshot, Volume,
@@ -209,7 +208,6 @@ async fn roll_back_one(
 ) -> Result<(), CliError> {
     let (discard, shown) =
         (request.discard, request.at_ms.map_or_else(|| request.name.clone(), show_seconds));
-    require_format(client, discard.then_some(SITE_FORMAT)).await?;
     let kept = client.roll_back_snapshot(request).await?.into_inner();
     output.one(&kept, |Snapshot { volume, name, .. }| match discard {
         true => format!("rolled back volume {volume} to {shown}\n"),

@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::error::CliError;
-use super::{host, volume};
+use super::host;
 use gemel_rpc::intent;
 use gemel_rpc::management::ListVolumesRequest;
 use gemel_service::terminal;
@@ -23,7 +23,6 @@ pub async fn names(client: &mut Client, typed: &[String], deleted: bool) -> Resu
         let pair = pair
             .filter(|(_, value)| !value.is_empty())
             .ok_or_else(|| CliError::Usage(format!("write {word} as label:KEY=VALUE")))?;
-        volume::require_upgrade(client, true).await?;
         let listed = client
             .list_volumes(ListVolumesRequest { labels: [pair].into(), deleted, ..Default::default() })
             .await?

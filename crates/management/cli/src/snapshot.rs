@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Subcommand;
 
-use super::client::{Client, require_format};
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::image::DiffArguments;
@@ -14,7 +14,6 @@ use super::restore::{self, CloneArguments, RollbackArguments};
 use super::selection::{self, HELP};
 use super::volume::for_each;
 use super::{image, show};
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::{
     CreateSnapshotGroupRequest, CreateSnapshotRequest, DeleteSnapshotRequest, GetVolumeRequest,
     ListSnapshotsRequest, ListVolumesRequest, SetRetentionWindowRequest, SetSnapshotScheduleRequest,
@@ -179,7 +178,6 @@ pub(super) async fn run(client: &mut Client, output: Output, verb: SnapshotVerb)
             output.list(&listed.snapshots, show::snapshots)
         }
         SnapshotVerb::Delete { snapshot: SnapshotName { volume, name }, deferred } => {
-            require_format(client, deferred.then_some(SITE_FORMAT)).await?;
             let volumes = selection::names(client, &[volume], false).await?;
             let delete = async |volume: String| {
                 let shown = format!("{volume}@{name}");

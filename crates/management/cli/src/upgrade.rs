@@ -275,7 +275,7 @@ fn find<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a Member> {
     cluster.members.iter().find(|member| member.name == name)
 }
 
-fn numbers(version: &str) -> Vec<u64> {
+pub(crate) fn numbers(version: &str) -> Vec<u64> {
     version.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect()
 }
 

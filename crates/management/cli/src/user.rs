@@ -194,12 +194,6 @@ pub(super) async fn run(client: &mut Client, output: Output, verb: UserVerb) -> 
 async fn token(client: &mut Client, output: Output, verb: TokenVerb) -> Result<(), CliError> {
     match verb {
         TokenVerb::Create { user, name, role, valid, scope, quota } => {
-            // An older release would create a token without limits.
-            crate::client::require_format(
-                client,
-                scope.as_ref().map(|_| gemel_cluster::state::format::SITE_FORMAT),
-            )
-            .await?;
             if scope.as_ref().is_some_and(|scope| scope.is_empty()) {
                 return Err(CliError::usage("--scope is empty: write it as KEY=VALUE"));
             }

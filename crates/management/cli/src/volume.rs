@@ -3,18 +3,17 @@
 use serde_json::json;
 use tonic::Response;
 
-use super::args::{Tier, VolumeVerb, word};
-use super::client::{Client, require_format};
+use super::args::{VolumeVerb, word};
+use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::plan::PlanOptions;
 use super::{host, image, prompt, selection, show};
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::{
     AdoptVolumesRequest, CreateVolumeRequest, DeleteVolumeRequest, DeleteVolumeResponse, DetachCloneRequest,
-    GetVolumeRequest, ListChapRequest, ListVolumesRequest, MoveVolumeRequest, PurgeVolumeRequest,
-    RebalanceVolumesRequest, RenameVolumeRequest, ResizeVolumeRequest, SetMirrorRequest,
-    SetVolumeHomeRequest, SetVolumeRequest, UndeleteVolumeRequest, Volume, VolumeMove,
+    GetVolumeRequest, ListVolumesRequest, MoveVolumeRequest, PurgeVolumeRequest, RebalanceVolumesRequest,
+    RenameVolumeRequest, ResizeVolumeRequest, SetMirrorRequest, SetVolumeHomeRequest, SetVolumeRequest,
+    UndeleteVolumeRequest, Volume, VolumeMove,
 };
 use gemel_rpc::time::show_seconds;
 use gemel_service::terminal;
@@ -34,7 +33,6 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             label,
             if_not_exists,
         } => {
-            require_upgrade(client, description.is_some() || !label.is_empty() || if_not_exists).await?;
             let request = CreateVolumeRequest {
                 name,
                 size_bytes: size,
@@ -43,13 +41,13 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 local,
                 primary: primary.unwrap_or_default(),
                 tier: tier.as_ref().map(word).unwrap_or_default(),
-                compress: compression(client, compress).await?,
+                compress: compression(compress.as_deref()),
                 description: description.unwrap_or_default(),
                 labels: label.into_iter().collect(),
                 if_not_exists,
                 ..CreateVolumeRequest::default()
             };
-            with_tier(client.create_volume(request).await?, tier)?
+            client.create_volume(request).await?
         }
         VolumeVerb::Migrate(arguments) => return super::migrate::run(client, output, arguments).await,
         VolumeVerb::Set { names, mirror: Some(setting), plan, .. } => {
@@ -70,8 +68,6 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             label,
             remove_label,
         } => {
-            require_format(client, protocol.as_ref().map(|_| gemel_cluster::state::format::SITE_FORMAT))
-                .await?;
             let request = SetVolumeRequest {
                 protocol: protocol.unwrap_or_default(),
                 iops,
@@ -79,29 +75,20 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 quota_bytes: quota,
                 reserved_bytes: reserve,
                 tier: tier.as_ref().map(word).unwrap_or_default(),
-                compress: compression(client, compress).await?,
+                compress: compression(compress.as_deref()),
                 description,
                 labels: remove_label.into_iter().chain(label).collect(),
                 ..SetVolumeRequest::default()
             };
-            require_upgrade(client, request.description.is_some() || !request.labels.is_empty()).await?;
             let set = async |client: &mut Client, name| {
-                with_tier(client.set_volume(SetVolumeRequest { name, ..request.clone() }).await?, tier)
+                Ok(client.set_volume(SetVolumeRequest { name, ..request.clone() }).await?)
             };
             return for_each(client, output, (&names, false), set).await;
         }
         VolumeVerb::Clone(arguments) if arguments.is_group() => {
             return super::restore::clone_group(client, output, arguments).await;
         }
-        VolumeVerb::Clone(arguments) => {
-            let request = arguments.request()?;
-            require_format(
-                client,
-                (request.size_bytes > 0 || !request.labels.is_empty()).then_some(SITE_FORMAT),
-            )
-            .await?;
-            client.clone_volume(request).await?
-        }
+        VolumeVerb::Clone(arguments) => client.clone_volume(arguments.request()?).await?,
         VolumeVerb::Detach { name, wait, cancel } => {
             let started = client.detach_clone(DetachCloneRequest { name, cancel }).await?;
             if wait { until_detached(client, started).await? } else { started }
@@ -127,7 +114,6 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         VolumeVerb::Show { name } => client.get_volume(GetVolumeRequest { name }).await?,
         VolumeVerb::Resize { name, size, shrink } => {
             let size = size.size.or(size.positional).unwrap_or_default();
-            require_upgrade(client, size.add_bytes > 0).await?;
             client
                 .resize_volume(ResizeVolumeRequest {
                     name,
@@ -150,8 +136,6 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 deleted,
                 unprotected,
             };
-            require_format(client, unprotected.then_some(SITE_FORMAT)).await?;
-            require_upgrade(client, request != ListVolumesRequest::default()).await?;
             let volumes = client.list_volumes(request).await?.into_inner().volumes;
             return output.list(&volumes, if deleted { show::deleted_volumes } else { show::volumes });
         }
@@ -168,7 +152,6 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         VolumeVerb::Export(arguments) => return image::export(client, output, arguments).await,
         VolumeVerb::Import(arguments) => return image::import(client, output, arguments).await,
         VolumeVerb::Delete { names, force, confirm, purge, deferred } => {
-            require_format(client, deferred.then_some(SITE_FORMAT)).await?;
             let names = selection::names(client, &names, false).await?;
             confirm_deletion(&names, confirm, purge)?;
             return selection::each(names, async |name| {
@@ -295,30 +278,7 @@ async fn until_detached(
     }
 }
 
-/// If `is_needed`, fails on a node of an older release, which would silently ignore the new fields of a request.
-pub async fn require_upgrade(client: &mut Client, is_needed: bool) -> Result<(), CliError> {
-    if is_needed {
-        // A cheap call that came with those fields.
-        client.list_chap(ListChapRequest {}).await?;
-    }
-    Ok(())
-}
-
-/// The value of `--compress`. Fails in a cluster with an older release, which would ignore it.
-pub async fn compression(client: &mut Client, switch: Option<String>) -> Result<Option<bool>, CliError> {
-    require_format(client, switch.as_ref().map(|_| gemel_cluster::state::format::SITE_FORMAT)).await?;
-    Ok(switch.map(|switch| switch.eq_ignore_ascii_case("on")))
-}
-
-/// Checks that the node has applied a tier policy. An older release ignores the field, and reports no policy.
-fn with_tier(answer: Response<Volume>, tier: Option<Tier>) -> Result<Response<Volume>, CliError> {
-    let volume = answer.get_ref();
-    if matches!(tier, None | Some(Tier::Auto)) || !volume.tier.is_empty() {
-        return Ok(answer);
-    }
-    Err(CliError::Refused(format!(
-        "the node runs an older release, which ignored --tier but carried out the rest of the command: upgrade all \
-         members, then set the tier policy of volume {}",
-        volume.name
-    )))
+/// The value of `--compress`.
+pub fn compression(switch: Option<&str>) -> Option<bool> {
+    switch.map(|switch| switch.eq_ignore_ascii_case("on"))
 }

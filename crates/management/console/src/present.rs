@@ -14,7 +14,6 @@ use super::success;
 use gemel_cluster::name::{HostName, InitiatorName};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::access::AllowedInitiator;
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_message::{ToMessage, message};
 use gemel_rpc::schema;
 
@@ -121,12 +120,11 @@ async fn entry_with_lun<'a>(
     entry: AllowedInitiator,
 ) -> Result<(AllowedInitiator, &'a str), Refusal> {
     let control = &form.console.control;
-    let has_luns = control.core.state().format() >= SITE_FORMAT;
     // A second entry would leave the first as it is, and show the host its disk twice.
     let has_own_entry = matches!(entry, AllowedInitiator::Named(_))
         && control.hosts.access_entry(volume, &entry.to_string()).is_ok();
     let lun = match form.fields.get("lun").trim() {
-        "" if !has_luns || entry == AllowedInitiator::Everyone => "",
+        "" if entry == AllowedInitiator::Everyone => "",
         "" if !form.fields.get("own_target").is_empty() => "none",
         "" if has_own_entry => "",
         "" => "auto",

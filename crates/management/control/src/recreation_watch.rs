@@ -124,7 +124,7 @@ async fn is_dispensable(
     }
     let peer = others.names().next().ok_or_else(|| message!("recreation-no-other-node"))?;
     let mut theirs = others.status(peer).await?;
-    control.core.look(|state| discount_repaired(&mut theirs, state.format()));
+    discount_repaired(&mut theirs);
     control.core.look(|state| check_peer(state, control.core.node(), peer, &theirs))?;
     // An older scrub says nothing about more recent damage.
     let since_ms = match *proof {

@@ -38,11 +38,8 @@ impl Facts {
 
     /// The same, if it can read all of the volume, by itself or through the other node.
     pub(crate) fn server<'a>(&'a self, record: &'a VolumeRecord) -> Option<&'a NodeName> {
-        let is_relayed = || {
-            self.state.format() >= gemel_cluster::state::format::JOBS_FORMAT
-                && self.is_mirrored(record)
-                && self.nodes.keys().any(|node| !self.lacks_source(node, record))
-        };
+        let is_relayed =
+            || self.is_mirrored(record) && self.nodes.keys().any(|node| !self.lacks_source(node, record));
         self.primary(record).filter(|node| !self.lacks_source(node, record) || is_relayed())
     }
 

@@ -2,7 +2,6 @@
 
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::JOBS_FORMAT;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 
 /// The node that is the `primary` of the most mirrored volumes, or the first by name in a tie.
@@ -19,11 +18,8 @@ pub fn is_moved_by_new_volume(state: &ControlState, primary: &NodeName) -> bool 
     chosen(state.nodes().map(|(name, _)| name), &primaries) != holder(state, |record| &record.primary)
 }
 
-/// Earlier releases count deleted volumes, and both nodes must choose alike.
 fn counted(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
-    state.volumes().filter(move |record| {
-        record.redundancy == Redundancy::Mirrored && (!record.is_deleted() || state.format() < JOBS_FORMAT)
-    })
+    state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored && !record.is_deleted())
 }
 
 fn chosen<'a>(nodes: impl Iterator<Item = &'a NodeName>, primaries: &[&NodeName]) -> Option<&'a NodeName> {
@@ -42,9 +38,9 @@ mod tests {
     }
 
     /// A pair whose node b serves the only volume.
-    fn pair(format: u32) -> (ControlState, [NodeName; 2]) {
+    fn pair() -> (ControlState, [NodeName; 2]) {
         let (mut state, nodes) =
-            (ControlState::in_format(format), ["a", "b"].map(|name| name.parse::<NodeName>().unwrap()));
+            (ControlState::new(), ["a", "b"].map(|name| name.parse::<NodeName>().unwrap()));
         let (name, uuid) = ("site".parse().unwrap(), ClusterUuid([1; 16]));
         apply(&mut state, Command::CreateCluster { name, uuid, created_unix_ms: 1 });
         for name in nodes.clone() {
@@ -63,18 +59,17 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_volume_counts_only_while_a_member_may_run_an_earlier_release() {
-        let (mut state, [a, b]) = pair(JOBS_FORMAT - 1);
+    fn a_deleted_volume_does_not_count() {
+        let (mut state, [a, b]) = pair();
+        assert_eq!(holder(&state, |record| &record.primary), Some(&b));
         let name = "data".parse().unwrap();
         apply(&mut state, Command::TrashVolume { name, force: false, deleted_unix_ms: 2 });
-        assert_eq!(holder(&state, |record| &record.primary), Some(&b));
-        apply(&mut state, Command::RaiseFormat { format: JOBS_FORMAT });
         assert_eq!(holder(&state, |record| &record.primary), Some(&a));
     }
 
     #[test]
     fn a_new_volume_that_causes_a_tie_moves_the_addresses() {
-        let (state, [a, b]) = pair(JOBS_FORMAT);
+        let (state, [a, b]) = pair();
         assert!(is_moved_by_new_volume(&state, &a) && !is_moved_by_new_volume(&state, &b));
     }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::import::{Import, ImportPhase};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
@@ -32,7 +31,7 @@ pub fn resumable(state: &ControlState, volume: VolumeId) -> Option<(Import, Dura
         OUTLASTS_CLIENT => CLIENT_WAIT,
         _ => return None,
     };
-    (import.phase == ImportPhase::Writing && state.format() >= INTEGRITY_FORMAT).then_some((import, wait))
+    (import.phase == ImportPhase::Writing).then_some((import, wait))
 }
 
 /// Refuses a snapshot, and thus an export or a clone, of a volume that is half imported. The import's own snapshot is allowed.

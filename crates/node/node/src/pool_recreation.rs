@@ -9,7 +9,6 @@ use super::event_log::EventReporter;
 use super::volume_names::only_on;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_message::{Message, message};
 use gemel_rpc::management::{Pool, PoolState, Scrub, Status, WitnessState};
 
@@ -47,9 +46,9 @@ pub fn check_scrubbed(name: &NodeName, status: &Status, since_ms: u64) -> Result
 }
 
 /// Clears the last scrub's count of unrecoverable blocks in a node's status, if they have all been repaired, overwritten or
-/// deleted since. From [`INTEGRITY_FORMAT`] on, each node has an alert for as long as any block is unreadable.
-pub fn discount_repaired(status: &mut Status, format: u32) {
-    if format >= INTEGRITY_FORMAT && status.attention.iter().all(|alert| alert.kind != UNREADABLE_ALERT) {
+/// deleted since. Each node has an alert for as long as any block is unreadable.
+pub fn discount_repaired(status: &mut Status) {
+    if status.attention.iter().all(|alert| alert.kind != UNREADABLE_ALERT) {
         status.pools.iter_mut().flat_map(|pool| &mut pool.scrub).for_each(|scrub| scrub.unrecoverable = 0);
     }
 }
@@ -203,20 +202,19 @@ mod tests {
 
     #[test]
     fn blocks_that_were_repaired_after_the_scrub_do_not_count() {
-        let check = |format, alert: &str, awaited_blocks| {
+        let check = |alert: &str, awaited_blocks| {
             let scrub = Some(Scrub { unrecoverable: 3, ..Scrub::default() });
             let mut status = Status {
                 pools: vec![Pool { scrub, awaited_blocks, ..Pool::default() }],
                 attention: vec![Attention { kind: alert.to_owned(), ..Attention::default() }],
                 ..Status::default()
             };
-            discount_repaired(&mut status, format);
+            discount_repaired(&mut status);
             check_readable(&"b".parse().unwrap(), &status)
         };
-        assert_eq!(check(INTEGRITY_FORMAT, "not-redundant", 0), Ok(()));
-        assert!(check(INTEGRITY_FORMAT, "not-redundant", 1).is_err());
-        assert!(check(INTEGRITY_FORMAT, UNREADABLE_ALERT, 0).is_err());
-        let refusal = check(INTEGRITY_FORMAT - 1, "not-redundant", 0).unwrap_err();
+        assert_eq!(check("not-redundant", 0), Ok(()));
+        assert!(check("not-redundant", 1).is_err());
+        let refusal = check(UNREADABLE_ALERT, 0).unwrap_err();
         assert!(refusal.contains("gemel pool scrub start --node b"), "{refusal}");
     }
 

@@ -2,7 +2,6 @@
 
 use crate::engine::VolumeSpec;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_scsi::rate_limit::RateLimits;
 use gemel_store_api::space::SpaceRule;
@@ -33,6 +32,6 @@ pub fn volume_spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
             .map(|origin| (origin.volume, origin.version()))
             .or_else(|| state.source_origin(record.id)),
         reservations: if encoded.is_empty() { None } else { Some(encoded.clone()) },
-        label: (state.format() >= IDENTITY_FORMAT).then(|| state.label(record)),
+        label: Some(state.label(record)),
     }
 }

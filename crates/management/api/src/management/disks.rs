@@ -141,7 +141,6 @@ impl Call for messages::ExpandPoolRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.require_site_format(request.get_ref().parity == Some(2))?;
         let other = service.named(&request, &request.get_ref().node).await?;
         let expand =
             async |message| service.control.disks.expand_pool(message, service.other_pool().await).await;

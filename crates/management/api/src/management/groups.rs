@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::calls::effects::{Authority, Labelling};
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_control::control::groups::clones::Moment;
 use gemel_control::control::groups::names::planned_clones;
 
@@ -81,7 +80,6 @@ impl Call for messages::CloneGroupRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let core = &service.control.core;
-        core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         core.refresh().await.map_err(status)?;
         if !is_forwarded(&request) {
             let (state, authority) =

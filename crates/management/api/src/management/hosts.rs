@@ -234,11 +234,10 @@ impl Call for messages::AllowAccessRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        if lun_choice(&request.get_ref().lun).map_err(status)?.is_some() {
-            service.control.core.check_format(SITE_FORMAT).map_err(status)?;
-        } else if request.get_ref().exclusive
-            || request.get_ref().if_released
-            || request.get_ref().keep_formatting
+        if lun_choice(&request.get_ref().lun).map_err(status)?.is_none()
+            && (request.get_ref().exclusive
+                || request.get_ref().if_released
+                || request.get_ref().keep_formatting)
         {
             return Err(error::status(Code::InvalidArgument, message!("lun-condition-without-lun")));
         }

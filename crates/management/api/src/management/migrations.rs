@@ -37,14 +37,6 @@ impl Call for messages::MigrateVolumeRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (control, was_forwarded, mut request) =
             (&service.control, is_forwarded(&request), request.into_inner());
-        // A node of an older release would ignore these fields.
-        let is_upgraded = control.core.check_format(gemel_cluster::state::format::JOBS_FORMAT);
-        let relays = is_upgraded.is_ok();
-        let has_new_setting =
-            request.sector_bytes > 0 || request.trust_holes || !request.mutual_user.is_empty();
-        if request.finish || request.abandon || has_new_setting {
-            is_upgraded.map_err(status)?;
-        }
         if request.dry_run
             && let Some(lines) = control.migrations.list_disks(&request).await.map_err(status)?
         {
@@ -64,7 +56,7 @@ impl Call for messages::MigrateVolumeRequest {
             })
         });
         let is_unreachable =
-            |refusal: &Status| relays && !is_local && error::code(refusal) == "migration-source-unusable";
+            |refusal: &Status| !is_local && error::code(refusal) == "migration-source-unusable";
         let mut untried = service.reachable_others().next();
         if let Some(other) = service.forwarding_client(node, was_forwarded).await? {
             match request.clone().forward(other).await {

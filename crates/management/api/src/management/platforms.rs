@@ -2,7 +2,6 @@
 //! that limit a platform's scope.
 
 use super::*;
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::scope::{Scope, Usage};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_control::control::scopes::PeerUsage;
@@ -81,7 +80,6 @@ impl Call for messages::SetFormattingRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let control = &service.control;
-        control.core.check_format(SITE_FORMAT).map_err(status)?;
         control.core.refresh().await.map_err(status)?;
         let set = async |Self { name, host }| {
             if !host.is_empty() {

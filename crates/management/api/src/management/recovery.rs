@@ -6,7 +6,6 @@ use super::replication::{Replications, list, log_change, wait_for_promotion};
 use super::*;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_control::control::{identity, now_ms};
 use gemel_replication::age_ms;
 use gemel_replication::recovery::orphans::{keep_seconds, orphaned_ms, orphans};
@@ -74,7 +73,6 @@ impl Call for messages::PromoteByLabelRequest {
         let (mut selection, label) =
             (service.select(&wanted).await.map_err(status)?, wanted.label + &wanted.volume);
         selection.may_mix_points = partial && labels_age_seconds.is_some();
-        service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         let (selection, staying) = service.limit_to_failback(selection).await;
         let chosen = selection.clone();
         let promoted = service
@@ -123,7 +121,6 @@ impl Call for messages::ReverseByLabelRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote } = request.into_inner();
         let mut selection = selection(&label, &remote, None).map_err(status)?;
-        service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         let to = selection.remote.take();
         let sent = service
             .replication
@@ -179,7 +176,6 @@ impl Call for messages::SwitchSiteRequest {
         if to.is_empty() == from.is_empty() || force && to.is_empty() {
             return Err(status(Refusal::Invalid(message!("switch-direction-required"))));
         }
-        service.control.core.check_format(gemel_cluster::state::format::JOBS_FORMAT).map_err(status)?;
         service.control.core.refresh().await.map_err(status)?;
         let wanted = gemel_replication::switch::SwitchRequest {
             selection: selection(&label, "", None).map_err(status)?,
@@ -208,7 +204,6 @@ impl Call for messages::PruneReplicasRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { name, older_than_seconds, dry_run } = request.into_inner();
         let remote: RemoteName = name.parse().map_err(invalid_name)?;
-        service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         service.control.core.refresh().await.map_err(status)?;
         let state = service.control.core.state();
         let all = orphans(&state, &remote);

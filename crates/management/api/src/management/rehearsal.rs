@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::recovery::{machine_message, selection};
 use super::*;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_cluster::state::format::JOBS_FORMAT;
 use gemel_cluster::state::third_site::{RehearsalRecord, RehearsalSchedule, ThirdSiteCommand};
 use gemel_control::control::groups::clones::{Moment, NewClone, Prelude};
 use gemel_control::control::{identity, now_ms};
@@ -67,7 +65,6 @@ impl Call for messages::ScheduleRehearsalRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote, every_seconds, max_age_seconds } = request.into_inner();
         let (selection, core) = (selection(&label, &remote, None).map_err(status)?, &service.control.core);
-        core.check_format(JOBS_FORMAT).map_err(status)?;
         if every_seconds > 0 && !(60..=366 * 86_400).contains(&every_seconds) {
             return Err(status(Refusal::Invalid(message!("rehearsal-interval-invalid"))));
         }
@@ -156,7 +153,6 @@ impl ManagementService {
             .select(&messages::GetRecoveryPlanRequest { label, remote, at_ms, ..Default::default() })
             .await?;
         let (core, label) = (&self.control.core, selection.label());
-        core.check_format(if at_ms.is_some() { JOBS_FORMAT } else { INTEGRITY_FORMAT })?;
         core.refresh().await?;
         let known = record_of(&core.state(), &label);
         if known.is_unattended && !is_unattended {
@@ -202,7 +198,6 @@ impl Call for messages::EndRehearsalRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, force } = request.into_inner();
         let (label, core) = (selection(&label, "", None).map_err(status)?.label(), &service.control.core);
-        core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         core.refresh().await.map_err(status)?;
         let state = core.state();
         let mapped = members(&state)
@@ -255,8 +250,7 @@ fn changed_record(
 ) -> Option<gemel_cluster::state::Command> {
     let mut own = record_of(state, label);
     change(&mut own);
-    (state.format() >= JOBS_FORMAT && own != record_of(state, label))
-        .then(|| ThirdSiteCommand::Rehearsal(label.to_owned(), own).into())
+    (own != record_of(state, label)).then(|| ThirdSiteCommand::Rehearsal(label.to_owned(), own).into())
 }
 
 async fn create_clones(

@@ -3,7 +3,6 @@
 use super::*;
 use crate::replication::{NodeReplicator, links};
 use gemel_cluster::name::{RemoteName, VolumeName};
-use gemel_cluster::state::format::REPLICATION_FORMAT;
 use gemel_cluster::state::{ControlState, Rejection};
 use gemel_control::control::checked_addresses;
 use gemel_node::own_addresses::expand_portals;
@@ -28,7 +27,6 @@ impl Call for messages::CreateRemoteTokenRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let create = async {
-            service.control.core.check_format(REPLICATION_FORMAT)?;
             if !request.get_ref().addresses.is_empty() {
                 checked_addresses(&request.get_ref().addresses, u16::MAX)?;
             }

@@ -161,7 +161,6 @@ impl Call for messages::DeleteSnapshotRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.require_site_format(request.get_ref().deferred)?;
         let delete = async |message: Self| {
             let volume = message.volume.clone();
             let deleted = service.control.retention.delete_snapshot(message).await;
@@ -199,7 +198,6 @@ impl Call for messages::RollBackSnapshotRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.require_site_format(request.get_ref().discard)?;
         let sessions = service.sessions_of(&request.get_ref().volume).await?;
         service
             .on_primary(

@@ -28,7 +28,6 @@ impl Call for messages::DeleteVolumeRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.require_site_format(request.get_ref().deferred)?;
         // Count sessions here, because a primary of an older release would count only its own.
         let messages::DeleteVolumeRequest { name, force, .. } = request.get_ref();
         let sessions = if *force { 0 } else { service.sessions_of(name).await? };
@@ -162,8 +161,6 @@ impl Call for messages::CloneVolumeRequest {
 
     async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
         request.get_mut().volume = retained_name(&service.control.core.state(), &request.get_ref().volume);
-        service
-            .require_site_format(request.get_ref().size_bytes > 0 || !request.get_ref().labels.is_empty())?;
         let was_forwarded = is_forwarded(&request);
         let created = service
             .route(

@@ -2,7 +2,6 @@
 
 use super::*;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_rpc::claims;
 
 impl Call for messages::CreateVolumeRequest {
@@ -45,14 +44,6 @@ impl Call for messages::CreateVolumeRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let wanted = request.get_ref();
-        check_supported(
-            service,
-            &properties_of(wanted),
-            wanted.if_not_exists
-                || wanted.mirrored.is_some()
-                || wanted.quota_bytes > 0
-                || wanted.reserved_bytes > 0,
-        )?;
         // The settings apply to a volume that exists already.
         let name = if wanted.if_not_exists { wanted.name.clone() } else { String::new() };
         check_may_limit(
@@ -217,11 +208,10 @@ impl Call for messages::SetVolumeRequest {
     }
 
     async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
-        if retires(&request.get_ref().labels) && service.control.core.check_format(INTEGRITY_FORMAT).is_ok() {
-            // The driver removes it so that older releases take no more snapshots. It stays for an undeletion.
+        if retires(&request.get_ref().labels) {
+            // The driver of 1.1.0 asks to remove it. It stays for an undeletion.
             request.get_mut().labels.remove(claims::POLICY);
         }
-        check_supported(service, request.get_ref(), false)?;
         check_may_limit(service, role_of(&request), request.get_ref())?;
         let set = async |message: messages::SetVolumeRequest| {
             let peer = if message.reserved_bytes.is_some() { service.other_pool().await } else { None };
@@ -283,9 +273,6 @@ impl Call for messages::ResizeVolumeRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        if request.get_ref().add_bytes > 0 {
-            service.control.core.check_lifecycle_format().map_err(status)?;
-        }
         service
             .on_primary(
                 request,
@@ -311,7 +298,6 @@ impl Call for messages::RenameVolumeRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.control.core.check_lifecycle_format().map_err(status)?;
         service
             .on_primary(
                 request,
@@ -418,29 +404,6 @@ impl ManagementService {
         own.map_err(drop).and(other.map_err(drop)).map_err(late)?;
         answer(self.control.volumes.volume(name).await)
     }
-}
-
-/// Refuses, before a request is forwarded, the settings that a node of an older release would ignore.
-fn check_supported(
-    service: &ManagementService,
-    settings: &messages::SetVolumeRequest,
-    has_other_new_fields: bool,
-) -> Result<(), Status> {
-    service.control.volumes.requested_tier(&settings.tier).map_err(status)?;
-    if settings.compress.is_some() || !settings.protocol.is_empty() {
-        service.control.core.check_format(SITE_FORMAT).map_err(status)?;
-    }
-    let numbers = [
-        settings.iops_limit,
-        settings.bytes_per_second_limit,
-        settings.size_bytes,
-        settings.retention_seconds,
-    ];
-    let has_texts = settings.description.is_some() || settings.home.is_some() || !settings.labels.is_empty();
-    if has_other_new_fields || has_texts || numbers.iter().any(Option::is_some) {
-        service.control.core.check_lifecycle_format().map_err(status)?;
-    }
-    Ok(())
 }
 
 /// The command-line form of a volume's settings.

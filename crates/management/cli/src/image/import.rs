@@ -22,16 +22,14 @@ use super::source::{Source, SourceOptions};
 use super::unpack;
 use super::{ImageFormat, base, local};
 use crate::args::{Sector, sector};
-use crate::client::{Client, require_format};
+use crate::client::Client;
 use crate::commands::Output;
 use crate::error::{CliError, connection_error};
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
 use gemel_rpc::images::{CLEARS_LATER, FAILOVER_WAIT, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE};
 use gemel_rpc::intent;
 use gemel_rpc::management::{
-    CreateVolumeRequest, DeleteVolumeRequest, GetClusterRequest, GetJobRequest, GetVolumeRequest, Volume,
-    WriteVolumeRequest,
+    CreateVolumeRequest, DeleteVolumeRequest, GetJobRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
 };
 use gemel_rpc::size::show as show_size;
 use gemel_service::{now_ms, terminal};
@@ -85,8 +83,6 @@ pub struct ImportArguments {
 /// What the attempts of one command share.
 #[derive(Default)]
 struct Attempts {
-    /// Whether all members run a release that resumes imports.
-    is_upgraded: bool,
     /// The volume that the last attempt was for. Another may have taken its name while the command was suspended or cut off.
     volume_id: Option<u32>,
     has_created_volume: bool,
@@ -129,10 +125,7 @@ struct Imported {
 
 /// Runs `gemel volume import`.
 pub async fn import(client: &mut Client, output: Output, arguments: ImportArguments) -> Result<(), CliError> {
-    require_format(client, arguments.resume.then_some(INTEGRITY_FORMAT)).await?;
-    let cluster = client.get_cluster(GetClusterRequest {}).await;
-    let is_upgraded = cluster.is_ok_and(|cluster| cluster.get_ref().format >= INTEGRITY_FORMAT);
-    let mut attempts = Attempts { is_upgraded, ..Attempts::default() };
+    let mut attempts = Attempts::default();
     let done = loop {
         match attempt(client, &arguments, &mut attempts).await {
             Err(CliError::Refused(_) | CliError::Unreachable(_))
@@ -224,7 +217,7 @@ async fn attempt(
              sectors: hosts may not find its partitions"
         ));
     }
-    let is_resumable = attempts.is_upgraded && !source.is_increment && !arguments.in_place;
+    let is_resumable = !source.is_increment && !arguments.in_place;
     let first = WriteVolumeRequest {
         volume: volume.clone(),
         clear: !source.is_increment && !is_new_volume,
@@ -330,7 +323,7 @@ async fn create(
         physical_sector_bytes: sector.physical_bytes,
         local: arguments.local,
         primary: arguments.primary.clone().unwrap_or_default(),
-        compress: crate::volume::compression(client, arguments.compress.clone()).await?,
+        compress: crate::volume::compression(arguments.compress.as_deref()),
         ..CreateVolumeRequest::default()
     };
     Ok(client.create_volume(request).await?.into_inner())
@@ -348,8 +341,8 @@ async fn send(
     let (volume, file) = (arguments.volume.as_str(), arguments.file.as_path());
     let base = (source.is_increment && !arguments.no_base_check).then(|| source.base_digest());
     let mut base = base.transpose().map_err(local("read the backing file of", file))?;
-    // An earlier release rolls back even an import that has written nothing, so the check must come first.
-    if let Some(base) = base.take_if(|_| !attempts.is_upgraded || intent::is_dry_run()) {
+    // A dry run ends when the import begins, so its check must come first.
+    if let Some(base) = base.take_if(|_| intent::is_dry_run()) {
         intent::aside(base::check(client, (volume, source.size_bytes().unwrap_or(0)), (file, base))).await?;
     }
     let (compares, may_retry) = (first.zeros == CLEARS_LATER, first.offset != 0 && arguments.is_rereadable());

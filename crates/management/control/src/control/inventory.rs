@@ -12,8 +12,7 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
-use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredVolume, VolumeLabel};
+use gemel_cluster::state::recovery::{Inventory, StoredVolume, VolumeLabel};
 use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
@@ -48,7 +47,7 @@ impl PoolInventory {
             let is_awaited = state
                 .volumes_of(VolumeKind::InRecovery)
                 .any(|record| record.awaits_report_of(&self.core.node));
-            state.format() >= IDENTITY_FORMAT && (is_first || is_awaited)
+            is_first || is_awaited
         });
         if is_due && let Some(mut inventory) = self.data_plane.ask(Request::Inventory).await? {
             self.measure_unlabelled(&mut inventory).await;
@@ -156,7 +155,7 @@ impl PoolInventory {
     /// start a guest from outdated data. This precedes the report, which can bring them online.
     async fn rename_replaced(&self, inventory: &Inventory) -> Result<(), Refusal> {
         let knows_all = self.core.look(|state| inventory.volumes.keys().all(|id| state.knows_volume(*id)));
-        if knows_all || self.core.check_format(SITE_FORMAT).is_err() {
+        if knows_all {
             return Ok(());
         }
         self.core.refresh().await?;

@@ -11,7 +11,6 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::access::AllowedInitiator;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::scope::{Claim, Scope, ScopeCommand, Usage};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
@@ -124,7 +123,6 @@ impl Scopes {
         };
         let label = find()?.label;
         if let Some(limit) = request.max_volumes {
-            self.core.check_format(INTEGRITY_FORMAT)?;
             let limit = (limit > 0).then_some(limit);
             self.core.change(Command::Scopes(ScopeCommand::LimitVolumes { label, limit })).await?;
         }
@@ -142,7 +140,7 @@ impl Scopes {
         let replaced = state.chap_initiators().filter(|(name, _)| !is_foreign && members.contains(name));
         let mut commands =
             Vec::from_iter(replaced.map(|(name, _)| Command::ClearChap { initiator: name.clone() }));
-        if state.format() >= INTEGRITY_FORMAT && state.has_foreign_chap(&entry) != is_foreign {
+        if state.has_foreign_chap(&entry) != is_foreign {
             commands.push(Command::Scopes(ScopeCommand::MarkChap { entry: entry.clone(), is_foreign }));
         }
         if !commands.is_empty() {

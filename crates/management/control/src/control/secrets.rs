@@ -1,9 +1,8 @@
 //! Handles the secrets in the control state on a node of a pair. They are sealed (encrypted) before they are proposed,
 //! and opened (decrypted) when a login or a notification needs them.
 //!
-//! Guarantees: from cluster format 10 on (12 for webhook URLs), this node never proposes a secret in clear text; a
-//! secret that cannot be opened allows no login. A single node has no certificate authority and seals nothing: its
-//! control state stays in its own state directory, where no other member reads it.
+//! Guarantees: this node never proposes a secret in clear text; a secret that cannot be opened allows no login. A single node
+//! has no certificate authority and seals nothing: its control state stays in its own state directory, where no other member reads it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,7 +15,7 @@ use gemel_base::sync::Mutex;
 use gemel_cluster::name::InitiatorName;
 use gemel_cluster::sealing::{SealingKey, UnsealError};
 use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
-use gemel_cluster::state::secret::{SEALING_FORMAT, SecretWithContext};
+use gemel_cluster::state::secret::SecretWithContext;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, message};
 use gemel_node::engine::{ChapRule, ChapSecrets};
@@ -87,8 +86,7 @@ impl Secrets {
             true => command,
             false => Command::Batch([first.clone(), vec![command]].concat()),
         };
-        let format = self.core.state().format();
-        if self.core.quorum().is_some() && format >= SEALING_FORMAT {
+        if self.core.quorum().is_some() {
             // Sealed secrets cannot be compared, so validate the command here, on a copy of the state with all secrets
             // opened.
             let open = |placed: SecretWithContext<'_>| {
@@ -99,7 +97,7 @@ impl Secrets {
             if opened.apply(opened.applied_index() + 1, batch(command.clone()))? == Outcome::Unchanged {
                 return Ok(vec![Outcome::Unchanged]);
             }
-            command.seal_secrets(format, |placed| self.seal(placed))?;
+            command.seal_secrets(self.core.state().format(), |placed| self.seal(placed))?;
         }
         self.core.apply(vec![batch(command)]).await
     }

@@ -229,7 +229,7 @@ fn a_node_joins_no_group_whose_leader_knows_another_epoch() {
         placement.map(|placement| leader.insert("gemel-group-placement", placement.parse().unwrap()));
         control.snapshots.check_placement(&["data".to_owned()], &leader)
     };
-    assert!(join(Some("1:0")).is_ok() && join(None).is_ok());
+    assert!(join(Some("1:0")).is_ok() && join(None).is_err());
     assert!(matches!(join(Some("1:1")), Err(Refusal::Elsewhere(_))));
 }
 

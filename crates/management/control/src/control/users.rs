@@ -12,7 +12,6 @@ use crate::accounts::key::{self, Key};
 use crate::accounts::password::{self, PasswordError};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::{NodeName, TokenName, UserName};
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_cluster::state::secret::{Secret, SecretContext};
 use gemel_cluster::state::user::{ApiToken, Invitation, PasswordHash, Role, UnknownRole, User};
@@ -213,10 +212,6 @@ impl Users {
             return Err(Refusal::Impossible(message));
         }
         let scope = scope_of(&request)?;
-        if scope.is_some() {
-            // An older format would apply the two commands one by one.
-            self.core.check_format(SITE_FORMAT)?;
-        }
         self.count_token_change(&user, asking)?;
         let (key, now_ms) = (random_key()?, now_ms());
         let valid_ms = request.valid_seconds.saturating_mul(1000);

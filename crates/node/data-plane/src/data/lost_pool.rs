@@ -381,7 +381,7 @@ async fn why_needed(
         Ok(theirs) => theirs,
         Err(reason) => return Some(reason),
     };
-    pool_recreation::discount_repaired(&mut theirs, state.format());
+    pool_recreation::discount_repaired(&mut theirs);
     if let Err(reason) = check_other(peer, &theirs) {
         return Some(reason);
     }

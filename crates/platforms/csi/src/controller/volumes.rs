@@ -89,7 +89,7 @@ impl Controller {
                 .request(Method::PATCH, format!("volumes/{}", volume.wwid))
                 .body(json!({ "labels": labels }))
         };
-        let mut marked = mark(json!({ DELETED_LABEL: "true", POLICY_LABEL: "" })).run().await;
+        let mut marked = mark(json!({ DELETED_LABEL: "true" })).run().await;
         if marked.as_ref().is_err_and(|error| error.code() == labels::TOO_MANY) {
             marked =
                 mark(json!({ DELETED_LABEL: "true", SOURCE_LABEL: "", claims::PROTOCOL: "" })).run().await;

@@ -15,7 +15,6 @@ use super::machine::{Machine, applied};
 use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
-use gemel_cluster::state::format::{LIFECYCLE_FORMAT, SITE_FORMAT};
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection, VolumeKind};
@@ -186,10 +185,10 @@ impl Core {
             && applied(&self.state(), vec![command.clone()]).is_ok_and(|(_, outcomes)| !changed(&outcomes))
     }
 
-    /// Applies all of `commands` or none, if the cluster's format can. Returns whether anything has changed.
+    /// Applies all of `commands` or none. Returns whether anything has changed.
     pub(super) async fn apply_together(&self, commands: Vec<Command>) -> Result<bool, Refusal> {
-        let is_batch = commands.len() > 1 && self.check_format(SITE_FORMAT).is_ok();
-        Ok(changed(&self.apply(if is_batch { vec![Command::Batch(commands)] } else { commands }).await?))
+        let commands = if commands.len() > 1 { vec![Command::Batch(commands)] } else { commands };
+        Ok(changed(&self.apply(commands).await?))
     }
 
     /// Waits until this node's copy has every change that the cluster has acknowledged so far.
@@ -272,17 +271,6 @@ impl Core {
     pub(super) fn node_or_own(&self, name: &str) -> Result<NodeName, Refusal> {
         let node = if name.is_empty() { self.node.clone() } else { name.parse()? };
         if self.is_member(&node) { Ok(node) } else { Err(Rejection::NoSuchNode(node).into()) }
-    }
-
-    /// Refuses until all members have been upgraded. A node of an older release would ignore new fields of a request.
-    pub fn check_lifecycle_format(&self) -> Result<(), Refusal> {
-        self.check_format(LIFECYCLE_FORMAT)
-    }
-
-    /// The same for any format.
-    pub fn check_format(&self, needed: u32) -> Result<(), Refusal> {
-        let present = self.state().format();
-        if present >= needed { Ok(()) } else { Err(Rejection::NewerFormat { needed, present }.into()) }
     }
 
     /// Ends a host's formatting of the volume, because it has finished or something else is about to write.

@@ -10,7 +10,6 @@ pub use crate::control::volumes::batch::Prelude;
 use crate::control::volumes::clones::MAX_SHARED_DEPTH;
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::GroupCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
@@ -67,7 +66,6 @@ impl Groups {
         moment: Moment,
         others: Option<PeerClients>,
     ) -> Result<(), Refusal> {
-        self.core.check_format(INTEGRITY_FORMAT)?;
         let (state, groups, hold) = (self.core.state(), self.clone(), new_number()?);
         let mut members = Vec::new();
         for clone in clones {
@@ -89,7 +87,6 @@ impl Groups {
                 let source = Source { name: "any".to_owned(), epoch: origin.epoch, ..Source::default() };
                 commands_for(&state, origin, clone, source)
             };
-            self.volumes.check_new_names(&clone_names(&members))?;
             self.core
                 .check_all(prelude(&state)?.into_iter().chain(members.iter().flat_map(stand_in)).collect())?;
         }

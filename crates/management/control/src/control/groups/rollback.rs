@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use super::{Groups, abridged, members, new_number};
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::NodeName;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::{Ending, GroupCommand, Phase, RollbackPlan};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
@@ -28,7 +27,6 @@ impl Groups {
         request: RollBackGroupRequest,
         others: Option<&PeerClients>,
     ) -> Result<RollBackGroupResponse, Refusal> {
-        self.core.check_format(INTEGRITY_FORMAT)?;
         self.core.refresh().await?;
         let RollBackGroupRequest { volumes, snapshot, at_ms, force, discard, abandon } = request;
         let records =

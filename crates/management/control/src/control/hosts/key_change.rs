@@ -12,7 +12,6 @@ use gemel_base::dhchap_key::DhchapKey;
 use gemel_base::nqn::is_nqn;
 use gemel_cluster::name::{InitiatorName, NodeName};
 use gemel_cluster::state::access::AllowedInitiator;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::former_chap::FormerChapCommand;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::{Command, ControlState};
@@ -35,8 +34,7 @@ impl Hosts {
             }
         }
         kept.retain(|_, sessions| !sessions.is_empty());
-        Ok((!kept.is_empty() && state.format() >= INTEGRITY_FORMAT)
-            .then(|| command(FormerChapCommand::Keep(kept))))
+        Ok((!kept.is_empty()).then(|| command(FormerChapCommand::Keep(kept))))
     }
 
     /// Names the NVMe initiators that get the iSCSI secret of their host or group, with which they cannot connect.

@@ -122,11 +122,7 @@ impl Hosts {
         }
         self.core.look(|state| check_removal(state, &name, &added, &removed))?;
         let message = describe_change(&name, &added, &removed);
-        let command = match (parsed(&texts(&added)), parsed(&texts(&removed))) {
-            // Older releases know this command.
-            (Ok(added), Ok(removed)) => Command::ChangeHostGroup { name: name.clone(), added, removed },
-            _ => Command::Hosts(HostCommand::ChangeGroup { name: name.clone(), added, removed }),
-        };
+        let command = Command::Hosts(HostCommand::ChangeGroup { name: name.clone(), added, removed });
         if self.change(command).await? {
             self.core.events.log_info("host-group-changed", message, &[("group", name.to_string())]);
         }

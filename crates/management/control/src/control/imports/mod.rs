@@ -23,7 +23,6 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::import::{Import, ImportPhase};
-use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_jobs::{Job, JobKind};
@@ -69,22 +68,14 @@ struct Transaction {
 }
 
 impl Transaction {
-    /// Blocks host access and, for an atomic import, saves the volume's contents. In a partly upgraded pair, returns `None` if
-    /// there is nothing to save. The client then deletes a new volume on failure.
+    /// Blocks host access and, for an atomic import, saves the volume's contents.
     pub(super) async fn begin(
         imports: &Arc<Imports>,
         (volume, name): (VolumeId, &VolumeName),
         first: &WriteVolumeRequest,
-    ) -> Result<Option<Self>, Refusal> {
+    ) -> Result<Self, Refusal> {
         let is_new_volume = first.atomic && first.is_new_volume;
         let saves_contents = first.atomic && !is_new_volume;
-        if imports.core.state().format() < IDENTITY_FORMAT {
-            return if saves_contents {
-                Err(Refusal::Impossible(message!("import-undo-needs-upgrade")))
-            } else {
-                Ok(None)
-            };
-        }
         let id = import_id(getrandom::u32().map_err(random_failed)?, first);
         imports.progress.lock().running.insert(id);
         let import = Import { id, is_new_volume, phase: ImportPhase::Writing };
@@ -101,7 +92,7 @@ impl Transaction {
                 return Err(refusal);
             }
         }
-        Ok(Some(transaction))
+        Ok(transaction)
     }
 
     /// Refuses once another node has started to undo the import, or could resume it.

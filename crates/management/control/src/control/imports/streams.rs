@@ -153,25 +153,22 @@ impl Imports {
         refuse_in_use(&name, sessions)?;
         self.core.end_formatting(&name).await?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-        let mut transaction = self.take_over((id, &name), &first).await?;
-        if transaction.is_none() {
+        let transaction = if let Some(resumed) = self.take_over((id, &name), &first).await? {
+            resumed
+        } else {
             if first.atomic && first.is_new_volume && first.zeros == CLEARS_LATER {
                 return Err(Refusal::Impossible(message!("import-nothing-to-resume", volume = name)));
             }
             if first.atomic && first.clear {
                 self.check_space_to_undo(id, &name).await?;
             }
-            transaction = Transaction::begin(self, (id, &name), &first).await?;
-        }
-        let job = JobKind::Import
-            .of(id, transaction.as_ref().map_or(gemel_service::now_ms(), |own| own.import.id.into()));
+            Transaction::begin(self, (id, &name), &first).await?
+        };
+        let job = JobKind::Import.of(id, transaction.import.id.into());
         // A client sends nothing while it reads zeros.
         let timeout = Some((STALL * 5, message!("stall-client-silent").into()));
-        let listed = Job {
-            timeout,
-            is_committed: !first.atomic || transaction.is_none(),
-            ..Job::new(job, &name, "copying").at(0, size_bytes)
-        };
+        let listed =
+            Job { timeout, is_committed: !first.atomic, ..Job::new(job, &name, "copying").at(0, size_bytes) };
         let writing = WriteStream { imports: self.clone(), volume: id, job, size_bytes, transaction, sender };
         let message = match first.clear {
             true => message!("import-replacing-volume", volume = name),
@@ -195,8 +192,8 @@ impl Imports {
                 ) => first.offset == OUTLASTS_CLIENT,
                 written => written.is_ok(),
             };
-            if let Some(transaction) = writing.transaction.as_ref().filter(|_| !is_kept) {
-                transaction.abort().await;
+            if !is_kept {
+                writing.transaction.abort().await;
             }
             if let Err(StreamError::Refused(refusal)) = written {
                 let _ = writing.sender.send(Err(status(refusal))).await;
@@ -401,7 +398,7 @@ struct WriteStream {
     volume: VolumeId,
     size_bytes: u64,
     job: JobId,
-    transaction: Option<Transaction>,
+    transaction: Transaction,
     sender: mpsc::Sender<Result<WriteVolumeResponse, Status>>,
 }
 
@@ -421,7 +418,7 @@ impl WriteStream {
         let received = async {
             loop {
                 // Even an idle stream must end once another one could take over.
-                self.transaction.as_ref().map_or(Ok(()), Transaction::check)?;
+                self.transaction.check()?;
                 let pace = self.imports.core.state().pace(self.job);
                 let share = Duration::from_micros(
                     (last.1 * 1_000_000_u64).checked_div(pace.bytes_per_second).unwrap_or(0),
@@ -471,13 +468,10 @@ impl WriteStream {
         }
         result?;
         let needs_commit = first.atomic || first.commit;
-        match &self.transaction {
-            Some(transaction) if is_committed || !needs_commit => transaction.commit(keeps_previous).await?,
-            Some(_) => {
-                return Err(Refusal::Invalid(message!("import-incomplete")).into());
-            }
-            None => {}
+        if needs_commit && !is_committed {
+            return Err(Refusal::Invalid(message!("import-incomplete")).into());
         }
+        self.transaction.commit(keeps_previous).await?;
         let _ = self.sender.send(Ok(WriteVolumeResponse { through: self.size_bytes })).await;
         Ok(())
     }
@@ -542,7 +536,7 @@ impl WriteStream {
     async fn fill(&self, block: u64, filling: FillData) -> Result<(), Refusal> {
         let mut tries = 0;
         loop {
-            self.transaction.as_ref().map_or(Ok(()), Transaction::check)?;
+            self.transaction.check()?;
             let (volume, filling) = (self.volume, filling.clone());
             let filled =
                 self.imports.data_plane.ask(|reply| Request::Fill(volume, block, filling, reply)).await;

@@ -70,7 +70,7 @@ impl Jobs {
         for Job { id, subject, .. } in &jobs {
             match id.kind {
                 JobKind::GroupRollback => self.core.set_ending(id.kind, subject, &id.subject.to_string()),
-                // It may have begun on the other node, or under an earlier release.
+                // It may have begun on the other node, or before the endings were recorded.
                 JobKind::Rollback | JobKind::Shrink if self.core.ending(id.kind, subject).is_none() => {
                     self.core.set_ending(id.kind, subject, "done")
                 }

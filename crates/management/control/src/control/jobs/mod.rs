@@ -96,8 +96,6 @@ impl Jobs {
                 self.data_plane.catch_up().await?;
             }
             JobKind::Shrink => {
-                // Until then, the node may go back to a release that does not know of cancelled shrinks.
-                self.core.check_format(gemel_cluster::state::format::JOBS_FORMAT)?;
                 self.data_plane.ask(Request::CancelShrink).await?;
                 self.core.set_ending(JobKind::Shrink, &job.subject, "cancelled");
             }
@@ -159,14 +157,8 @@ impl Jobs {
     pub(super) async fn save_rollbacks(&self) -> Result<(), Refusal> {
         let mut outcome = Ok(());
         for (volume, RollbackStatus { epoch, mark, cursor, .. }) in self.rollbacks().await? {
-            let (state, save) = (
-                self.core.state(),
-                Command::SaveRollback { volume, expected_epoch: epoch, mark: mark.into(), cursor },
-            );
-            if state.format() >= save.format()
-                && cursor > 0
-                && state.saved_rollback(volume) < Some((mark.into(), cursor))
-            {
+            if cursor > 0 && self.core.state().saved_rollback(volume) < Some((mark.into(), cursor)) {
+                let save = Command::SaveRollback { volume, expected_epoch: epoch, mark: mark.into(), cursor };
                 outcome = outcome.and(self.core.change(save).await.map(drop));
             }
         }

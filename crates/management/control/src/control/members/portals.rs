@@ -1,7 +1,6 @@
 //! Publishes this node's iSCSI and NVMe/TCP portals in the control state, so that discovery on the other node lists them too.
 //!
-//! Guarantees: nothing is published that a member on an older release cannot read, and addresses meant for hosts
-//! without multipath (`[floating]`, `iscsi.redirecting_portals`) are never published.
+//! Guarantees: addresses meant for hosts without multipath (`[floating]`, `iscsi.redirecting_portals`) are never published.
 //!
 //! Left to others: which portals are advertised to which host (the other node's server).
 
@@ -10,9 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::Members;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::portals::{MAX_PORTALS, NodePortal, PORTALS_FORMAT};
+use gemel_cluster::state::portals::{MAX_PORTALS, NodePortal};
 use gemel_node::config::{Config, IscsiConfig};
 use gemel_node::own_addresses::{self, NamedPortal};
 
@@ -71,15 +69,13 @@ impl OwnPortals {
 }
 
 impl Members {
-    /// Publishes this node's portals, once all members support them.
+    /// Publishes this node's portals if they have changed.
     pub(crate) async fn publish_portals(&self, own: &mut OwnPortals) {
         if !own.is_due() {
             return;
         }
         let (state, node) = (self.core.state(), &self.core.node);
-        let Some((_, known)) =
-            state.nodes().find(|(name, _)| *name == node && state.format() >= PORTALS_FORMAT)
-        else {
+        let Some((_, known)) = state.nodes().find(|(name, _)| *name == node) else {
             return;
         };
         let changed = |configured, known| {
@@ -88,9 +84,8 @@ impl Members {
         };
         let iscsi = changed(&own.config.portals, &known.portals)
             .map(|portals| Command::SetPortals { node: node.clone(), portals });
-        let nvme = changed(&own.nvme, state.nvme_portals(node)).filter(|_| state.format() >= SITE_FORMAT);
-        let nvme =
-            nvme.map(|portals| Command::Hosts(HostCommand::SetNvmePortals { node: node.clone(), portals }));
+        let nvme = changed(&own.nvme, state.nvme_portals(node))
+            .map(|portals| Command::Hosts(HostCommand::SetNvmePortals { node: node.clone(), portals }));
         for command in iscsi.into_iter().chain(nvme) {
             if let Err(refusal) = self.core.apply(vec![command]).await {
                 // Retried on the next pass.

@@ -3,7 +3,6 @@
 use super::{MigrationPlan, Migrations};
 use crate::control::Refusal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_cluster::state::format::JOBS_FORMAT;
 use gemel_cluster::state::migration::{Decision, Migration, MigrationCommand, SourceIdentity};
 use gemel_cluster::state::volume::Redundancy;
 use gemel_jobs::migration::{finish, running};
@@ -117,7 +116,6 @@ impl Migrations {
         };
         let decide = |decision| MigrationCommand::Decide(id, decision).into();
         if !known.is_same_disk(&found) && renamed.is_same_disk(&found) && !renamed.was_written(&found) {
-            self.core.check_format(JOBS_FORMAT)?;
             self.recognize(plan, id, force, known.fingerprint.is_some() && found.fingerprint.is_some())
                 .await?;
             plan.decisions.push(decide(Decision::Identify(found.clone())));

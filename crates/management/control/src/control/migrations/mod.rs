@@ -18,7 +18,6 @@ use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::format::{INTEGRITY_FORMAT, JOBS_FORMAT};
 use gemel_cluster::state::migration::{MigrationCommand, MigrationSettings};
 use gemel_cluster::state::secret::Secret;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
@@ -96,7 +95,6 @@ impl Migrations {
 
     /// Looks at the source, and checks the request. Changes nothing.
     pub async fn plan(&self, request: &MigrateVolumeRequest) -> Result<MigrationPlan, Refusal> {
-        self.core.check_format(INTEGRITY_FORMAT)?;
         let (volume, state) = (request.name.parse::<VolumeName>()?, self.core.state());
         let record = state.volume(&volume);
         if record.is_none() && report::deleted_and_migrating(&state, &volume).is_some() {
@@ -126,9 +124,8 @@ impl Migrations {
             }
             sign => lines.extend(sign.map(|sign| message!("migration-plan-accepts-user", sign))),
         }
-        settings.accepted_user =
-            (state.format() >= JOBS_FORMAT).then(|| sign.map_or("", Message::id).to_owned());
-        settings.is_forced = settings.accepted_user.is_none() && sign.is_some();
+        settings.accepted_user = Some(sign.map_or("", Message::id).to_owned());
+        settings.is_forced = false;
         settings.identity = found.identity.clone();
         let is_mirrored = record.map_or(self.core.quorum().is_some() && !request.local, |own| {
             own.redundancy == Redundancy::Mirrored

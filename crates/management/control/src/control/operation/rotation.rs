@@ -6,7 +6,6 @@ use super::Operation;
 use crate::control::Refusal;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::authority::AuthorityCommand;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::impact::Change;
 use gemel_node::config::Config;
@@ -19,7 +18,6 @@ impl Operation {
     pub async fn rotate_ca(&self, config: &Config, request: RotateCaRequest) -> Result<Plan, Refusal> {
         let pair =
             config.pair.as_ref().ok_or_else(|| Refusal::Impossible(message!("rotation-needs-pair")))?;
-        self.core.check_format(INTEGRITY_FORMAT)?;
         // One node must be able to open the secrets.
         Authority::load(&pair.tls_dir, pair.cluster_uuid)
             .map_err(|error| Refusal::Impossible(error.to_message()))?;

@@ -226,7 +226,7 @@ impl Policies {
                     self.take_alone(turn, id, volume, "").await.map(|()| followed.failure = None)?
                 }
                 _ if size <= MAX_GROUP_VOLUMES && waited < self.group_wait(turn, group) => return Ok(false),
-                // It has joined after the group's snapshot, and the leader has restarted since or runs an older release.
+                // It has joined after the group's snapshot, and the leader has restarted since.
                 None if has_snapshot.is_none() => self.take_alone(turn, id, volume, ALONE).await?,
                 failed => {
                     if has_snapshot != Some(true) {

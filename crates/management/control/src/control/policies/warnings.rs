@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use super::{calendar, groups_of};
 use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::policy::{Policy, PolicyReplication};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
@@ -168,7 +167,6 @@ pub fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<M
     }
     if let Some(seconds) = rules.retention_seconds
         && request.retention_seconds == Some(0)
-        && state.format() >= INTEGRITY_FORMAT
     {
         warnings.push(message!("policy-window-runs-out", length = show_duration(seconds.get().into())));
     }

@@ -79,11 +79,11 @@ impl Remotes {
 
     /// The key for a new pairing. One that may have leaked is replaced first, if nothing depends on it.
     async fn identity_for_pairing(&self) -> Result<Identity, Refusal> {
-        let (state, command) = (self.core.state(), Command::DiscardRemoteIdentity {});
+        let state = self.core.state();
         let is_used = pairing::all_paired(&state).next().is_some()
             || state.remote_invitations(now_ms()).next().is_some();
-        if state.is_remote_identity_outdated() && !is_used && state.format() >= command.format() {
-            self.core.change(command).await?;
+        if state.is_remote_identity_outdated() && !is_used {
+            self.core.change(Command::DiscardRemoteIdentity {}).await?;
         }
         self.remote_identity().await
     }

@@ -152,11 +152,7 @@ impl Remotes {
         let shortfall = if own.used_bytes > quota { own.used_bytes / 2 * 3 - quota } else { 0 };
         let bytes = own.used_bytes + own.snapshot_bytes + shortfall;
         let command = Command::from(gemel_cluster::state::third_site::ThirdSiteCommand::Allowance(id, bytes));
-        if command.format() > state.format() {
-            Ok(())
-        } else {
-            self.apply_replication_batch(vec![command]).await
-        }
+        self.apply_replication_batch(vec![command]).await
     }
 
     /// What the replicator is doing, shared with its thread.

@@ -21,7 +21,6 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::{GroupRequest, NewCut};
@@ -183,10 +182,7 @@ impl Member {
 }
 
 fn is_member(state: &ControlState, record: &VolumeRecord) -> bool {
-    state.format() >= INTEGRITY_FORMAT
-        && !record.is_deleted()
-        && !state.is_replica(record.id)
-        && state.window_in_effect(record).is_some()
+    !record.is_deleted() && !state.is_replica(record.id) && state.window_in_effect(record).is_some()
 }
 
 /// Short enough not to miss the next cut.

@@ -229,7 +229,7 @@ pub(super) struct Cloning {
 /// A volume's epoch, whether a group clone holds it, and its deleted snapshots.
 type Circumstances = (u32, bool, BTreeSet<u64>);
 
-/// The mark is a group number, which older releases keep and ignore. Real groups have random numbers.
+/// The mark is a group number. Real groups have random numbers.
 pub(crate) const MARK: u64 = u64::from_le_bytes(*b"gemelCLN");
 
 #[cfg(test)]

@@ -129,19 +129,17 @@ impl Snapshots {
         let series = scheduled.and_then(|name| name.get(..name.len().saturating_sub(TIME_CHARS)));
         let series = series.unwrap_or_default().to_owned();
         let roster = gemel_cluster::state::roster::Roster { series, since_unix_ms, members };
-        let (state, command) = (self.core.state(), gemel_cluster::state::Command::AddRoster(roster.clone()));
-        if state.format() >= command.format() && state.is_new_roster(&roster) {
+        if self.core.state().is_new_roster(&roster) {
+            let command = gemel_cluster::state::Command::AddRoster(roster);
             let _ = crate::control::gate::aside(self.core.change(command)).await;
         }
     }
 
     /// Refuses to join a leader that knows other epochs of the volumes than this node. Each node might leave a volume that has
-    /// just moved to the other. A leader of an older release names none.
+    /// just moved to the other.
     pub fn check_placement(&self, volumes: &[String], leader: &MetadataMap) -> Result<(), Refusal> {
-        match leader.get(PLACEMENT_KEY) {
-            Some(theirs) if *theirs != placement(&self.members(volumes)?) => Err(moved()),
-            _ => Ok(()),
-        }
+        let known = placement(&self.members(volumes)?);
+        if leader.get(PLACEMENT_KEY).is_some_and(|theirs| *theirs == known) { Ok(()) } else { Err(moved()) }
     }
 
     /// Takes this node's share of a group snapshot that the other node leads. This node sends a response for each step
@@ -395,7 +393,6 @@ fn placement(members: &[GroupVolume]) -> String {
 fn peer_refusal(other: &NodeName, status: &Status) -> Refusal {
     let error = gemel_rpc::error::message(status);
     match status.code() {
-        Code::Unimplemented => Refusal::Impossible(message!("group-peer-too-old", node = other)),
         Code::Aborted => Refusal::Elsewhere(error),
         Code::AlreadyExists => Refusal::Exists(error),
         _ => Refusal::Impossible(message!("group-peer-failed", node = other, error)),
@@ -410,5 +407,5 @@ const TIME_CHARS: usize = "2027-01-31T14:03:05Z".len();
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of volumes in a group.
 pub(crate) const MAX_GROUP_VOLUMES: usize = 1024;
-/// The largest group of releases before control state format 22.
+/// The placement of a larger group is sent as a hash.
 const MAX_LISTED_VOLUMES: usize = 64;

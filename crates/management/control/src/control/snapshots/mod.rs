@@ -20,7 +20,6 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_model::impact::Change;
@@ -392,9 +391,6 @@ impl Snapshots {
     ) -> Result<(), Refusal> {
         if self.drop_unless_rolled_back_to(volume, snapshot, now_ms).await? {
             return Ok(());
-        }
-        if self.core.check_format(SITE_FORMAT).is_err() {
-            return Err(refusal(volume, &snapshot.record.name, SnapshotError::RollingBack.into()));
         }
         self.hide(snapshot).await
     }

@@ -18,7 +18,6 @@ use super::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_jobs::damage::VerifiedPart;
 use gemel_jobs::verification::{Verification, not_in_sync, obstacle};
@@ -110,9 +109,7 @@ impl Verifications {
     fn check_comparable(&self, record: &VolumeRecord) -> Result<(), Refusal> {
         match obstacle(&self.core.state(), record) {
             Some(wait) => Err(Refusal::Impossible(wait.reason)),
-            None if record.redundancy == Redundancy::Local => Ok(()),
-            // An earlier release closes the mirror connection on a request for hashes.
-            None => self.core.check_format(INTEGRITY_FORMAT),
+            None => Ok(()),
         }
     }
 

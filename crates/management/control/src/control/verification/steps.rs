@@ -9,7 +9,6 @@ use super::{Verification, Verifications, coordinator, has_copy};
 use crate::control::now_ms;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_jobs::damage::VerifiedPart;
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::damage::different;
@@ -117,10 +116,7 @@ impl Verifier<'_> {
     /// Queues the volumes of this node once its scrub has finished. It is retried while their coordinator cannot be asked.
     async fn follow_scrub(&self) {
         let (all, finished) = (self.all, self.all.data_plane.last_scrub().finished_unix_ms);
-        if finished.is_none()
-            || finished == all.records.lock().scrub_unix_ms
-            || all.core.check_format(INTEGRITY_FORMAT).is_err()
-        {
+        if finished.is_none() || finished == all.records.lock().scrub_unix_ms {
             return;
         }
         let (state, node) = (all.core.state(), &all.core.node);

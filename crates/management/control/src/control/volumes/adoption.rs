@@ -30,9 +30,7 @@ impl Volumes {
             commands.push(self.adoption_commands(volume, label).await?);
         }
         self.core.check_all(commands.concat())?;
-        self.check_volume_limit(names.len())?;
-        let namesakes =
-            names.iter().map(|name| self.deleted_namesake(name)).collect::<Result<Vec<_>, _>>()?;
+        let namesakes = Vec::from_iter(names.iter().map(|name| self.deleted_namesake(name)));
         for of_volume in commands {
             self.core.apply_together(of_volume).await?;
         }

@@ -2,7 +2,6 @@
 
 use super::Volumes;
 use crate::control::{Refusal, now_ms};
-use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::ControlState;
@@ -20,7 +19,7 @@ impl Volumes {
         commands: Vec<Command>,
     ) -> Result<(), Refusal> {
         let change_lock = self.core.change_lock().await;
-        let namesakes = self.check_new_names(names)?;
+        let namesakes = Vec::from_iter(names.iter().map(|name| self.deleted_namesake(name)));
         let holders = self
             .core
             .look(|state| Vec::from_iter(names.iter().filter_map(|name| Some(state.volume(name)?.id))));
@@ -50,12 +49,6 @@ impl Volumes {
             }
         }
         Ok(())
-    }
-
-    /// Returns the deleted volume that has each name, if any.
-    pub(crate) fn check_new_names(&self, names: &[VolumeName]) -> Result<Vec<Option<VolumeId>>, Refusal> {
-        self.check_volume_limit(names.len())?;
-        names.iter().map(|name| self.deleted_namesake(name)).collect()
     }
 
     async fn open_together(&self, names: &[VolumeName]) -> Result<(), Refusal> {

@@ -75,8 +75,7 @@ impl Volumes {
                 size = show_size(size_bytes)
             )));
         }
-        self.check_volume_limit(1)?;
-        let namesake = self.deleted_namesake(&name)?;
+        let namesake = self.deleted_namesake(&name);
         let snapshot = match request.snapshot.as_str() {
             "" if let Some(at_ms) = request.at_ms => {
                 self.snapshots.recovery_point_at(id, &volume, at_ms).await?

@@ -62,10 +62,7 @@ impl Volumes {
         let is_unusable = record.recovery.is_some() || self.unopened(&self.core.state()).contains(&id);
         let is_lost = self.is_offline(&record, &report) && is_lost(id, &report, is_unusable);
         let is_worth_keeping = !is_lost && !is_partial && !record.is_snapshot_export;
-        let is_kept = !request.purge
-            && is_worth_keeping
-            && self.core.check_lifecycle_format().is_ok()
-            && self.data_plane.certain_excess_bytes().await == 0;
+        let is_kept = !request.purge && is_worth_keeping && self.data_plane.certain_excess_bytes().await == 0;
         // No host could remove the registrations of a retired volume.
         let (force, deleted_unix_ms) = (request.force || record.is_retired(), now_ms());
         let needed_by = self.core.state().descendant_in_use(id).map(|clone| clone.name.to_string());

@@ -4,7 +4,6 @@ use super::Volumes;
 use crate::control::Refusal;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::redundancy::RedundancyCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_jobs::damage::{MAX_RANGES, VolumeDamage};
@@ -42,7 +41,6 @@ impl Volumes {
         let is_on = request.mirrored.ok_or_else(|| Refusal::Invalid(message!("mirror-setting-missing")))?;
         let (volume, redundancy): (VolumeName, _) =
             (request.name.parse()?, if is_on { Redundancy::Mirrored } else { Redundancy::Local });
-        self.core.check_format(INTEGRITY_FORMAT)?;
         let _change_lock = self.core.change_lock().await;
         self.core.find(&volume)?;
         let state = self.core.state();

@@ -159,8 +159,7 @@ impl Volumes {
         is_mirrored: bool,
         recording: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<(), Refusal> {
-        self.check_volume_limit(1)?;
-        let namesake = self.deleted_namesake(name)?;
+        let namesake = self.deleted_namesake(name);
         recording.await?;
         self.report_new_name(namesake, name);
         self.serve_new(name, is_mirrored).await?;
@@ -262,7 +261,7 @@ impl Volumes {
         if self.core.state().volume_by_id(id).is_some_and(|record| record.import.is_some()) {
             return Err(Rejection::OtherImport(name).into());
         }
-        let namesake = self.deleted_namesake(&new_name)?;
+        let namesake = self.deleted_namesake(&new_name);
         let rename = Command::RenameVolume { name: name.clone(), new_name: new_name.clone() };
         if self.core.change(rename).await? {
             let message = message!("volume-renamed", volume = name, new_name);

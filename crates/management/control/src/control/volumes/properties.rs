@@ -11,13 +11,12 @@ use crate::control::{Refusal, gate};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::access::AllowedInitiator;
-use gemel_cluster::state::format::TIERING_FORMAT;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
-use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::impact::Change;
 use gemel_rpc::management::{self as messages, SetVolumeRequest};
@@ -85,7 +84,7 @@ impl Volumes {
             self.check_reservation(record.map(|record| record.id), limits.reserved_bytes, is_mirrored, peer)
                 .await?;
         }
-        let tier = self.requested_tier(&request.tier)?.filter(|tier| record.is_some() || *tier != Tier::Auto);
+        let tier = requested_tier(&request.tier)?.filter(|tier| record.is_some() || *tier != Tier::Auto);
         let home = request
             .home
             .as_deref()
@@ -167,20 +166,12 @@ impl Volumes {
             None => Err(Refusal::Impossible(message!("space-reservation-needs-peer"))),
         }
     }
+}
 
-    /// Parses the tier policy of a request, and checks that all members support it. `None` if there is nothing to set:
-    /// the text is empty, or it is `auto` in a cluster that knows no other policy yet.
-    pub fn requested_tier(&self, text: &str) -> Result<Option<Tier>, Refusal> {
-        if text.is_empty() {
-            return Ok(None);
-        }
-        let tier = text.parse::<Tier>().map_err(|error| Refusal::Invalid(error.to_message()))?;
-        match self.core.state().format() {
-            TIERING_FORMAT.. => Ok(Some(tier)),
-            _ if tier == Tier::Auto => Ok(None),
-            present => Err(Rejection::NewerFormat { needed: TIERING_FORMAT, present }.into()),
-        }
-    }
+/// The tier policy of a request. `None` if the text is empty.
+fn requested_tier(text: &str) -> Result<Option<Tier>, Refusal> {
+    let tier = (!text.is_empty()).then(|| text.parse::<Tier>());
+    tier.transpose().map_err(|error| Refusal::Invalid(error.to_message()))
 }
 
 /// The entries of a volume's access list that reach it only through its own target, which NVMe does not have.

@@ -10,7 +10,6 @@ use crate::control::{Refusal, identity, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::deferred::Retained;
 use gemel_cluster::state::deletion::KEEP_DELETED_MS;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, VolumeKind};
 use gemel_peer::quorum::clock_ms;
@@ -20,9 +19,7 @@ use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 impl Volumes {
     /// Whether a deletion may leave protected snapshots behind. A replica's must stay where a promotion finds them.
     pub fn may_retain(&self, request: &DeleteVolumeRequest) -> bool {
-        request.deferred
-            && self.core.check_format(INTEGRITY_FORMAT).is_ok()
-            && request.name.parse().is_ok_and(|name| self.core.check_not_replica(&name).is_ok())
+        request.deferred && request.name.parse().is_ok_and(|name| self.core.check_not_replica(&name).is_ok())
     }
 
     /// How long a volume that is being deleted has to stay for these snapshots, and for set-aside ones.

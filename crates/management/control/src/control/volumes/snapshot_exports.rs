@@ -18,7 +18,6 @@ impl Volumes {
         snapshot: &str,
         initiator: &str,
     ) -> Result<VolumeName, Refusal> {
-        self.core.check_lifecycle_format()?;
         if let AllowedInitiator::Group(group) = initiator.parse()?
             && self.core.state().host_group(&group).is_none()
         {
