@@ -186,7 +186,6 @@ fn write_advice(text: &mut String, alert: &Attention) {
     for event in &alert.why {
         let _ = writeln!(text, "  Cause: {}.", event.line().trim_end_matches('.'));
     }
-    // Nodes of older releases do not send this.
     if !alert.safe.is_empty() {
         let _ = writeln!(text, "  What is safe: {}", alert.safe);
     }

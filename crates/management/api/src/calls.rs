@@ -283,7 +283,7 @@ impl Calls {
             let actor = actor_of(&mut request)?;
             let (required, act) = (request.get_ref().role(&actor), request.get_ref().audit());
             self.admit(&actor, required, act.as_deref(), name)?;
-            // A node's own calls, and those of an older release, come without an intent and are not judged.
+            // A node's own calls come without an intent and are not judged.
             let given = Intent::of(&request).or((actor.way != CallSource::Member).then(Intent::default));
             let job = request.get_ref().job().map(|(kind, subject)| {
                 let is_own = subject.is_empty() && kind < gemel_jobs::JobKind::Rotation;

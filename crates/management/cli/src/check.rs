@@ -47,9 +47,6 @@ pub async fn run(arguments: &CheckArguments, output: Output) -> Result<u8, CliEr
     let (state, reason) = match ask(arguments).await {
         Ok(checks) => return output.one(&checks, text).map(|()| worst(&checks)),
         Err(error @ ApiError::Unavailable(_)) => (2, error.to_string()),
-        Err(error) if error.status() == Some(404) => {
-            (UNKNOWN, "the node runs a release before 1.0.0".to_owned())
-        }
         Err(error) => (UNKNOWN, error.to_string()),
     };
     output

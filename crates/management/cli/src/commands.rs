@@ -103,9 +103,8 @@ async fn status(client: &mut Client, output: Output) -> Result<u8, CliError> {
         notices: Vec<Attention>,
     }
     let status = client.get_status(GetStatusRequest {}).await?.into_inner();
-    // An older release has no such call.
-    let notices = client.list_notices(ListNoticesRequest {}).await.map(|own| own.into_inner().notices);
-    let page = Page { status: &status, notices: notices.unwrap_or_default() };
+    let notices = client.list_notices(ListNoticesRequest {}).await?.into_inner().notices;
+    let page = Page { status: &status, notices };
     output.one(&page, |page| show::status(page.status) + &crate::health::notices(&page.notices))?;
     Ok(match status.health() {
         Health::Ok => 0,
@@ -263,13 +262,13 @@ async fn run_disk(client: &mut Client, output: Output, verb: DiskVerb) -> Result
 }
 
 /// The node to send a disk operation to: the given one, or else the one that has the disk; empty for the connected
-/// node. Nodes do this lookup too, but older releases pick their own disk if both nodes have one with that name.
+/// node. A node's own lookup would refuse a path or a slot while the other node is down.
 async fn node_with(client: &mut Client, disk: &str, node: Option<String>) -> Result<String, CliError> {
     if node.is_some() || disk.is_empty() {
         return Ok(node.unwrap_or_default());
     }
     let listed = client.list_disks(ListDisksRequest {}).await?.into_inner();
-    let having = listed.node_with(disk).map_err(CliError::Refused)?;
+    let having = listed.node_with(disk).map_err(|reason| CliError::Refused(reason.to_string()))?;
     Ok(having.unwrap_or_default().to_owned())
 }
 

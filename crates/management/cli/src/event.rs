@@ -9,7 +9,6 @@ use super::commands::Output;
 use super::error::CliError;
 use super::show;
 use super::snapshot::point_in_time;
-use gemel_rpc::NODE_FILTER_KEY;
 use gemel_rpc::management::StreamEventsRequest;
 use gemel_service::unix_ms;
 
@@ -76,27 +75,10 @@ pub async fn run(client: &mut Client, output: Output, verb: EventVerb) -> Result
         all: filter.all,
         ..Default::default()
     };
-    let is_filtered = filters != StreamEventsRequest::default();
     let (all, node) =
         (filter.all || (!output.is_json() && filter.node.is_none()), filter.node.unwrap_or_default());
-    let answered = client
-        .stream_events(StreamEventsRequest { limit, follow, all, node: node.clone(), ..filters })
-        .await?;
-    match answered.metadata().get(NODE_FILTER_KEY) {
-        None if !node.is_empty() => {
-            return Err(CliError::Refused(format!(
-                "the connected node runs an older release, which can show only its own events: connect to node {node} \
-                 with --cluster, and omit --node"
-            )));
-        }
-        version if is_filtered && version.is_none_or(|version| version == "1") => {
-            return Err(CliError::refused(
-                "the connected node runs an older release, which cannot search its events",
-            ));
-        }
-        _ => {}
-    }
-    let mut events = answered.into_inner();
+    let request = StreamEventsRequest { limit, follow, all, node, ..filters };
+    let mut events = client.stream_events(request).await?.into_inner();
     while let Some(event) = events.message().await? {
         output.one(&event, show::event)?;
     }

@@ -142,7 +142,7 @@ pub async fn run(client: &mut Client, output: Output, verb: HostVerb) -> Result<
                 .into_inner();
             for node in &listed.missing_nodes {
                 terminal::notice(&format!(
-                    "warning: the sessions of node {node} are unknown, because it is down or runs an older release"
+                    "warning: the sessions of node {node} are unknown, because it is down"
                 ));
             }
             match paths {
@@ -211,7 +211,7 @@ pub async fn check_last_paths(
 
 /// The nodes, with the hosts that depend on each at this moment.
 pub async fn nodes_with_hosts(client: &mut Client) -> Result<Vec<Node>, CliError> {
-    // This makes the node fetch the sessions. An older release cannot, and names no hosts.
+    // This makes the node fetch the sessions.
     let _ = client.list_hosts(ListHostsRequest::default()).await;
     Ok(client.get_status(GetStatusRequest {}).await?.into_inner().nodes)
 }

@@ -74,7 +74,7 @@ pub async fn warn_of_import(client: &mut Client, file: &Path, node: Option<Strin
     let written_bytes = file.metadata().map_or(0, |file| file.blocks() * 512);
     let request =
         GetImpactRequest { failures: Vec::new(), written_bytes, written_node: node.unwrap_or_default() };
-    // An older release has no model.
+    // The import does not depend on this warning.
     let impact = client.get_impact(request).await.map(tonic::Response::into_inner).unwrap_or_default();
     let act = format!("storing {} of {}", gemel_rpc::size::show(written_bytes), file.display());
     if !intent::is_dry_run() {

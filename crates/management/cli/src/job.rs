@@ -51,7 +51,7 @@ pub async fn run(client: &mut Client, output: Output, verb: JobVerb) -> Result<(
             let listed = client.list_jobs(ListJobsRequest::default()).await?.into_inner();
             for node in &listed.missing_nodes {
                 terminal::notice(&format!(
-                    "warning: node {node} does not answer or runs an older release, so its jobs are not listed"
+                    "warning: node {node} does not answer, so its jobs are not listed"
                 ));
             }
             return output.list(&listed.jobs, list);
@@ -121,7 +121,7 @@ pub struct Bar {
 
 impl Bar {
     /// Waits before the caller's next look, also while the node restarts, and draws the job with this name. Returns its state,
-    /// which an older node does not report.
+    /// which is empty if the node cannot tell.
     pub async fn follow(&mut self, client: &mut Client, name: String) -> Result<String, CliError> {
         let began = Instant::now();
         loop {

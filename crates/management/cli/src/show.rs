@@ -28,7 +28,6 @@ pub fn status(status: &Status) -> String {
         for event in &attention.why {
             let _ = writeln!(page, "    why: {}", event.line());
         }
-        // Older releases do not send this field.
         if !attention.safe.is_empty() {
             let _ = writeln!(page, "    safe: {}", attention.safe);
         }
@@ -229,7 +228,7 @@ fn snapshots_of(volume: &Volume) -> String {
         0 => String::new(),
         count => format!("{count}, using {}", size(volume.snapshot_bytes)),
     };
-    let schedules = volume.schedules().iter().map(ToString::to_string);
+    let schedules = volume.snapshot_schedules.iter().map(ToString::to_string);
     let rollback = volume.rollback_percent.map(|percent| format!("rollback {percent} % done"));
     let all = std::iter::once(count).chain(schedules).chain(rollback);
     all.filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ")
@@ -281,17 +280,12 @@ pub fn cluster(cluster: &Cluster) -> String {
         0 => "unlimited".to_owned(),
         limit => format!("{}/s", size(limit)),
     };
-    let reserve = match cluster.resync_reserve {
-        Some(true) => ", resync reserve on",
-        Some(false) => ", resync reserve off",
-        None => "",
-    };
-    let reserve = reserve.to_owned()
-        + cluster.rebalance.map_or("", |is_on| if is_on { ", rebalance on" } else { ", rebalance off" })
-        + if cluster.compress() { ", new volumes compressed" } else { "" };
+    let [reserve, rebalance] =
+        [cluster.resync_reserve(), cluster.rebalance()].map(|is_on| if is_on { "on" } else { "off" });
+    let compression = if cluster.compress() { ", new volumes compressed" } else { "" };
     format!(
         "Cluster {} ({}): {majority}\nLeader {leader}, term {}, applied index {}\nResync {limit}, space warning at \
-         {} %, error at {} %{reserve}\n\nMembers\n{}",
+         {} %, error at {} %, resync reserve {reserve}, rebalance {rebalance}{compression}\n\nMembers\n{}",
         cluster.name,
         cluster.uuid,
         cluster.term,
@@ -425,13 +419,8 @@ pub fn detach(detach: &Detach) -> String {
     }
 }
 
-/// Whether a volume is mirrored; empty if unknown.
 fn mirrored(volume: &Volume) -> &'static str {
-    match volume.mirrored {
-        Some(true) => "yes",
-        Some(false) => "no",
-        None => "",
-    }
+    if volume.mirrored() { "yes" } else { "no" }
 }
 
 /// The sector size, in the form that `volume create` accepts.
@@ -470,14 +459,7 @@ pub fn volume(volume: &Volume) -> String {
         } else {
             ("target", format!("{} LUN 0", volume.target))
         },
-        (
-            "WWID",
-            if volume.wwid.is_empty() {
-                String::new()
-            } else {
-                format!("{} (multipath), {} (ESXi)", volume.wwid, volume.naa)
-            },
-        ),
+        ("WWID", format!("{} (multipath), {} (ESXi)", volume.wwid, volume.naa)),
         ("primary", volume.primary.clone()),
         ("epoch", volume.epoch.to_string()),
         ("id", volume.id.to_string()),

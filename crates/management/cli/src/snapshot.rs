@@ -207,28 +207,12 @@ pub(super) async fn run(client: &mut Client, output: Output, verb: SnapshotVerb)
                 if keep.is_some() && protect_for.is_none() {
                     let known =
                         client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner();
-                    let schedules = known.schedules();
-                    let same = schedules.iter().find(|own| own.every_seconds == every_seconds);
+                    let same = known.snapshot_schedules.iter().find(|own| own.every_seconds == every_seconds);
                     protect_seconds = same.map_or(0, |own| own.protect_seconds);
                 }
                 let schedule = keep.map(|keep| SnapshotSchedule { every_seconds, keep, protect_seconds });
-                let answer = client
-                    .set_snapshot_schedule(SetSnapshotScheduleRequest {
-                        volume,
-                        schedule,
-                        every_seconds: ended,
-                    })
-                    .await?;
-                let volume = answer.get_ref();
-                // An older release ignores the fields that it does not know.
-                if schedule.is_some_and(|schedule| !volume.schedules().contains(&schedule)) {
-                    return Err(CliError::Refused(format!(
-                        "the node runs an older release, which cannot protect scheduled snapshots: snapshots of volume {} will \
-                     be taken and kept as requested, but can be deleted. Upgrade all members, then run this command again",
-                        volume.name
-                    )));
-                }
-                Ok(answer)
+                let request = SetSnapshotScheduleRequest { volume, schedule, every_seconds: ended };
+                Ok(client.set_snapshot_schedule(request).await?)
             };
             for_each(client, output, (&volumes, false), set).await
         }

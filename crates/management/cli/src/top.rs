@@ -86,8 +86,7 @@ fn page(load: &Load, rows: usize) -> String {
     let mut page =
         format!("Last {period}: {} IOPS, {bytes}/s, latency {}\n", total.iops(), latency(total.latency_us()));
     for node in &load.missing_nodes {
-        page +=
-            &format!("  warning: node {node} is not included, because it is down or runs an older release\n");
+        page += &format!("  warning: node {node} is not included, because it is down\n");
     }
     if load.series.len() > 4 {
         let peak = |value: fn(&IoLoad) -> u64| load.series.iter().map(value).max().unwrap_or(0);

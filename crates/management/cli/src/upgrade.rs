@@ -206,7 +206,7 @@ impl Upgrade<'_> {
         set.map(drop).map_err(|status| CliError::from(status).to_string())
     }
 
-    /// `None` if the node does not answer, or its release lists no hosts.
+    /// `None` if the node does not answer.
     async fn hosts(&self) -> Option<ListHostsResponse> {
         let asked =
             async { self.endpoints.connect().await.ok()?.list_hosts(ListHostsRequest::default()).await.ok() };

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use maud::{Markup, html};
 
 use super::layout::Page;
-use super::volume_page::{portals, serving_nodes};
+use super::volume_page::serving_nodes;
 use super::widgets::tabs;
 use gemel_control::control::{host_and_port, usable_portals};
 use gemel_node::own_addresses::expand_portals;
@@ -50,7 +50,7 @@ pub fn dialog(page: &Page, volume: &Volume, access: &[AccessEntry], hosts: &[Hos
                 node.nvme_portals.iter().filter_map(|portal| portal.parse().ok()).collect::<Vec<_>>();
             let all = match is_nvme {
                 true => expand_portals(&listening).iter().map(|(address, _)| address.to_string()).collect(),
-                false => portals(node).to_vec(),
+                false => node.addresses.clone(),
             };
             usable_portals(state, (&node.name, is_nvme), &all, &from)
         }))

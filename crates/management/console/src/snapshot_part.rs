@@ -114,7 +114,7 @@ fn row(page: &Page, volume: &str, snapshot: &Snapshot) -> Row {
 
 fn schedule_part(page: &Page, volume: &Volume) -> Markup {
     let name = &volume.name;
-    let schedules = volume.schedules();
+    let schedules = &volume.snapshot_schedules;
     let protection =
         |seconds| if seconds == 0 { page.label("console-no").to_owned() } else { length(seconds) };
     let rows = schedules.iter().map(|schedule| {

@@ -176,12 +176,9 @@ const HOLDING_UP_HOSTS: [Kind; 6] = [
     Kind::HostsMayHoldStill,
 ];
 
-/// Whether an alert clears by itself. Release 0.1.0 sends no identifier, and starts such an action with "nothing".
+/// Whether an alert clears by itself.
 fn needs_no_action(alert: &Attention) -> bool {
-    match &alert.action_text {
-        Some(action) => action.id.starts_with("no-action-"),
-        None => alert.action.starts_with("nothing"),
-    }
+    alert.action_text.as_ref().is_some_and(|action| action.id.starts_with("no-action-"))
 }
 
 /// The number of volumes in each state, and the progress of all resyncs.
@@ -292,7 +289,9 @@ mod tests {
             |status: &Status| [safe(status, words).0, served(status, words).0, must_act(status, words).0];
         use Grade::{Bad, Good, Warn};
         assert_eq!(grades(&status(VolumeState::InSync, PoolState::Ok, "")), [Good, Good, Good]);
-        let resyncing = status(VolumeState::Resyncing, PoolState::Ok, "nothing: it recovers automatically");
+        let mut resyncing = status(VolumeState::Resyncing, PoolState::Ok, "no action needed");
+        resyncing.attention[0].action_text =
+            Some(Text { id: "no-action-resync".to_owned(), arguments: Vec::new() });
         assert_eq!(grades(&resyncing), [Warn, Good, Good]);
         assert_eq!(must_act(&resyncing, words).1, words.heals);
         for (id, grade) in [("no-action-resync", Good), ("action-start-replica-node", Warn)] {

@@ -167,7 +167,7 @@ fn connection(page: &Page, volume: &Volume) -> Markup {
     let portals = html! {
         @for node in serving_nodes(page, volume) {
             div {
-                (page.label("console-node")) " " (node.name) (page.language.say(": ", " : ")) (portals(node).join(", "))
+                (page.label("console-node")) " " (node.name) (page.language.say(": ", " : ")) (node.addresses.join(", "))
                 @if node.state() != NodeState::Up { " " (badge::<NodeState>(page.language, node.state)) }
             }
         }
@@ -186,11 +186,6 @@ fn connection(page: &Page, volume: &Volume) -> Markup {
 /// The nodes that export a volume.
 pub fn serving_nodes<'a>(page: &'a Page, volume: &'a Volume) -> impl Iterator<Item = &'a Node> {
     page.status.nodes.iter().filter(|node| volume.mirrored != Some(false) || node.name == volume.primary)
-}
-
-/// The addresses at which hosts reach a node. An older release reports only its portals.
-pub fn portals(node: &Node) -> &[String] {
-    if node.addresses.is_empty() { &node.portals } else { &node.addresses }
 }
 
 fn access_table(page: &Page, access: &[AccessEntry]) -> Markup {
@@ -217,7 +212,7 @@ fn tier_policies(page: &Page) -> [(&'static str, &'static str); 3] {
     ]
 }
 
-/// A volume's tier policy, and why it has no effect, if so. Empty if its primary runs an older release.
+/// A volume's tier policy, and why it has no effect, if so.
 fn tier_policy(page: &Page, volume: &Volume) -> Markup {
     html! {
         @for (name, label) in tier_policies(page) { @if name == volume.tier { (label) } }

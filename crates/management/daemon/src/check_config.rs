@@ -146,9 +146,6 @@ async fn compare_with_peer(config: &Config, warnings: &mut Vec<String>) -> Resul
                 }
                 continue;
             }
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                "it runs an older release".to_owned()
-            }
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "it does not respond".to_owned(),
         };

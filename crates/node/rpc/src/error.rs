@@ -32,15 +32,10 @@ pub fn message(status: &Status) -> Message {
     text::decode(status.message(), &bytes.and_then(|bytes| Text::decode(bytes).ok()))
 }
 
-/// The stable code of a status. One from the transport or from release 0.1.0 has only its category, such as `not-found`.
+/// The stable code of a status. One from the transport has only its category, such as `not-found`.
 pub fn code(status: &Status) -> &str {
     let code = status.metadata().get(CODE_KEY).and_then(|code| code.to_str().ok());
     code.unwrap_or(category_name(status.code()))
-}
-
-/// The error of [`node_with`](crate::management::ListDisksResponse::node_with).
-pub fn disk_on_both_nodes(disk: &str) -> Message {
-    gemel_message::message!("disk-on-both-nodes", disk)
 }
 
 fn category_name(category: Code) -> &'static str {

@@ -56,16 +56,6 @@ pub mod management {
         }
     }
 
-    impl Volume {
-        /// All snapshot schedules of the volume. An older release reports only one.
-        pub fn schedules(&self) -> &[SnapshotSchedule] {
-            match &self.snapshot_schedules[..] {
-                [] => self.snapshot_schedule.as_slice(),
-                all => all,
-            }
-        }
-    }
-
     impl std::fmt::Display for SnapshotSchedule {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             let length =
@@ -90,12 +80,12 @@ pub mod management {
         ///
         /// # Errors
         /// A message if more than one node has such a disk.
-        pub fn node_with(&self, disk: &str) -> Result<Option<&str>, String> {
+        pub fn node_with(&self, disk: &str) -> Result<Option<&str>, gemel_message::Message> {
             let is_it = |known: &&Disk| known.state() != DiskState::Spare && known.is_called(disk);
             let mut nodes = self.disks.iter().filter(is_it).map(|known| known.node.as_str());
             let first = nodes.next();
             if nodes.any(|node| Some(node) != first) {
-                return Err(crate::error::disk_on_both_nodes(disk).to_string());
+                return Err(gemel_message::message!("disk-on-both-nodes", disk));
             }
             Ok(first)
         }
@@ -198,9 +188,6 @@ const MAX_ANSWER_BYTES: usize = 64 << 20;
 pub const MANAGEMENT_SOCKET: &str = "/run/gemel/gemeld.sock";
 /// Default port of the management service.
 pub const MANAGEMENT_PORT: u16 = 3261;
-/// Metadata key in event responses from a node that honours the request's `node` field. Older releases always return
-/// their own events.
-pub const NODE_FILTER_KEY: &str = "gemel-heeds-node";
 
 #[cfg(test)]
 mod tests {

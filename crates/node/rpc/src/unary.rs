@@ -9,7 +9,7 @@ use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf, Encoder};
 use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
-use tonic::{Code, GrpcMethod, Request, Response, Status, client, server};
+use tonic::{GrpcMethod, Request, Response, Status, client, server};
 
 use crate::intent;
 use crate::management::{Impact, PlanCallRequest};
@@ -52,16 +52,9 @@ where
     intent.attach(&mut request);
     let plans_itself = intent.is_client() && request.extensions().get::<OwnDryRun>().is_some();
     if intent::is_dry_run() && !plans_itself {
-        // An older release knows no such call, where it would ignore a flag.
         let request = request
             .map(|request| PlanCallRequest { call: name.to_owned(), request: request.into() }.to_bytes());
-        let plan = send(client, "/gemel.management.v1.Management/PlanCall", request).await;
-        let plan = plan.map_err(|status| match status.code() {
-            Code::Unimplemented => {
-                Status::failed_precondition("a node runs an older release, which has no dry run of this call")
-            }
-            _ => status,
-        })?;
+        let plan = send(client, "/gemel.management.v1.Management/PlanCall", request).await?;
         return intent::end_with(Impact::from_bytes(plan.get_ref())?).await;
     }
     let response = send(client, path, request).await?;

@@ -39,7 +39,7 @@ impl ManagementService {
         let skew = Duration::from_millis(clock.map_or(0, |clock| clock.abs_diff(now_ms())));
         let own = self.control.config.shared_settings();
         self.control.monitor.compare_nodes(other.as_str(), [&own, &theirs.get_ref().settings], skew);
-        // An older release does not send them.
+        // A node whose replication thread is busy sends none.
         if let Some(theirs) = theirs.metadata().get(REMOTES_KEY).and_then(|names| names.to_str().ok())
             && let Some(own) = self.connected_remotes().await
         {
@@ -56,7 +56,7 @@ impl ManagementService {
     }
 }
 
-/// The metadata with the node's time, in milliseconds since 1970. Older releases send none.
+/// The metadata with the node's time, in milliseconds since 1970.
 const CLOCK_KEY: &str = "gemel-clock-ms";
 const REMOTES_KEY: &str = "gemel-remotes";
 const REMOTES_TIMEOUT: Duration = Duration::from_millis(200);

@@ -18,8 +18,8 @@ use gemel_message::message;
 use gemel_node::event_log::EventLog;
 use gemel_node::event_log::OtherEvents;
 use gemel_node::peer_clients::forwarded;
+use gemel_rpc::error;
 use gemel_rpc::management::{Event, Severity, StreamEventsRequest};
-use gemel_rpc::{NODE_FILTER_KEY, error};
 
 pub(super) async fn stream(
     service: &ManagementService,
@@ -41,22 +41,15 @@ pub(super) async fn stream(
         is_copied |= event.node == wanted.node;
         if is_copied { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    // The copy may lag, but an older release ignores filters.
-    let is_filtered = wanted
-        != StreamEventsRequest {
-            limit: wanted.limit,
-            follow: wanted.follow,
-            node: wanted.node.clone(),
-            ..Default::default()
-        };
+    // The copy may lag, so it serves only while the other node does not answer.
     let is_up = wanted.node.parse().is_ok_and(|node| service.control.core.is_reachable(&node));
-    if !(is_copied && (is_filtered || !is_up)) {
-        match service.named(&request, &wanted.node).await {
-            Ok(Some(mut other)) => {
-                return Ok(with_node_marker(Box::pin(
-                    other.stream_events(forwarded(wanted)).await?.into_inner(),
-                )));
-            }
+    if is_up || !is_copied {
+        let relayed = async {
+            let Some(mut other) = service.named(&request, &wanted.node).await? else { return Ok(None) };
+            other.stream_events(forwarded(wanted.clone())).await.map(Some)
+        };
+        match relayed.await {
+            Ok(Some(events)) => return Ok(with_node_marker(Box::pin(events.into_inner()))),
             Err(refusal) if !is_copied => return Err(refusal),
             _ => {}
         }
@@ -77,10 +70,10 @@ pub(super) async fn stream(
     Ok(with_node_marker(Box::pin(ReceiverStream::new(receiver))))
 }
 
-/// A response marked to show that the events are those of the requested node. From version 2 on, filters apply too.
+/// Without this marker, the command line of 1.1.0 concludes that the node has ignored the filters.
 fn with_node_marker(events: Events) -> Response<Events> {
     let mut response = Response::new(events);
-    response.metadata_mut().insert(NODE_FILTER_KEY, MetadataValue::from_static("2"));
+    response.metadata_mut().insert("gemel-heeds-node", MetadataValue::from_static("2"));
     response
 }
 

@@ -103,7 +103,7 @@ impl ManagementService {
     }
 
     /// Waits until the changes so far have taken effect for the hosts of the other node, and until they can use `volume`.
-    /// A node that is down or runs an older release is not waited for.
+    /// A node that is down is not waited for.
     pub(super) async fn confirm_on_other(&self, volume: Option<VolumeId>) -> Result<(), Status> {
         let Some(node) = self.reachable_others().next() else {
             return Ok(());
@@ -116,10 +116,9 @@ impl ManagementService {
             }
         };
         let confirmed = async {
-            match self.send(&node, wanted).await {
+            if self.send(&node, wanted).await.is_err() {
                 // It may have died a moment ago.
-                Err(status) if status.code() != Code::Unimplemented => std::future::pending().await,
-                _ => {}
+                std::future::pending::<()>().await;
             }
         };
         let ended = futures::future::select(Box::pin(confirmed), Box::pin(lost));
@@ -150,10 +149,7 @@ impl ManagementService {
             let wanted =
                 messages::ListSnapshotsRequest { volume: volume.to_owned(), only_here: true, space: false };
             match self.ask(&node, wanted).await.map(|theirs| theirs.into_inner().snapshots) {
-                // An older release ignores `only_here` and returns the volume's regular snapshots.
-                Some(theirs) => {
-                    snapshots.extend(theirs.into_iter().filter(|theirs| !theirs.only_on.is_empty()))
-                }
+                Some(theirs) => snapshots.extend(theirs),
                 None => silent = Some(node),
             }
         }
@@ -227,9 +223,7 @@ impl ManagementService {
             return self.named(request, node).await;
         }
         let (listed, silent) = self.collect_disks(self.names_of_others().collect()).await?;
-        let having = listed
-            .node_with(disk)
-            .map_err(|_| error::status(Code::InvalidArgument, error::disk_on_both_nodes(disk)))?;
+        let having = listed.node_with(disk).map_err(|reason| error::status(Code::InvalidArgument, reason))?;
         // Only disk IDs are unique: the same path or slot can exist on both nodes.
         match silent.filter(|_| listed.disks.iter().all(|known| known.id != disk)) {
             Some(node) => Err(failed_precondition(message!("disk-owner-unknown", node, disk))),

@@ -28,7 +28,7 @@ impl Call for messages::DeleteVolumeRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        // Count sessions here, because a primary of an older release would count only its own.
+        // The sessions on both nodes count.
         let messages::DeleteVolumeRequest { name, force, .. } = request.get_ref();
         let sessions = if *force { 0 } else { service.sessions_of(name).await? };
         if sessions > 0 {

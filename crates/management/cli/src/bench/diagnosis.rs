@@ -101,10 +101,9 @@ pub fn diagnose(seen: &Observation) -> Diagnosis {
             format!("Nothing was saturated with {} commands in flight.", seen.workload.queue_depth),
             "More hosts or deeper queues get more throughput.",
         ),
-        None => Limit::Unknown.because(
-            "The node reported no performance figures.".to_owned(),
-            "If a node runs an older release, upgrade it; otherwise repeat the run.",
-        ),
+        None => {
+            Limit::Unknown.because("The node reported no performance figures.".to_owned(), "Repeat the run.")
+        }
     })
 }
 
@@ -366,15 +365,15 @@ mod tests {
 
     #[test]
     fn without_figures_only_what_the_generator_sees_is_diagnosed() {
-        let older = |change: fn(&mut Observation)| {
+        let blind = |change: fn(&mut Observation)| {
             with(|seen, a, b| {
                 (a.node, b.node) = Default::default();
                 change(seen);
             })
         };
-        check(&older(|_| ()), Limit::Unknown, "older release");
-        check(&older(|seen| seen.iops_limit = 10_000), Limit::Rate, "10000 IOPS");
-        check(&older(|seen| seen.generator_busy = 1.0), Limit::LoadGenerator, "100 %");
-        check(&older(|seen| seen.workload.queue_depth = 1), Limit::QueueDepth, "took 3.20 ms.");
+        check(&blind(|_| ()), Limit::Unknown, "no performance figures");
+        check(&blind(|seen| seen.iops_limit = 10_000), Limit::Rate, "10000 IOPS");
+        check(&blind(|seen| seen.generator_busy = 1.0), Limit::LoadGenerator, "100 %");
+        check(&blind(|seen| seen.workload.queue_depth = 1), Limit::QueueDepth, "took 3.20 ms.");
     }
 }

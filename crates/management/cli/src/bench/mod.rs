@@ -109,7 +109,7 @@ impl Bench<'_> {
             terminal::notice(&format!("filling the temporary volume {}", volume.name));
             generator::fill(&endpoint).await?;
         }
-        let is_mirrored = volume.mirrored.unwrap_or(status.nodes.len() > 1);
+        let is_mirrored = volume.mirrored();
         let replica = status.nodes.iter().map(|node| node.name.as_str()).find(|node| *node != volume.primary);
         let replica = replica.filter(|_| is_mirrored && volume.state() == VolumeState::InSync);
         let (cases, mut results) = (cases::select(self.is_temporary(), volume.size_bytes), Vec::new());
@@ -190,7 +190,7 @@ impl Bench<'_> {
         Ok(CaseResult::new(case, &run.measurement, written_percent, diagnosis, observation))
     }
 
-    /// A node's counters and when they were read. `None` if it runs an older release or does not respond.
+    /// A node's counters and when they were read. `None` if it does not respond.
     async fn counters(&self, node: Option<&str>) -> Option<(Instant, Performance)> {
         let request = GetPerformanceRequest { node: node?.to_owned(), volume: self.volume.clone() };
         let mut client = self.client.clone();

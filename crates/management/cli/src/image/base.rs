@@ -11,12 +11,12 @@ use gemel_rpc::management::ReadVolumeRequest;
 use gemel_service::terminal;
 use gemel_volume::digest::Digest;
 
-/// The digest of the first `size_bytes` of a snapshot or of the live volume, as far as the node's release computes it.
+/// The digest of the first `size_bytes` of a snapshot or of the live volume.
 pub async fn digest(
     client: &Client,
     (volume, wwid, snapshot): (&str, &str, &str),
     size_bytes: u64,
-) -> Result<Option<BaseDigest>, CliError> {
+) -> Result<BaseDigest, CliError> {
     let request = ReadVolumeRequest {
         volume: volume.to_owned(),
         snapshot: snapshot.to_owned(),
@@ -25,19 +25,14 @@ pub async fn digest(
         digests: true,
         ..ReadVolumeRequest::default()
     };
-    let (mut pieces, mut crc_sum, mut sum) =
-        (Pieces::new(client, request).following(wwid), 0u64, Some(Digest::default()));
+    let (mut pieces, mut sum) = (Pieces::new(client, request).following(wwid), Digest::default());
     let mut progress = Progress::new("checking the base:", size_bytes);
     while let Some(piece) = pieces.next().await? {
-        let Some(part) = piece.digest else { return Ok(None) };
-        crc_sum = crc_sum.wrapping_add(part);
-        match (&mut sum, Digest::decode(part, &piece.data)) {
-            (Some(sum), Some(part)) => *sum += part,
-            _ => sum = None,
-        }
+        let part = piece.digest.and_then(|crc_sum| Digest::decode(crc_sum, &piece.data));
+        sum += part.ok_or_else(|| CliError::refused("the node sent an invalid digest"))?;
         progress.at(piece.offset + piece.length, 0);
     }
-    Ok(Some(BaseDigest { crc_sum, hash: sum.map(|sum| sum.hash()) }))
+    Ok(recorded(&sum))
 }
 
 /// Refuses unless the first `size_bytes` of a volume have the digest `base` of the increment in `file`.
@@ -46,24 +41,22 @@ pub async fn check(
     (volume, size_bytes): (&str, u64),
     (file, base): (&Path, Option<BaseDigest>),
 ) -> Result<(), CliError> {
-    let found = if base.is_some() { digest(client, (volume, "", ""), size_bytes).await? } else { None };
     let file = file.display();
-    let Some((base, found)) = base.zip(found) else {
+    let Some(base) = base else {
         terminal::notice(&format!("warning: cannot verify that volume {volume} matches the base of {file}"));
         return Ok(());
     };
-    let hashes = base.hash.zip(found.hash);
-    if base.crc_sum != found.crc_sum || hashes.is_some_and(|(base, found)| base != found) {
+    let found = digest(client, (volume, "", ""), size_bytes).await?;
+    if base.crc_sum != found.crc_sum || base.hash.is_some() && base.hash != found.hash {
         return Err(CliError::Refused(format!(
             "volume {volume} does not match the base of {file}: an increment was skipped or already \
              applied, or the volume was written to. Nothing was changed; apply the increments in order"
         )));
     }
-    if hashes.is_none() {
-        let cause = if base.hash.is_none() { "it was exported by" } else { "the node runs" };
+    if base.hash.is_none() {
         terminal::notice(&format!(
-            "warning: the base of {file} was compared only by CRC-32, because {cause} an earlier release: make \
-             sure that no increment was skipped"
+            "warning: the base of {file} was compared only by CRC-32, because it was exported by an earlier release: \
+             make sure that no increment was skipped"
         ));
     }
     Ok(())

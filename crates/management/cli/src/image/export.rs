@@ -269,15 +269,11 @@ impl Source {
     }
 
     /// The digest of the snapshot `since`.
-    async fn base(&self, since: &str) -> Result<Option<BaseDigest>, CliError> {
+    async fn base(&self, since: &str) -> Result<BaseDigest, CliError> {
         let digest =
             |snapshot| base::digest(&self.client, (&self.volume, &self.wwid, snapshot), self.size_bytes);
         let base = digest(since).await?;
-        if base.is_none_or(|base| base.hash.is_none()) {
-            terminal::notice(
-                "warning: the node runs an earlier release, so an import cannot fully verify the base of this increment",
-            );
-        } else if !is_temporary_name(&self.snapshot) {
+        if !is_temporary_name(&self.snapshot) {
             // The node derives the next increment's base from this one's, which may be deleted by then.
             let _ = digest(&self.snapshot).await;
         }
@@ -294,7 +290,7 @@ impl Source {
         let since = arguments.since.as_deref().unwrap_or_default();
         let base = match since.is_empty() || arguments.no_base_check {
             true => None,
-            false => self.base(since).await?,
+            false => Some(self.base(since).await?),
         };
         let written = match format {
             ImageFormat::Qcow2 => {

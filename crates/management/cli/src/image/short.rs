@@ -63,7 +63,7 @@ impl Precaution {
 
     /// Warns after the import of an image that lacked `missing_bytes`.
     pub async fn warn(&self, client: &Client, (file, volume): (&Path, &str), missing_bytes: u64) {
-        // Neither `--in-place` nor a node of an earlier release keeps one.
+        // `--in-place` keeps none.
         let kept = kept_snapshots(client, volume).await.unwrap_or_default();
         let advice = kept.iter().rfind(|name| !self.earlier.contains(name)).map(|name| {
             format!(". The previous contents are in snapshot {volume}@{name}: roll back to it, or delete it")

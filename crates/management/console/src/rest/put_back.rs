@@ -28,7 +28,7 @@ impl PutBack {
         let (answer, request) = (get.response()?.fields, put.request()?.fields);
         let names = answer.iter().map(|field| field.name);
         let reported = Vec::from_iter(names.filter(|name| request.iter().all(|field| field.name != *name)));
-        // An object from an older release lacks some.
+        // An object that was saved before an upgrade lacks some.
         let is_whole = 2 * reported.iter().filter(|name| body.contains_key(**name)).count() > reported.len();
         is_whole.then_some(Self { get, put, reported })
     }
