@@ -20,23 +20,6 @@ const NOT_SERIALIZED: &str = "Backup";
 const NESTED_IN_REQUESTS: [&str; 6] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule", "PolicySchedule"];
 
-/// Messages that are `Eq` and `Hash`, although the generator derives neither with a map or a list of messages inside.
-const HASHABLE: [&str; 13] = [
-    "Alert",
-    "AlertTest",
-    "CloneVolumeRequest",
-    "CreateVolumeRequest",
-    "Disk",
-    "Event",
-    "ListVolumesRequest",
-    "Member",
-    "Node",
-    "SetAlertRequest",
-    "SetVolumeRequest",
-    "Text",
-    "TextArgument",
-];
-
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../../../proto/management.proto");
     let descriptors = protox::compile(["management.proto"], ["../../../proto"])?;
@@ -86,9 +69,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 builder.field_attribute(format!("{path}.{}", field.name()), format!("#[serde({attribute})]"));
         }
     }
-    for name in HASHABLE {
-        builder = builder.message_attribute(format!("{PACKAGE}.{name}"), "#[derive(Eq, Hash)]");
-    }
     for field in WRITE_ONLY {
         builder = builder.field_attribute(format!("{PACKAGE}.{field}"), "#[serde(skip_serializing)]");
     }
@@ -99,7 +79,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     builder.compile_fds(descriptors)?;
     let directory = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     let service = directory.join(format!("{}.rs", &PACKAGE[1..]));
-    let code = with_default_bodies(std::fs::read_to_string(&service)?, &management)?;
+    let code = std::fs::read_to_string(&service)?;
     std::fs::write(&service, with_shared_transport(code, &management)?)?;
     let messages = unary(&management).flat_map(|call| [call.input_type(), call.output_type()]);
     let messages = Vec::from_iter(BTreeSet::from_iter(messages.map(unqualified)));
@@ -113,19 +93,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(directory.join("schema.rs"), schema(&management)?)?;
     std::fs::write(directory.join("calls.rs"), unary_calls(&management)?)?;
     Ok(())
-}
-
-/// Makes every unary call answer UNIMPLEMENTED by default, so that a new call breaks no implementer of the trait. The generator's own
-/// option for that would remove the trait's stream types. The node implements each call through `with_unary_calls`.
-fn with_default_bodies(mut code: String, file: &FileDescriptorProto) -> Result<String, String> {
-    for call in unary(file).map(|call| call.name()) {
-        let method = find(&code, &["pub trait Management", &format!("async fn {}(", snake_case(call))], ";")?;
-        code.replace_range(
-            method..=method,
-            &format!(" {{ drop(request); Err(tonic::Status::unimplemented({call:?})) }}"),
-        );
-    }
-    Ok(code)
 }
 
 /// Makes the client and the server carry every unary call through `src/unary.rs`.
@@ -150,19 +117,10 @@ fn with_shared_transport(mut code: String, file: &FileDescriptorProto) -> Result
     Ok(code)
 }
 
-/// The position of `text` in the generated code, after each of `earlier` in turn.
-fn find(code: &str, earlier: &[&str], text: &str) -> Result<usize, String> {
-    earlier.iter().chain([&text]).try_fold(0, |from, text| {
-        code[from..]
-            .find(text)
-            .map(|at| from + at)
-            .ok_or_else(|| format!("the generated code lacks `{text}`"))
-    })
-}
-
 /// The first block after `text`, with its braces.
 fn block_after(code: &str, text: &str) -> Result<Range<usize>, String> {
-    let (start, mut depth) = (find(code, &[text], "{")?, 0);
+    let start = code.find(text).and_then(|at| Some(at + code[at..].find('{')?));
+    let (start, mut depth) = (start.ok_or_else(|| format!("the generated code lacks `{text}`"))?, 0);
     let length = code[start..].bytes().position(|byte| {
         depth += i32::from(byte == b'{') - i32::from(byte == b'}');
         depth == 0

@@ -19,7 +19,6 @@ use super::generated_certificate::{GeneratedCertificate, host, is_plain, last_da
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
-use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::FaultKind;
 use gemel_peer::authority::self_signed;
 

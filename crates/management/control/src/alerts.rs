@@ -26,7 +26,6 @@ use gemel_base::sync::Mutex;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Channel, Level};
 use gemel_message::{ToMessage, message};
-use gemel_node::event_log::ReportFaults;
 use gemel_node::event_log::{Event, EventLog, EventReporter};
 use gemel_node::faults::FaultKind;
 use gemel_node::remembered::Remembered;

@@ -34,7 +34,6 @@ use gemel_control::pool_watch;
 use gemel_control::power::Power;
 use gemel_message::message;
 use gemel_node::config::Config;
-use gemel_node::event_log::ReportFaults;
 use gemel_node::event_log::{EventLog, EventReporter};
 use gemel_node::faults::Faults;
 use gemel_node::peer_clients::PeerClients;

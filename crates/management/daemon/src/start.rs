@@ -34,7 +34,6 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::{self, Config};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::EngineHandle;
-use gemel_node::event_log::ReportFaults;
 use gemel_node::event_log::{self, EventReporter};
 use gemel_node::faults::FaultKind;
 use gemel_node::state_directory::StateDirectory;

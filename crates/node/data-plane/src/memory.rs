@@ -42,17 +42,14 @@ fn max_bytes(config: &Config, available_bytes: u64) -> u64 {
 pub(super) fn store_options(pool: &PoolConfig, available_bytes: u64) -> StoreOptions {
     // The pool's capacity must not depend on the machine.
     let options = StoreOptions::default().with_map_memory(map_cache_bytes(pool, available_bytes));
-    StoreOptions { map_memory_bytes: pool.map_memory.0, ..options }
+    StoreOptions { map_memory_bytes: pool.map_memory_bytes(), ..options }
 }
 
 /// The memory for the map: `pool.map_memory` if it is set. Otherwise a quarter of the available memory, raised
 /// to 512 MiB as far as half of the available memory allows.
 fn map_cache_bytes(pool: &PoolConfig, available_bytes: u64) -> u64 {
-    if pool.is_map_memory_automatic() {
-        (available_bytes / 4).max(pool.map_memory.0).min(available_bytes / 2)
-    } else {
-        pool.map_memory.0
-    }
+    let automatic = (available_bytes / 4).max(pool.map_memory_bytes()).min(available_bytes / 2);
+    pool.map_memory.map_or(automatic, |size| size.0)
 }
 
 /// The memory for the read cache: `pool.cache_memory` if it is set. Otherwise a quarter of the available memory beyond 2 GiB,
@@ -63,19 +60,14 @@ pub(super) fn cache_bytes(config: &Config, available_bytes: u64) -> u64 {
 }
 
 fn map_and_command_bytes(config: &Config, available_bytes: u64) -> u64 {
-    let map = config.pool.map_memory.0.max(map_cache_bytes(&config.pool, available_bytes));
+    let map = config.pool.map_memory_bytes().max(map_cache_bytes(&config.pool, available_bytes));
     map.saturating_add(command_bytes(config))
 }
 
 /// The session limit: `iscsi.max_sessions` if it is set. Otherwise busy sessions may take a sixteenth of the available
 /// memory, and leave file descriptors for everything else.
 pub(super) fn max_sessions(config: &Config, available_bytes: u64) -> u64 {
-    let configured = config.iscsi.max_sessions.get();
-    if config.is_session_limit_automatic() {
-        (available_bytes >> 21).clamp(configured, 60_000)
-    } else {
-        configured
-    }
+    config.iscsi.max_sessions.map_or((available_bytes >> 21).clamp(1024, 60_000), |limit| limit.get())
 }
 
 /// The memory that commands share beyond each session's guarantee: `iscsi.memory`, but at least enough for the largest

@@ -144,19 +144,9 @@ impl EventReporter {
         self.report(Severity::Error, kind, message.into(), evidence);
     }
 
-    /// [`Self::log_info`] for plain text.
-    pub fn info(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        self.log_info(kind, Message::plain(message), evidence);
-    }
-
-    /// [`Self::log_warning`] for plain text.
-    pub fn warning(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        self.log_warning(kind, Message::plain(message), evidence);
-    }
-
-    /// [`Self::log_error`] for plain text.
-    pub fn error(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        self.log_error(kind, Message::plain(message), evidence);
+    /// Where lasting faults are reported.
+    pub fn faults(&self) -> &Faults {
+        &self.faults
     }
 
     fn report(&self, severity: Severity, kind: &'static str, message: Message, evidence: &[(&str, String)]) {
@@ -172,18 +162,6 @@ impl EventReporter {
         if self.queue.try_send(report).is_err() {
             tracing::warn!(kind, "event queue is full: this event was not saved to the event log");
         }
-    }
-}
-
-/// Reporting of lasting faults. A trait, because the frozen library exports [`EventReporter`].
-pub trait ReportFaults {
-    /// Where lasting faults are reported.
-    fn faults(&self) -> &Faults;
-}
-
-impl ReportFaults for EventReporter {
-    fn faults(&self) -> &Faults {
-        &self.faults
     }
 }
 
@@ -209,22 +187,14 @@ impl EventLog {
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.clone()
     }
-}
 
-/// The events that come from the other node. A trait, because the frozen library exports [`EventLog`].
-pub trait OtherEvents {
     /// This node's copy of the other node's events.
-    fn of_peer(&self) -> &PeerEvents;
-    /// The events that this node lost with an earlier machine or state directory, and got back from the other node.
-    fn former(&self) -> &PeerEvents;
-}
-
-impl OtherEvents for EventLog {
-    fn of_peer(&self) -> &PeerEvents {
+    pub fn of_peer(&self) -> &PeerEvents {
         &self.of_peer
     }
 
-    fn former(&self) -> &PeerEvents {
+    /// The events that this node lost with an earlier machine or state directory, and got back from the other node.
+    pub fn former(&self) -> &PeerEvents {
         &self.former
     }
 }

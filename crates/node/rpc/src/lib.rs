@@ -38,7 +38,6 @@ pub mod management {
         }
 
         /// The evidence on one line, without most of a long list of volumes.
-        #[doc(hidden)]
         pub fn short_evidence(&self) -> String {
             match self.evidence.split_at_checked(12) {
                 Some((first, more)) if more.len() > 1 => {

@@ -16,7 +16,6 @@ use super::{Answer, Events, ManagementService};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
 use gemel_node::event_log::EventLog;
-use gemel_node::event_log::OtherEvents;
 use gemel_node::peer_clients::forwarded;
 use gemel_rpc::error;
 use gemel_rpc::management::{Event, Severity, StreamEventsRequest};

@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 
 use super::*;
 use gemel_jobs::{Action, parse_name};
-use gemel_node::event_log::OtherEvents;
 
 impl Call for messages::ListJobsRequest {
     const ROUTES: &[Route] = &[get("/jobs").list("jobs", &["name"])];

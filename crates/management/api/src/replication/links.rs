@@ -23,7 +23,6 @@ use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_control::control::{Control, Refusal, now_ms, status};
 use gemel_message::{Message, ToMessage, message};
-use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::FaultKind;
 use gemel_peer::link::root_cause;
 use gemel_peer::messages::replication_client::ReplicationClient;

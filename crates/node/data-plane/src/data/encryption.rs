@@ -30,7 +30,7 @@ use gemel_disk::open::OpenRefusal;
 use gemel_disk::{Disk, DiskError, Engine, OpenOptions};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
-use gemel_node::event_log::{EventReporter, ReportFaults};
+use gemel_node::event_log::EventReporter;
 use gemel_node::faults::FaultKind;
 
 /// Unlocks and encrypts disks.

@@ -64,7 +64,6 @@ use gemel_iscsi::settings::{DigestOffer, TargetSettings};
 use gemel_node::config::{Config, Digest, IscsiConfig};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventReporter;
-use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::Faults;
 use gemel_node::sessions::{LoadReport, SessionReport, SessionsReport, Validity};
 use gemel_nvme::queue::Controllers;

@@ -63,7 +63,6 @@ pub struct Config {
     #[serde(default)]
     pub iscsi: IscsiConfig,
     /// The NVMe/TCP target.
-    #[doc(hidden)]
     #[serde(default)]
     pub nvme: NvmeConfig,
     /// The management service.
@@ -104,7 +103,6 @@ pub struct PoolConfig {
     #[serde(default)]
     pub fast_disks: Vec<PathBuf>,
     /// The parity disks of each tier when the pool is formatted. `None` is one.
-    #[doc(hidden)]
     #[serde(default)]
     pub parity: Option<Bounded<1, 2>>,
     /// The key file for disk encryption. Without it, new disks are unencrypted.
@@ -132,19 +130,12 @@ pub struct PoolConfig {
     /// Defragments the pool while the write load is low.
     #[serde(default = "default_defragment")]
     pub defragment: bool,
-    /// Memory for the block map. See also [`PoolConfig::is_map_memory_automatic`].
-    #[serde(default = "default_map_memory")]
-    pub map_memory: ByteSize,
+    /// Memory for the block map. With `None`, its cache follows the machine's memory.
+    #[serde(default)]
+    pub map_memory: Option<ByteSize>,
     /// Memory for the read cache. `None` follows the machine's memory.
-    #[doc(hidden)]
     #[serde(default)]
     pub cache_memory: Option<ByteSize>,
-    /// Whether the file lacks the key `map_memory`.
-    #[serde(skip)]
-    lacks_map_memory: bool,
-    /// The same for `iscsi.max_sessions`. It is here because programs may build an [`IscsiConfig`] field by field.
-    #[serde(skip)]
-    lacks_max_sessions: bool,
     /// How long startup waits for missing pool disks.
     #[serde(default = "default_wait_for_disks_s")]
     pub wait_for_disks_s: Bounded<0, 3600>,
@@ -160,14 +151,13 @@ impl PoolConfig {
     }
 
     /// Whether a pool that is formatted gets double parity.
-    #[doc(hidden)]
     pub fn has_double_parity(&self) -> bool {
         self.parity.is_some_and(|parity| parity.get() == 2)
     }
 
-    /// Whether `map_memory` was left at its default, so that the map's cache follows the machine's memory.
-    pub fn is_map_memory_automatic(&self) -> bool {
-        self.lacks_map_memory && self.map_memory == default_map_memory()
+    /// The memory for the map that the pool's capacity depends on, whatever the machine has.
+    pub fn map_memory_bytes(&self) -> u64 {
+        self.map_memory.map_or(gemel_store_api::pool::DEFAULT_MAP_MEMORY_BYTES, |size| size.0)
     }
 }
 
@@ -293,10 +283,6 @@ fn default_io_threads() -> Bounded<1, 64> {
     Bounded::new(if cores <= 3 { cores.saturating_sub(1).max(1) } else { (cores - 2).min(16) })
 }
 
-fn default_map_memory() -> ByteSize {
-    ByteSize(gemel_store_api::pool::DEFAULT_MAP_MEMORY_BYTES)
-}
-
 fn default_soft_threshold_percent() -> Bounded<1, 99> {
     Bounded::new(80)
 }
@@ -326,21 +312,11 @@ impl Config {
 
     /// Parses and validates `text`. `path` is used in error messages.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        let mut config: Self = gemel_service::config::parse(path, text)?;
+        let config: Self = gemel_service::config::parse(path, text)?;
         if let Some(reason) = fast_disks::conflict(text) {
             return Err(ConfigError::Conflict { path: path.to_owned(), reason });
         }
-        let keys = text.parse::<toml::Table>().unwrap_or_default();
-        config.pool.lacks_map_memory = keys.get("pool").is_some_and(|pool| pool.get("map_memory").is_none());
-        config.pool.lacks_max_sessions =
-            keys.get("iscsi").is_none_or(|iscsi| iscsi.get("max_sessions").is_none());
         Ok(config)
-    }
-
-    /// Whether `iscsi.max_sessions` was left at its default, so that the limit follows the machine's memory.
-    #[doc(hidden)]
-    pub fn is_session_limit_automatic(&self) -> bool {
-        self.pool.lacks_max_sessions && self.iscsi.max_sessions == IscsiConfig::default().max_sessions
     }
 
     /// The floating addresses, for hosts without multipath.
@@ -441,7 +417,7 @@ mod tests {
         let smallest = parse(SMALLEST).unwrap();
         assert_eq!(shown.state_dir, smallest.state_dir);
         assert_eq!(shown.io_threads, smallest.io_threads);
-        assert!(shown.pool.is_map_memory_automatic());
+        assert!(shown.pool.map_memory.is_none());
         assert_eq!(shown.pool.spin_us, smallest.pool.spin_us);
         assert_eq!(shown.pool.soft_threshold_percent, smallest.pool.soft_threshold_percent);
         assert_eq!(shown.pool.scrub_interval_days, smallest.pool.scrub_interval_days);
@@ -458,13 +434,9 @@ mod tests {
 
     #[test]
     fn map_memory_is_automatic_only_if_it_is_not_set() {
-        let mut pool = parse(SMALLEST).unwrap().pool;
-        assert!(pool.is_map_memory_automatic());
-        pool.map_memory = ByteSize(1 << 20);
-        assert!(!pool.is_map_memory_automatic());
-        assert!(
-            !parse(&format!("{SMALLEST}map_memory = \"512M\"\n")).unwrap().pool.is_map_memory_automatic()
-        );
+        assert_eq!(parse(SMALLEST).unwrap().pool.map_memory, None);
+        let set = parse(&format!("{SMALLEST}map_memory = \"512M\"\n")).unwrap();
+        assert_eq!(set.pool.map_memory, Some(ByteSize(512 << 20)));
     }
 
     #[test]
@@ -473,7 +445,7 @@ mod tests {
         let set =
             example.replace("# io_threads = ", "io_threads = ").replace("# map_memory = ", "map_memory = ");
         let config = parse(&set).unwrap();
-        assert_eq!((config.io_threads.get(), config.pool.map_memory.0), (4, 4 << 30));
+        assert_eq!((config.io_threads.get(), config.pool.map_memory_bytes()), (4, 4 << 30));
     }
 
     #[test]

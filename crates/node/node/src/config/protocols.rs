@@ -18,7 +18,7 @@ pub struct IscsiConfig {
     /// Refuses initiators for which no CHAP secret is set.
     pub require_chap: bool,
     /// Maximum number of sessions, excluding discovery sessions. Without the key, the limit follows the memory.
-    pub max_sessions: Bounded<1, 65536>,
+    pub max_sessions: Option<Bounded<1, 65536>>,
     /// Maximum number of connections that are still logging in.
     pub max_logins_in_progress: Bounded<1, 65536>,
     pub login_timeout_s: Bounded<1, 600>,
@@ -68,7 +68,7 @@ impl Default for IscsiConfig {
             header_digest: Digest::Allow,
             data_digest: Digest::Allow,
             require_chap: false,
-            max_sessions: Bounded::new(1024),
+            max_sessions: None,
             max_logins_in_progress: Bounded::new(64),
             login_timeout_s: Bounded::new(15),
             keepalive_interval_s: Bounded::new(15),

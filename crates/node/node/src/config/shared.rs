@@ -4,7 +4,6 @@ use super::Config;
 
 impl Config {
     /// Those settings as `KEY = VALUE`, with their defaults. None is secret.
-    #[doc(hidden)]
     pub fn shared_settings(&self) -> Vec<String> {
         let Self { pool, timeouts, iscsi, snapshots, .. } = self;
         let is_set = |is_set: bool| if is_set { "set" } else { "not set" }.to_owned();
@@ -23,11 +22,7 @@ impl Config {
             ("iscsi.queue_depth", iscsi.queue_depth.get().to_string()),
             (
                 "iscsi.max_sessions",
-                if self.is_session_limit_automatic() {
-                    is_set(false)
-                } else {
-                    iscsi.max_sessions.get().to_string()
-                },
+                iscsi.max_sessions.map_or_else(|| is_set(false), |limit| limit.get().to_string()),
             ),
             ("iscsi.explicit_alua", iscsi.explicit_alua.to_string()),
             ("iscsi.discover_both_nodes", iscsi.discover_both_nodes.to_string()),

@@ -23,12 +23,6 @@ impl TimeoutsConfig {
         Timeouts { replica, primary, ..Timeouts::LAN }
     }
 
-    /// The former name of [`Self::to_timeouts`].
-    #[deprecated(note = "renamed to `to_timeouts`")]
-    pub fn patience(&self) -> Timeouts {
-        self.to_timeouts()
-    }
-
     /// Describes a conflict between the two timeouts, if there is one.
     pub(super) fn conflict(&self) -> Option<String> {
         let min_ms = self.replica_ms.get() + MARGIN_MS;

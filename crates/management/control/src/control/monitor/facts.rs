@@ -13,7 +13,6 @@ use gemel_model::conditions::troubles::Trouble;
 use gemel_model::conditions::{Observations, ScrubAge, notices_of_site, shortened_windows};
 use gemel_model::facts::{Facts, NodeFacts, PoolFacts};
 use gemel_node::engine::EngineReport;
-use gemel_node::event_log::ReportFaults;
 use gemel_rpc::management::{Attention, Pool};
 
 impl Monitor {

@@ -10,7 +10,6 @@ use gemel_message::{Message, message};
 use gemel_model::conditions::faults::fault_message;
 use gemel_model::conditions::troubles::{Trouble, unwritable};
 use gemel_node::engine::EngineReport;
-use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::{FaultKind, FaultsBySubject};
 
 /// The watchdog's observations.

@@ -8,7 +8,6 @@ use gemel_cluster::state::Rejection;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::config::Config;
-use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::FaultKind;
 use gemel_node::pairing::{NewPair, section_path};
 use gemel_node::volume_names::list;
