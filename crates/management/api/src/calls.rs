@@ -294,7 +294,7 @@ impl Calls {
             });
             let may_destroy = actor.way == CallSource::Member
                 || actor.role == Role::Administrator && self.check_unscoped(&actor).is_ok();
-            let accepts_loss = intent::current().or(given).is_some_and(|own| own.accepts_loss);
+            let accepts_loss = intent::current().or(given).is_some_and(|intent| intent.accepts_loss);
             let trial = (accepts_loss && !may_destroy && C::PURPOSE.is_some()).then(|| {
                 let mut copy = Request::new(request.get_ref().clone());
                 copy.extensions_mut().insert(actor.clone());

@@ -115,7 +115,11 @@ impl ManagementService {
                     .flat_map(|theirs| theirs.into_inner().sources),
             );
         }
-        Ok(found.iter().filter(|own| own.sessions > 0).map(|own| VolumeId(own.volume_id)).collect())
+        Ok(found
+            .iter()
+            .filter(|source| source.sessions > 0)
+            .map(|source| VolumeId(source.volume_id))
+            .collect())
     }
 
     /// Refuses if hosts are logged in to the volume on any reachable node.

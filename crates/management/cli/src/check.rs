@@ -19,8 +19,8 @@ pub const UNKNOWN: u8 = 3;
 
 /// `gemel check`
 #[derive(Debug, Args)]
-#[command(mut_arg("protocol", |own| own.hide(true)), mut_arg("portals", |own| own.hide(true)))]
-#[command(mut_arg("timeout", |own| own.short('t').help("Seconds after which no answer is critical (default: 10)")))]
+#[command(mut_arg("protocol", |argument| argument.hide(true)), mut_arg("portals", |argument| argument.hide(true)))]
+#[command(mut_arg("timeout", |argument| argument.short('t').help("Seconds after which no answer is critical (default: 10)")))]
 #[command(version = gemel_service::program::version())]
 pub struct CheckArguments {
     /// Any of redundancy, space, paths, snapshots, replication, scrub, clocks, expiry and other (default: all).
@@ -83,8 +83,8 @@ async fn ask(arguments: &CheckArguments) -> Result<Checks, ApiError> {
     if let Some(name) = wanted.iter().find(|name| checks.checks.iter().all(|check| check.name != **name)) {
         return Err(ApiError::Settings(format!("there is no check {name:?}: use {}", names(&checks))));
     }
-    checks.checks.retain(|own| wanted.is_empty() || wanted.contains(&own.name));
-    checks.measurements.retain(|own| wanted.is_empty() || wanted.contains(&own.check));
+    checks.checks.retain(|check| wanted.is_empty() || wanted.contains(&check.name));
+    checks.measurements.retain(|measurement| wanted.is_empty() || wanted.contains(&measurement.check));
     checks.checks.sort_by_key(|check| std::cmp::Reverse(check.state));
     Ok(checks)
 }
@@ -92,7 +92,7 @@ async fn ask(arguments: &CheckArguments) -> Result<Checks, ApiError> {
 fn apply(checks: &mut Checks, name: &str, subject: &str, limits: Option<Limits>) {
     let Some((warning, critical)) = limits else { return };
     let mut all = std::mem::take(&mut checks.measurements);
-    for own in all.iter_mut().filter(|own| own.name == name) {
+    for own in all.iter_mut().filter(|measurement| measurement.name == name) {
         (own.warning, own.critical) = (Some(warning), critical);
         if own.value > warning {
             let state = 1 + u8::from(critical.is_some_and(|limit| own.value > limit));
@@ -156,20 +156,27 @@ fn plain(text: &str) -> String {
 
 /// Of the volumes, only the oldest age is given: monitors cut long output, and want the same labels each time.
 fn performance_data(all: &[Measurement]) -> String {
-    let is_of_volume = |own: &Measurement| ["snapshots", "replication"].contains(&own.check.as_str());
+    let is_of_volume =
+        |measurement: &Measurement| ["snapshots", "replication"].contains(&measurement.check.as_str());
     let groups = all.chunk_by(|one, next| one.name == next.name && is_of_volume(one));
-    let item = |own: &Measurement| {
+    let item = |measurement: &Measurement| {
         let mut units = [("_seconds", "s"), ("_percent", "%"), ("_bytes", "B")].into_iter();
         let (name, unit) = units
-            .find_map(|(end, unit)| Some((own.name.strip_suffix(end)?, unit)))
-            .unwrap_or((&own.name, ""));
-        let about =
-            if own.about.is_empty() || is_of_volume(own) { String::new() } else { format!("_{}", own.about) };
-        let [warning, critical] =
-            [own.warning, own.critical].map(|limit| limit.map(|it| it.to_string()).unwrap_or_default());
-        format!("{name}{about}={}{unit};{warning};{critical};0", own.value)
+            .find_map(|(end, unit)| Some((measurement.name.strip_suffix(end)?, unit)))
+            .unwrap_or((&measurement.name, ""));
+        let about = if measurement.about.is_empty() || is_of_volume(measurement) {
+            String::new()
+        } else {
+            format!("_{}", measurement.about)
+        };
+        let [warning, critical] = [measurement.warning, measurement.critical]
+            .map(|limit| limit.map(|it| it.to_string()).unwrap_or_default());
+        format!("{name}{about}={}{unit};{warning};{critical};0", measurement.value)
     };
-    Vec::from_iter(groups.filter_map(|group| group.iter().max_by_key(|own| own.value)).map(item)).join(" ")
+    Vec::from_iter(
+        groups.filter_map(|group| group.iter().max_by_key(|measurement| measurement.value)).map(item),
+    )
+    .join(" ")
 }
 
 fn limits(text: &str) -> Result<Limits, String> {

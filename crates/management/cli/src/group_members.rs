@@ -59,10 +59,12 @@ async fn labelled(
         let request = ListVolumesRequest { deleted, ..Default::default() };
         volumes.extend(client.list_volumes(request).await?.into_inner().volumes);
     }
-    volumes.retain(|own| {
-        labels.iter().all(|(key, value)| own.labels.get(key.trim()).map(String::as_str) == Some(value.trim()))
+    volumes.retain(|volume| {
+        labels
+            .iter()
+            .all(|(key, value)| volume.labels.get(key.trim()).map(String::as_str) == Some(value.trim()))
     });
-    volumes.retain(|own| !(own.snapshot_export || is_former(own) && is_scratch(&own.labels)));
+    volumes.retain(|volume| !(volume.snapshot_export || is_former(volume) && is_scratch(&volume.labels)));
     let mut taken = BTreeMap::new();
     if !target.snapshot.is_empty() && (target.is_clone || volumes.iter().any(is_former)) {
         for volume in &volumes {
@@ -72,8 +74,8 @@ async fn labelled(
                 Err(status) if status.code() == Code::NotFound => continue,
                 listed => listed?.into_inner().snapshots,
             };
-            let found = snapshots.iter().find(|own| own.name == target.snapshot);
-            taken.extend(found.map(|own| (volume.name.clone(), own.taken_ms)));
+            let found = snapshots.iter().find(|snapshot| snapshot.name == target.snapshot);
+            taken.extend(found.map(|snapshot| (volume.name.clone(), snapshot.taken_ms)));
         }
     }
     let (names, notices) = choose(&volumes, &taken, target);
@@ -96,7 +98,7 @@ fn choose(
     let (mut restored, mut notices) = (Vec::<String>::new(), Vec::new());
     let unknown_ms = if target.snapshot.is_empty() { u64::MAX } else { 0 };
     let moment_ms = target.at_ms.or(taken.values().copied().max()).unwrap_or(unknown_ms);
-    for Volume { name, deleted_ms, .. } in volumes.iter().filter(|own| is_former(own)) {
+    for Volume { name, deleted_ms, .. } in volumes.iter().filter(|volume| is_former(volume)) {
         match deleted_ms {
             Some(ms) if *ms < moment_ms => {}
             _ if target.is_clone && taken.contains_key(name) => restored.push(name.clone()),
@@ -106,8 +108,8 @@ fn choose(
             None => notices.push(format!("warning: the claim of {name} is deleted, so it is left out")),
         }
     }
-    let live = || volumes.iter().filter(|own| !is_former(own));
-    let has_data = !restored.is_empty() || live().any(|own| !is_scratch(&own.labels));
+    let live = || volumes.iter().filter(|volume| !is_former(volume));
+    let has_data = !restored.is_empty() || live().any(|volume| !is_scratch(&volume.labels));
     let mut names = Vec::new();
     for Volume { name, labels, created_ms, .. } in live() {
         let prefix = format!("{name}.deleted-");
@@ -115,12 +117,14 @@ fn choose(
             && !taken.is_empty()
             && !taken.contains_key(name)
             && *created_ms > moment_ms
-            && !volumes.iter().any(|own| own.name.starts_with(&prefix) && own.created_ms <= moment_ms);
+            && !volumes
+                .iter()
+                .any(|volume| volume.name.starts_with(&prefix) && volume.created_ms <= moment_ms);
         if has_data && is_scratch(labels) {
             notices.push(format!("{name} is a scratch disk, and is left out"));
         } else if is_added {
             notices.push(format!("warning: {name} was created after the snapshot, and is left out"));
-        } else if taken.contains_key(name) || !restored.iter().any(|own| own.starts_with(&prefix)) {
+        } else if taken.contains_key(name) || !restored.iter().any(|other| other.starts_with(&prefix)) {
             names.push(name.clone());
         }
     }

@@ -65,7 +65,7 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
         }
         body => format!("If {} failed:\n{body}", impact.act),
     })?;
-    Ok(impact.consequences.iter().map(|own| 1 + u8::from(own.loss)).max().unwrap_or(0))
+    Ok(impact.consequences.iter().map(|consequence| 1 + u8::from(consequence.loss)).max().unwrap_or(0))
 }
 
 /// Warns of what gives way to an image's data, on `node` or else on both. That is an estimate, because zeros take no
@@ -78,10 +78,9 @@ pub async fn warn_of_import(client: &mut Client, file: &Path, node: Option<Strin
     let impact = client.get_impact(request).await.map(tonic::Response::into_inner).unwrap_or_default();
     let act = format!("storing {} of {}", gemel_rpc::size::show(written_bytes), file.display());
     if !intent::is_dry_run() {
-        impact
-            .consequences
-            .iter()
-            .for_each(|own| terminal::notice(&format!("warning: after {act}: {}", own.message)));
+        impact.consequences.iter().for_each(|consequence| {
+            terminal::notice(&format!("warning: after {act}: {}", consequence.message))
+        });
     } else if !impact.consequences.is_empty() {
         intent::step(intent::end_with::<()>(Impact {
             act,

@@ -149,7 +149,10 @@ fn report(found: &Report) -> String {
     let rows = found.disks.iter().map(|(disk, portals)| vec![disk.clone(), portals.join(", ")]);
     let disks = if found.disks.is_empty() { String::new() } else { table(&["DISK", "PATHS"], rows) + "\n" };
     let problems = String::from_iter(
-        found.problems.iter().map(|own| format!("problem: {}\n  -> {}\n", own.message, own.action)),
+        found
+            .problems
+            .iter()
+            .map(|problem| format!("problem: {}\n  -> {}\n", problem.message, problem.action)),
     );
     disks + if problems.is_empty() { "No problem was found.\n" } else { &problems }
 }
@@ -172,8 +175,8 @@ async fn run_with_token(
             host.prepare().await.map_err(host_error)?;
             hide_from_lvm(&machine, *guest || has_namespaces).await;
             host.register().await.map_err(host_error)?;
-            output.one(host.identity(), |own| {
-                format!("host       {}\ninitiator  {}\n", own.host, own.initiator)
+            output.one(host.identity(), |identity| {
+                format!("host       {}\ninitiator  {}\n", identity.host, identity.initiator)
             })
         }
         TokenVerb::Attach { volume, read_only, guest, link } => {

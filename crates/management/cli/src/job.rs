@@ -203,10 +203,10 @@ fn list(jobs: &[Job]) -> String {
 }
 
 fn details(job: &Job) -> String {
-    let actions = job.actions.iter().map(|own| {
+    let actions = job.actions.iter().map(|offer| {
         (
-            own.action.as_str(),
-            if own.refusal.is_empty() { "possible".to_owned() } else { format!("no: {}", own.refusal) },
+            offer.action.as_str(),
+            if offer.refusal.is_empty() { "possible".to_owned() } else { format!("no: {}", offer.refusal) },
         )
     });
     let facts = [

@@ -63,10 +63,11 @@ struct Manifests {
 
 fn manifests(volumes: &[Volume], options: &ManifestOptions) -> Manifests {
     let (mut all, mut by_claim) = (Manifests::default(), BTreeMap::<(String, String), Vec<&Volume>>::new());
-    for volume in
-        volumes.iter().filter(|own| !own.snapshot_export && !own.labels.contains_key(claims::DELETED))
+    for volume in volumes
+        .iter()
+        .filter(|volume| !volume.snapshot_export && !volume.labels.contains_key(claims::DELETED))
     {
-        let role = volume.replication.as_ref().map(|own| own.role.as_str());
+        let role = volume.replication.as_ref().map(|replication| replication.role.as_str());
         match claims::claim_of(&volume.labels, &volume.description) {
             Some((namespace, _)) if options.namespace.as_ref().is_some_and(|only| *only != namespace) => {}
             _ if matches!(role, Some("replica" | "promoting")) => {
@@ -195,7 +196,7 @@ mod tests {
         let Manifests { objects, warnings, .. } = of(&[volume("other/name", &labels)]);
         assert_eq!(objects[0]["spec"]["claimRef"], json!({ "namespace": "lab", "name": "data" }));
         assert_eq!(objects[1]["spec"]["resources"]["requests"]["storage"], "8000");
-        assert!(objects.iter().all(|own| own["spec"]["volumeMode"] == "Block") && warnings.is_empty());
+        assert!(objects.iter().all(|object| object["spec"]["volumeMode"] == "Block") && warnings.is_empty());
     }
 
     #[test]

@@ -162,7 +162,7 @@ async fn show(
             .await?
             .into_inner()
             .migrations;
-        match all.iter().find(|own| wait && own.phase != "done" && !own.stopped) {
+        match all.iter().find(|migration| wait && migration.phase != "done" && !migration.stopped) {
             Some(running) => drop(bar.follow(client, format!("migration:{}", running.volume)).await?),
             None => break all,
         }
@@ -173,14 +173,14 @@ async fn show(
     }
     output.list(&all, |all| match all {
         [] => "No migration is recorded.\n".to_owned(),
-        all => all.iter().map(|own| state(own, is_ending) + "\n").collect(),
+        all => all.iter().map(|migration| state(migration, is_ending) + "\n").collect(),
     })?;
-    match all.iter().find(|own| wait && (own.stopped || own.unreadable_bytes > 0)) {
+    match all.iter().find(|migration| wait && (migration.stopped || migration.unreadable_bytes > 0)) {
         Some(own) => Err(CliError::Refused(format!(
             "volume {} is not a full copy of its source; `gemel status` says what to do",
             own.volume
         ))),
-        None if wait && all.iter().any(|own| !own.waiting.is_empty()) => {
+        None if wait && all.iter().any(|migration| !migration.waiting.is_empty()) => {
             Err(CliError::Refused("another volume still needs the source".to_owned()))
         }
         None => Ok(()),

@@ -145,7 +145,7 @@ impl Rules {
         self.window.or(self.replicate_every).or(self.objective).is_some()
             || [&self.time_zone, &self.consistent, &self.group_by, &self.replicate_to]
                 .iter()
-                .any(|own| own.is_some())
+                .any(|option| option.is_some())
     }
 
     fn request(self, off: bool) -> Result<SetPolicyRequest, CliError> {

@@ -118,8 +118,10 @@ pub(super) async fn promote(
     while !slow.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
         let mut running = list(client, "").await?.into_inner().replications;
-        running.retain(|own| own.role == "promoting" && slow.iter().any(|disk| disk.volume == own.volume));
-        match running.iter().min_by_key(|own| own.problem.len()) {
+        running.retain(|replication| {
+            replication.role == "promoting" && slow.iter().any(|disk| disk.volume == replication.volume)
+        });
+        match running.iter().min_by_key(|replication| replication.problem.len()) {
             Some(own) => watch.check(own, true)?,
             None => slow.drain(..).for_each(|disk| disk.state = "promoted".to_owned()),
         }
@@ -142,8 +144,11 @@ pub(super) async fn points(
     let (mut fewest, mut counted_at) = (usize::MAX, std::time::Instant::now());
     let machines = loop {
         let machines = client.get_recovery_timeline(request.clone()).await?.into_inner().machines;
-        let left =
-            machines.iter().flat_map(|own| &own.points).filter(|own| own.changed_bytes.is_none()).count();
+        let left = machines
+            .iter()
+            .flat_map(|machine| &machine.points)
+            .filter(|point| point.changed_bytes.is_none())
+            .count();
         if left == 0 || counted_at.elapsed() > COUNT_TIMEOUT {
             break machines;
         }
@@ -155,17 +160,18 @@ pub(super) async fn points(
     };
     output.list(&machines, |machines| {
         let rows = machines.iter().flat_map(|machine| {
-            let most = machine.points.iter().skip(1).filter_map(|own| own.changed_bytes).fold(1, u64::max);
-            machine.points.iter().enumerate().map(move |(index, own)| {
+            let most =
+                machine.points.iter().skip(1).filter_map(|point| point.changed_bytes).fold(1, u64::max);
+            machine.points.iter().enumerate().map(move |(index, point)| {
                 let bar = if index == 0 {
                     "(all data)".to_owned()
                 } else {
-                    "#".repeat((own.changed_bytes.unwrap_or(0) * 30 / most) as usize)
+                    "#".repeat((point.changed_bytes.unwrap_or(0) * 30 / most) as usize)
                 };
                 vec![
                     format!("{}:{}", machine.remote, machine.name),
-                    show_seconds(own.arrived_ms),
-                    own.changed_bytes.map_or("?".to_owned(), gemel_rpc::size::show),
+                    show_seconds(point.arrived_ms),
+                    point.changed_bytes.map_or("?".to_owned(), gemel_rpc::size::show),
                     bar,
                 ]
             })
@@ -213,43 +219,55 @@ pub(super) async fn prune(
     let older_than_seconds = older_than.map(|time| time.as_secs());
     let request = |dry_run| PruneReplicasRequest { name: remote.clone(), older_than_seconds, dry_run };
     let mut replicas = client.prune_replicas(request(true)).await?.into_inner().replicas;
-    if !dry_run && replicas.iter().any(|own| own.state == "due") {
+    if !dry_run && replicas.iter().any(|replica| replica.state == "due") {
         prompt::confirm_typed("remote's name", &remote, confirm, || {
             format!("{}The replicas of {remote} that are due are deleted.", show_orphans(&replicas))
         })?;
         replicas = client.prune_replicas(request(false)).await?.into_inner().replicas;
     }
     output.list(&replicas, show_orphans)?;
-    if replicas.iter().any(|own| own.state == "refused") {
+    if replicas.iter().any(|replica| replica.state == "refused") {
         return Err(CliError::refused("some replicas could not be deleted"));
     }
     Ok(())
 }
 
 fn show_orphans(replicas: &[OrphanedReplica]) -> String {
-    let rows = replicas.iter().map(|own| {
-        vec![own.volume.clone(), show_seconds(own.orphaned_ms), own.state.clone(), own.problem.clone()]
+    let rows = replicas.iter().map(|replica| {
+        vec![
+            replica.volume.clone(),
+            show_seconds(replica.orphaned_ms),
+            replica.state.clone(),
+            replica.problem.clone(),
+        ]
     });
     table(&["REPLICA", "SOURCE DELETED", "STATE", "PROBLEM"], rows)
 }
 
 async fn wait_for_transfers(client: &mut Client, started: &[Replication]) -> Result<Listed, CliError> {
-    let requests: BTreeMap<_, _> = started.iter().map(|own| (&own.volume, own.requests)).collect();
+    let requests: BTreeMap<_, _> =
+        started.iter().map(|replication| (&replication.volume, replication.requests)).collect();
     let (mut watch, mut bar) = (StallDetector::default(), crate::job::Bar::default());
     loop {
         let mut listed = list(client, "").await?;
-        listed.get_mut().replications.retain(|own| requests.contains_key(&own.volume));
+        listed.get_mut().replications.retain(|replication| requests.contains_key(&replication.volume));
         let all = &listed.get_ref().replications;
-        if all.len() < requests.len() || all.iter().any(|own| own.role != "source" || own.paused) {
+        if all.len() < requests.len()
+            || all.iter().any(|replication| replication.role != "source" || replication.paused)
+        {
             return Err(CliError::refused(
                 "a volume was deleted, renamed, paused or reversed meanwhile: repeat the command",
             ));
         }
-        let left = Vec::from_iter(all.iter().filter(|own| own.completed_requests < requests[&own.volume]));
+        let left = Vec::from_iter(
+            all.iter().filter(|replication| replication.completed_requests < requests[&replication.volume]),
+        );
         let Some(first) = left.first() else { return Ok(listed) };
-        let failed = left.iter().find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
+        let failed = left.iter().find(|replication| {
+            !replication.problem.is_empty() && replication.failed_requests >= replication.requests
+        });
         watch.check(failed.unwrap_or(first), failed.is_some())?;
-        let sent = left.iter().find(|own| own.transfer.is_some()).unwrap_or(first);
+        let sent = left.iter().find(|replication| replication.transfer.is_some()).unwrap_or(first);
         bar.follow(client, format!("replication:{}", sent.volume)).await?;
     }
 }

@@ -63,15 +63,15 @@ pub(super) async fn run(
             every_seconds: every.as_secs(),
             max_age_seconds,
         };
-        return output.one(client.schedule_rehearsal(request).await?.get_ref(), |own| {
-            match own.every_seconds {
-                0 => format!("{} is no longer rehearsed on a schedule.\n", own.label),
-                seconds => format!(
-                    "{} is rehearsed now, and then every {}. The results are in the event log.\n",
-                    own.label,
-                    show_duration(seconds)
-                ),
-            }
+        return output.one(client.schedule_rehearsal(request).await?.get_ref(), |rehearsal| match rehearsal
+            .every_seconds
+        {
+            0 => format!("{} is no longer rehearsed on a schedule.\n", rehearsal.label),
+            seconds => format!(
+                "{} is rehearsed now, and then every {}. The results are in the event log.\n",
+                rehearsal.label,
+                show_duration(seconds)
+            ),
         });
     }
     let at_ms = at.map(gemel_service::unix_ms);
@@ -110,7 +110,8 @@ fn show(report: &Rehearsal) -> String {
     let notes = String::from_iter(absent.map(|disk| {
         format!("{} {}: {}\n", if disk.missing { "Missing:" } else { "Left out:" }, disk.name, reason(disk))
     }));
-    let notes = report.problems.iter().fold(notes, |notes, own| format!("{notes}Problem: {}\n", own.message));
+    let notes =
+        report.problems.iter().fold(notes, |notes, problem| format!("{notes}Problem: {}\n", problem.message));
     let time = report.at_ms.map(|ms| format!(" as of {}", show_seconds(ms))).unwrap_or_default();
     format!(
         "Recovery rehearsal of {label}{time} on cluster {cluster}\nStarted: {started}\n\

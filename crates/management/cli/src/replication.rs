@@ -254,7 +254,7 @@ pub(super) async fn list(client: &mut Client, volume: &str) -> Result<Listed, Cl
 
 async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> Result<Listed, CliError> {
     let before = list(client, volume).await?.into_inner().replications;
-    let effect = match before.iter().any(|own| own.role == "source") {
+    let effect = match before.iter().any(|replication| replication.role == "source") {
         true => {
             "These volumes get the data that the remote has sent back. What they hold is kept as snapshots."
         }
@@ -265,25 +265,30 @@ async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> 
     prompt::confirm_by_name(volume, confirm, || format!("{}{effect}", replications(&before)))?;
     let mut listed = client.promote_replica(PromoteReplicaRequest { volume: volume.to_owned() }).await?;
     let mut watch = StallDetector::default();
-    while let Some(slow) = listed.get_ref().replications.iter().find(|own| own.role == "promoting") {
+    while let Some(slow) =
+        listed.get_ref().replications.iter().find(|replication| replication.role == "promoting")
+    {
         watch.check(slow, true)?;
         tokio::time::sleep(POLL_INTERVAL).await;
         listed = list(client, volume).await?;
     }
-    for own in before.iter().filter(|own| own.role == "replica") {
+    for own in before.iter().filter(|replication| replication.role == "replica") {
         if let Some(unix_ms) = own.last_point_ms {
             terminal::notice(&format!("{} has the source's state of {}", own.volume, show_seconds(unix_ms)));
         }
     }
     // The name of a recovery point ends with the number of its cut.
-    let cuts: Vec<_> =
-        before.iter().filter_map(|own| own.snapshot.strip_prefix("received-")?.rsplit('-').next()).collect();
+    let cuts: Vec<_> = before
+        .iter()
+        .filter_map(|replication| replication.snapshot.strip_prefix("received-")?.rsplit('-').next())
+        .collect();
     if cuts.windows(2).any(|pair| pair[0] != pair[1]) {
         terminal::notice(
             "warning: these volumes are not of one instant, and may be inconsistent with each other",
         );
     }
-    warn_of_living_source(client, |remote| before.iter().any(|own| own.remote == remote)).await?;
+    warn_of_living_source(client, |remote| before.iter().any(|replication| replication.remote == remote))
+        .await?;
     Ok(listed)
 }
 
@@ -315,9 +320,14 @@ async fn reverse(
     let request = ReverseReplicationRequest { volume: volume.to_owned(), remote: to.unwrap_or_default() };
     let before = list(client, volume).await.map(|listed| listed.into_inner().replications);
     let started = client.reverse_replication(request).await?;
-    let is_reversed =
-        |own: &Replication| started.get_ref().replications.iter().any(|now| now.volume == own.volume);
-    for own in before.iter().flatten().filter(|own| own.role == "promoted" && !is_reversed(own)) {
+    let is_reversed = |replication: &Replication| {
+        started.get_ref().replications.iter().any(|now| now.volume == replication.volume)
+    };
+    for own in before
+        .iter()
+        .flatten()
+        .filter(|replication| replication.role == "promoted" && !is_reversed(replication))
+    {
         terminal::notice(&format!(
             "warning: {} is left out, because the remote no longer replicates it",
             own.volume
@@ -332,8 +342,9 @@ async fn wait_for_transfer(
     volume: &str,
     mut listed: Listed,
 ) -> Result<Listed, CliError> {
-    let own =
-        |listed: &Listed| listed.get_ref().replications.iter().find(|own| own.volume == volume).cloned();
+    let own = |listed: &Listed| {
+        listed.get_ref().replications.iter().find(|replication| replication.volume == volume).cloned()
+    };
     let Replication { requests, paused: was_paused, .. } = own(&listed).unwrap_or_default();
     let (mut bar, mut watch) = (crate::job::Bar::default(), StallDetector::default());
     loop {
@@ -345,16 +356,15 @@ async fn wait_for_transfer(
             return Ok(listed);
         }
         let group = &listed.get_ref().replications;
-        let is_cut = |own: &&Replication| {
-            own.volume == volume
-                || !own.problem_text.as_ref().is_some_and(|text| LEFT_OUT.contains(&text.id.as_str()))
+        let is_cut = |replication: &&Replication| {
+            replication.volume == volume
+                || !replication.problem_text.as_ref().is_some_and(|text| LEFT_OUT.contains(&text.id.as_str()))
         };
-        let failed = group
-            .iter()
-            .filter(is_cut)
-            .find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
+        let failed = group.iter().filter(is_cut).find(|replication| {
+            !replication.problem.is_empty() && replication.failed_requests >= replication.requests
+        });
         watch.check(failed.unwrap_or(&now), failed.is_some())?;
-        let sent = group.iter().find(|own| own.transfer.is_some()).unwrap_or(&now);
+        let sent = group.iter().find(|replication| replication.transfer.is_some()).unwrap_or(&now);
         bar.follow(client, format!("replication:{}", sent.volume)).await?;
         listed = list(client, volume).await?;
     }
@@ -383,23 +393,29 @@ impl StallDetector {
 
 /// The table of `gemel replication list` and `gemel status`.
 pub fn replications(all: &[Replication]) -> String {
-    let rows = all.iter().map(|own| {
-        let group: Vec<_> =
-            own.group.iter().filter(|member| **member != own.volume).map(String::as_str).collect();
+    let rows = all.iter().map(|replication| {
+        let group: Vec<_> = replication
+            .group
+            .iter()
+            .filter(|member| **member != replication.volume)
+            .map(String::as_str)
+            .collect();
         vec![
-            own.volume.clone(),
-            own.role.clone(),
-            format!("{}:{}", own.remote, own.remote_volume),
-            state(own),
-            own.age_seconds.map_or_else(|| "-".to_owned(), show_duration),
-            show_duration(own.objective_seconds),
-            show_duration(own.every_seconds),
+            replication.volume.clone(),
+            replication.role.clone(),
+            format!("{}:{}", replication.remote, replication.remote_volume),
+            state(replication),
+            replication.age_seconds.map_or_else(|| "-".to_owned(), show_duration),
+            show_duration(replication.objective_seconds),
+            show_duration(replication.every_seconds),
             group.join(", "),
         ]
     });
-    let problems = all.iter().filter(|own| !own.problem.is_empty());
+    let problems = all.iter().filter(|replication| !replication.problem.is_empty());
     table(&["VOLUME", "ROLE", "REMOTE", "STATE", "AGE", "OBJECTIVE", "EVERY", "WITH"], rows)
-        + &problems.map(|own| format!("  {}: {}\n", own.volume, own.problem)).collect::<String>()
+        + &problems
+            .map(|replication| format!("  {}: {}\n", replication.volume, replication.problem))
+            .collect::<String>()
 }
 
 /// One line for `gemel volume show`.

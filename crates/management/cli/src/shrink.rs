@@ -26,12 +26,12 @@ pub struct ShrinkArguments {
 pub async fn run(client: &mut Client, output: Output, arguments: ShrinkArguments) -> Result<(), CliError> {
     let ShrinkArguments { disks, node, wait, plan } = arguments;
     let before = client.get_pool(GetPoolRequest { node: node.unwrap_or_default() }).await?.into_inner();
-    let is_named = |own: &&Disk| {
-        [own.id.clone(), own.path.clone(), own.slot().to_string()].iter().any(|name| disks.contains(name))
+    let is_named = |disk: &&Disk| {
+        [disk.id.clone(), disk.path.clone(), disk.slot().to_string()].iter().any(|name| disks.contains(name))
     };
     // A spare may take the slot of a leaving disk that fails.
     let (slots, node) =
-        (Vec::from_iter(before.disks.iter().filter(is_named).filter_map(|own| own.slot)), before.node);
+        (Vec::from_iter(before.disks.iter().filter(is_named).filter_map(|disk| disk.slot)), before.node);
     let call = async |dry_run| {
         client.shrink_pool(ShrinkPoolRequest { disks: disks.clone(), node: node.clone(), dry_run }).await
     };
@@ -43,7 +43,7 @@ pub async fn run(client: &mut Client, output: Output, arguments: ShrinkArguments
     loop {
         let pool = client.get_pool(GetPoolRequest { node: node.clone() }).await?.into_inner();
         if !pool.disks.is_empty()
-            && !pool.disks.iter().any(|own| own.slot.is_some_and(|slot| slots.contains(&slot)))
+            && !pool.disks.iter().any(|disk| disk.slot.is_some_and(|slot| slots.contains(&slot)))
         {
             drop(bar);
             return output

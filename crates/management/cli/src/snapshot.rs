@@ -207,8 +207,11 @@ pub(super) async fn run(client: &mut Client, output: Output, verb: SnapshotVerb)
                 if keep.is_some() && protect_for.is_none() {
                     let known =
                         client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner();
-                    let same = known.snapshot_schedules.iter().find(|own| own.every_seconds == every_seconds);
-                    protect_seconds = same.map_or(0, |own| own.protect_seconds);
+                    let same = known
+                        .snapshot_schedules
+                        .iter()
+                        .find(|schedule| schedule.every_seconds == every_seconds);
+                    protect_seconds = same.map_or(0, |schedule| schedule.protect_seconds);
                 }
                 let schedule = keep.map(|keep| SnapshotSchedule { every_seconds, keep, protect_seconds });
                 let request = SetSnapshotScheduleRequest { volume, schedule, every_seconds: ended };
@@ -227,7 +230,8 @@ async fn create_by_group(
     key: &str,
 ) -> Result<(), CliError> {
     let listed = client.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
-    let values = BTreeMap::from_iter(listed.iter().filter_map(|own| Some((&own.name, own.labels.get(key)?))));
+    let values =
+        BTreeMap::from_iter(listed.iter().filter_map(|volume| Some((&volume.name, volume.labels.get(key)?))));
     if request.volumes.iter().all(|volume| !values.contains_key(volume)) {
         terminal::notice(&format!("none of these volumes has the label {key}, so each is its own group"));
     }

@@ -54,7 +54,7 @@ impl Upgraded {
     pub fn table(all: &[Self]) -> String {
         super::show::table(
             &["MEMBER", "FROM", "TO"],
-            all.iter().map(|own| vec![own.name.clone(), own.from.clone(), own.to.clone()]),
+            all.iter().map(|member| vec![member.name.clone(), member.from.clone(), member.to.clone()]),
         )
     }
 }
@@ -101,7 +101,7 @@ impl Upgrade<'_> {
         let (status, cluster) = self.look().await.map_err(|error| error.to_string())?;
         doubt(&status, &cluster, &self.wanted.ignore_alert).map_or(Ok(()), Err)?;
         let paths = paths_to_await(&status, self.hosts().await.as_ref());
-        let since_ms = find(&cluster, name).map(|own| own.since_ms);
+        let since_ms = find(&cluster, name).map(|member| member.since_ms);
 
         let in_maintenance = |reason: String| match is_node {
             true => format!(
@@ -130,8 +130,9 @@ impl Upgrade<'_> {
         let began = Instant::now();
         self.shell(&command).await.map_err(in_maintenance)?;
         let is_back = |status: &Status, cluster: &Cluster| {
-            let member =
-                find(cluster, name).filter(|own| own.reachable && own.votes).ok_or("it is not back")?;
+            let member = find(cluster, name)
+                .filter(|member| member.reachable && member.votes)
+                .ok_or("it is not back")?;
             let is_restarted = match status.nodes.iter().find(|node| node.name == *name) {
                 Some(node) => !node.engine.is_empty() && node.uptime_seconds <= began.elapsed().as_secs(),
                 None => Some(member.since_ms) != since_ms,

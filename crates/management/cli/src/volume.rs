@@ -187,8 +187,8 @@ async fn set_mirror(
             return Ok(());
         }
         let state = if is_on { "mirrored; `gemel status` shows the resync" } else { "local" };
-        output.one(client.get_volume(GetVolumeRequest { name }).await?.get_ref(), |own| {
-            format!("{}: {state}\n", own.name)
+        output.one(client.get_volume(GetVolumeRequest { name }).await?.get_ref(), |volume| {
+            format!("{}: {state}\n", volume.name)
         })
     })
     .await
@@ -226,11 +226,11 @@ async fn rebalance(client: &mut Client, output: Output, dry_run: bool) -> Result
             client.move_volume(MoveVolumeRequest { name: volume.clone(), to: to.clone() }).await?;
         }
         let verb = if dry_run { "would move" } else { "moved" };
-        output.one(&VolumeMove { volume, to: to.clone(), error: String::new() }, |own| {
-            format!("{verb} {} to node {to}\n", own.volume)
+        output.one(&VolumeMove { volume, to: to.clone(), error: String::new() }, |step| {
+            format!("{verb} {} to node {to}\n", step.volume)
         })
     };
-    selection::each(moves.into_iter().map(|own| own.volume).collect(), act).await
+    selection::each(moves.into_iter().map(|step| step.volume).collect(), act).await
 }
 
 fn confirm_deletion(names: &[String], given: Option<String>, is_purged: bool) -> Result<(), CliError> {

@@ -67,7 +67,7 @@ impl Certificate {
         {
             tracing::warn!(%error, "the cluster's CA cannot issue the console certificate");
         }
-        let made = own.as_ref().map_or(Ok(()), |own| own.keep(&certificate, &key));
+        let made = own.as_ref().map_or(Ok(()), |generated| generated.keep(&certificate, &key));
         let now = match (made, read(&certificate, &key)) {
             (Err(error), Ok(old)) => {
                 // A full disk must not keep the node from starting.

@@ -63,10 +63,11 @@ async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) ->
             };
             let (seconds, keep) = (
                 request.get("retention_seconds").and_then(Value::as_u64),
-                request.get("schedule").and_then(|own| own["keep"].as_u64()),
+                request.get("schedule").and_then(|schedule| schedule["keep"].as_u64()),
             );
             // A schedule with another interval is added beside the others. A weekly one is stored as daily.
-            let every_seconds = request.get("schedule").and_then(|own| own["every_seconds"].as_u64());
+            let every_seconds =
+                request.get("schedule").and_then(|schedule| schedule["every_seconds"].as_u64());
             let every_seconds =
                 every_seconds.filter(|seconds| *seconds > 0).unwrap_or(DAY_SECONDS).min(DAY_SECONDS);
             let is_less = |policy: &gemel_rpc::management::Policy| {

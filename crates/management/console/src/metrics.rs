@@ -44,9 +44,10 @@ pub(crate) fn checks(checks: &Checks) -> String {
         ("token_left_seconds", None, "Time until the next API token expires."),
         ("alert_recipients", None, "Recipients of alerts by mail or webhook."),
     ] {
-        let own = checks.measurements.iter().filter(|own| own.name == name);
-        let series =
-            own.map(|own| (Vec::from_iter(subject.map(|subject| label(subject, &own.about))), own.value));
+        let own = checks.measurements.iter().filter(|measurement| measurement.name == name);
+        let series = own.map(|measurement| {
+            (Vec::from_iter(subject.map(|subject| label(subject, &measurement.about))), measurement.value)
+        });
         page.gauge(&format!("gemel_{name}"), help, series);
     }
     page.text
@@ -122,21 +123,32 @@ fn cluster(page: &mut Page, status: &Status) {
 
 fn replication(page: &mut Page, status: &Status) {
     let each = |value: fn(&Replication) -> Option<u64>| -> Vec<Series> {
-        let series = |own: &Replication| {
-            let labels =
-                vec![label("volume", &own.volume), label("remote", &own.remote), label("role", &own.role)];
-            Some((labels, value(own)?))
+        let series = |replication: &Replication| {
+            let labels = vec![
+                label("volume", &replication.volume),
+                label("remote", &replication.remote),
+                label("role", &replication.role),
+            ];
+            Some((labels, value(replication)?))
         };
         status.volumes.iter().filter_map(|volume| series(volume.replication.as_ref()?)).collect()
     };
     let help = "Age of the last recovery point.";
-    page.gauge("gemel_replication_age_seconds", help, each(|own| own.age_seconds));
+    page.gauge("gemel_replication_age_seconds", help, each(|replication| replication.age_seconds));
     let help = "Age of the last recovery point at which an alert is raised.";
-    page.gauge("gemel_replication_objective_seconds", help, each(|own| Some(own.objective_seconds)));
+    page.gauge(
+        "gemel_replication_objective_seconds",
+        help,
+        each(|replication| Some(replication.objective_seconds)),
+    );
     let help = "Offset of the transfer in progress, in percent of the volume.";
-    page.gauge("gemel_replication_transfer_percent", help, each(|own| Some(own.transfer?.percent.into())));
+    page.gauge(
+        "gemel_replication_transfer_percent",
+        help,
+        each(|replication| Some(replication.transfer?.percent.into())),
+    );
     let help = "Bytes that the volume's primary has sent or received, after compression.";
-    page.counter("gemel_replication_bytes_total", help, each(|own| Some(own.wire_bytes)));
+    page.counter("gemel_replication_bytes_total", help, each(|replication| Some(replication.wire_bytes)));
 }
 
 fn volumes(page: &mut Page, report: &EngineReport, is_compact: bool) {
@@ -260,10 +272,10 @@ fn tiers(page: &mut Page, pool: &PoolReport) {
 }
 
 fn compression(page: &mut Page, status: &Status) {
-    let own = status.pools.first().and_then(|own| own.compression);
-    let saved = own.map(|own| (Vec::new(), own.saved_bytes));
+    let own = status.pools.first().and_then(|pool| pool.compression);
+    let saved = own.map(|compression| (Vec::new(), compression.saved_bytes));
     page.gauge("gemel_pool_compression_saved_bytes", "Space that compression has freed.", saved);
-    let pending = own.map(|own| (Vec::new(), own.pending_bytes));
+    let pending = own.map(|compression| (Vec::new(), compression.pending_bytes));
     page.gauge(
         "gemel_pool_compression_pending_bytes",
         "Data that compression has yet to examine, at most.",
@@ -279,15 +291,27 @@ fn compression(page: &mut Page, status: &Status) {
 }
 
 fn read_cache(page: &mut Page, status: &Status) {
-    let cache = status.pools.first().and_then(|own| own.read_cache);
+    let cache = status.pools.first().and_then(|pool| pool.read_cache);
     let of = |value: fn(ReadCache) -> u64| cache.map(|cache| (Vec::new(), value(cache)));
-    page.gauge("gemel_pool_cache_capacity_bytes", "Memory for the read cache.", of(|own| own.capacity_bytes));
-    page.gauge("gemel_pool_cache_used_bytes", "Memory that the read cache takes.", of(|own| own.used_bytes));
-    page.counter("gemel_pool_cache_hit_bytes_total", "Data read from the cache.", of(|own| own.hit_bytes));
+    page.gauge(
+        "gemel_pool_cache_capacity_bytes",
+        "Memory for the read cache.",
+        of(|cache| cache.capacity_bytes),
+    );
+    page.gauge(
+        "gemel_pool_cache_used_bytes",
+        "Memory that the read cache takes.",
+        of(|cache| cache.used_bytes),
+    );
+    page.counter(
+        "gemel_pool_cache_hit_bytes_total",
+        "Data read from the cache.",
+        of(|cache| cache.hit_bytes),
+    );
     page.counter(
         "gemel_pool_cache_missed_bytes_total",
         "Data that the cache lacked.",
-        of(|own| own.missed_bytes),
+        of(|cache| cache.missed_bytes),
     );
 }
 

@@ -83,7 +83,7 @@ pub async fn accepts_loss(form: &Submission, call: &Call, request: &Map<String, 
 
 /// Whether a call would lose something that is not its purpose.
 fn has_side_effects(plan: &Impact) -> bool {
-    plan.consequences.iter().any(|own| own.loss && !own.intended)
+    plan.consequences.iter().any(|consequence| consequence.loss && !consequence.intended)
 }
 
 async fn plan(form: &Submission, call: &Call, request: &Map<String, Value>) -> Result<Impact, Refusal> {
@@ -93,10 +93,12 @@ async fn plan(form: &Submission, call: &Call, request: &Map<String, Value>) -> R
 
 /// One word for each loss of each volume.
 fn losses(plan: &Impact) -> String {
-    let losses = plan.consequences.iter().filter(|own| own.loss);
-    let words = losses.map(|own| {
-        let volumes = own.volumes.iter().map(String::as_str).chain([""]);
-        String::from_iter(volumes.map(|volume| format!("[{}/{}/{volume}] ", own.effect, own.host)))
+    let losses = plan.consequences.iter().filter(|consequence| consequence.loss);
+    let words = losses.map(|consequence| {
+        let volumes = consequence.volumes.iter().map(String::as_str).chain([""]);
+        String::from_iter(
+            volumes.map(|volume| format!("[{}/{}/{volume}] ", consequence.effect, consequence.host)),
+        )
     });
     words.collect()
 }
@@ -133,7 +135,7 @@ async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, R
     let title = page
         .language
         .known_label(page.query.get("title"))
-        .map_or(&*plan.act, |own| own.trim_end_matches('…'));
+        .map_or(&*plan.act, |label| label.trim_end_matches('…'));
     let actions = html! { a.button href=(actions::back(back, false)) { (page.label("console-cancel")) } };
     let body = html! { p { code { "gemel " (plan.act) } } (consequences(page, &plan)) (start) };
     let main = card(page.label("console-nothing-changed-yet"), "", body);
@@ -144,9 +146,9 @@ fn consequences(page: &Page, impact: &Impact) -> Markup {
     let text = |message: &str, text| with_code(&page.language.render_field(message, text));
     html! {
         @for (title, is_loss) in [("console-would-be-lost", true), ("console-would-be-at-risk", false)] {
-            @if impact.consequences.iter().any(|own| own.loss == is_loss) {
+            @if impact.consequences.iter().any(|consequence| consequence.loss == is_loss) {
                 h3 { (page.label(title)) }
-                ul { @for own in impact.consequences.iter().filter(|own| own.loss == is_loss) { li { (text(&own.message, &own.message_text)) } } }
+                ul { @for own in impact.consequences.iter().filter(|consequence| consequence.loss == is_loss) { li { (text(&own.message, &own.message_text)) } } }
             }
         }
         @if impact.consequences.is_empty() { p { (page.label("console-no-loss-expected")) } }

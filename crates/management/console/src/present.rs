@@ -105,7 +105,7 @@ pub async fn allow(
     if is_read_only {
         let hosts = &form.console.control.hosts;
         let mut others = hosts.entries_covering(volume, &initiator);
-        others.retain(|other| hosts.access_entry(volume, other).is_ok_and(|own| !own.read_only));
+        others.retain(|other| hosts.access_entry(volume, other).is_ok_and(|access| !access.read_only));
         if !others.is_empty() {
             answer.warnings.push(message!("console-still-writable", entries = others.join(", ")));
         }

@@ -19,8 +19,11 @@ pub async fn replication(page: Page) -> Result<Response, Unavailable> {
         page.require(page.service().list_remotes(Request::new(ListRemotesRequest {})).await)?.remotes;
     let mut all: Vec<_> =
         page.status.volumes.iter().filter_map(|volume| volume.replication.as_ref()).collect();
-    all.sort_by_key(|own| (["ok", "transferring"].contains(&own.state.as_str()), &own.volume));
-    let rows: Vec<_> = all.iter().take(MAX_ROWS).map(|own| row(&page, own, &remotes)).collect();
+    all.sort_by_key(|replication| {
+        (["ok", "transferring"].contains(&replication.state.as_str()), &replication.volume)
+    });
+    let rows: Vec<_> =
+        all.iter().take(MAX_ROWS).map(|replication| row(&page, replication, &remotes)).collect();
     let head = [
         "console-volume",
         "console-direction",
@@ -200,13 +203,13 @@ fn limits(remote: Option<&Remote>) -> [Field; 2] {
 }
 
 fn schedule(own: Option<&Replication>) -> [Field; 2] {
-    let objective = own.filter(|own| own.objective_seconds != 2 * own.every_seconds);
+    let objective = own.filter(|replication| replication.objective_seconds != 2 * replication.every_seconds);
     [
         Field::text("every_seconds", "console-replicate-every")
-            .value(exact(own.map_or(900, |own| own.every_seconds))),
+            .value(exact(own.map_or(900, |replication| replication.every_seconds))),
         Field::text("objective_seconds", "console-objective-field")
             .optional()
-            .value(objective.map(|own| exact(own.objective_seconds)).unwrap_or_default()),
+            .value(objective.map(|replication| exact(replication.objective_seconds)).unwrap_or_default()),
     ]
 }
 

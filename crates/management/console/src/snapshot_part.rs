@@ -130,7 +130,7 @@ fn schedule_part(page: &Page, volume: &Volume) -> Markup {
     let mut policies = page.console.control.policies.policies();
     policies.retain(|policy| volume.policies.contains(&policy.name));
     let of_policies =
-        policies.iter().flat_map(|policy| policy.schedules.iter().map(move |own| (policy, own)));
+        policies.iter().flat_map(|policy| policy.schedules.iter().map(move |schedule| (policy, schedule)));
     let rows = rows.chain(of_policies.map(|(policy, schedule)| {
         let source = page.language.render(&message!("console-from-policy", policy = policy.name));
         vec![

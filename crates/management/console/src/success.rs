@@ -72,7 +72,7 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         ),
         "clone_group" => {
             let clones =
-                answer["volumes"].as_array().into_iter().flatten().filter_map(|own| own["name"].as_str());
+                answer["volumes"].as_array().into_iter().flatten().filter_map(|clone| clone["name"].as_str());
             message!("console-done-group-clone", names = Vec::from_iter(clones).join(", "))
         }
         "roll_back_group" if !is_set("discard") && !is_set("abandon") => {
@@ -92,7 +92,7 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
             let moves = answer["moves"].as_array().map_or(&[][..], Vec::as_slice);
             message!(
                 "console-done-rebalance",
-                moved = moves.iter().filter(|own| own["error"] == "").count(),
+                moved = moves.iter().filter(|step| step["error"] == "").count(),
                 planned = moves.len()
             )
         }
@@ -127,7 +127,8 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "end_rehearsal" => message!("console-done-end-rehearsal", label = given("label")),
         "prune_replicas" => {
             let all = || answer["replicas"].as_array().into_iter().flatten();
-            let (count, total) = (all().filter(|own| own["state"] == "deleted").count(), all().count());
+            let (count, total) =
+                (all().filter(|replica| replica["state"] == "deleted").count(), all().count());
             message!("console-done-prune", count, total)
         }
         "promote_by_label" => message!("console-done-promote-by-label", label = given("label")),

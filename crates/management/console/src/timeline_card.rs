@@ -24,7 +24,7 @@ pub async fn timeline(page: &Page, label: &str, at_ms: Option<u64>) -> Markup {
             false => cell(&machine.name),
         };
         let bars = bars(page, &machine.points, (MAX_BARS / machines.len()).clamp(8, 400), (label, at_ms));
-        let most = machine.points[1..].iter().filter_map(|own| own.changed_bytes).max();
+        let most = machine.points[1..].iter().filter_map(|point| point.changed_bytes).max();
         Some(vec![
             name,
             time(first.arrived_ms),
@@ -61,7 +61,7 @@ fn bars(
     let mut all = vec![(points[0].arrived_ms, points[0].changed_bytes, 0.0)];
     for run in points[1..].chunks(points.len().div_ceil(max_bars)) {
         let (end_ms, bytes) =
-            (run[run.len() - 1].arrived_ms, run.iter().map(|own| own.changed_bytes).sum::<Option<u64>>());
+            (run[run.len() - 1].arrived_ms, run.iter().map(|point| point.changed_bytes).sum::<Option<u64>>());
         all.push((
             end_ms,
             bytes,

@@ -118,8 +118,8 @@ fn details(page: &Page, volume: &Volume) -> Markup {
     let detach = volume.detach.as_ref().map(|detach| {
         html! { (progress(detach.percent)) " " (language.render_field(&detach.waiting, &detach.waiting_text)) }
     });
-    let replication = volume.replication.as_ref().map(|own| {
-        html! { a href="/replication" { (replication_page::direction(page, own)) } " " (replication_page::state(page, own)) }
+    let replication = volume.replication.as_ref().map(|replication| {
+        html! { a href="/replication" { (replication_page::direction(page, replication)) } " " (replication_page::state(page, replication)) }
     });
     facts([
         (page.label("console-state"), state(page, volume)),

@@ -97,7 +97,9 @@ async fn repair(control: &Control, others: &PeerClients, volumes: &[VolumeId]) {
     let aside = control.snapshots.set_aside("").await.unwrap_or_default();
     for volume in volumes {
         let name = control.core.state().volume_by_id(*volume).map(|record| record.name.to_string());
-        let Some(name) = name.filter(|name| aside.iter().all(|own| own.volume != *name)) else { continue };
+        let Some(name) = name.filter(|name| aside.iter().all(|snapshot| snapshot.volume != *name)) else {
+            continue;
+        };
         if !pool.map_damaged || has_intact_map(name).await == Some(true) {
             control.data_plane.repair_map(*volume).await;
         }

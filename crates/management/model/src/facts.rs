@@ -169,13 +169,13 @@ impl PoolFacts {
             counted_bytes: report
                 .volumes
                 .iter()
-                .map(|own| (own.id, own.used_bytes + own.snapshot_bytes))
+                .map(|volume| (volume.id, volume.used_bytes + volume.snapshot_bytes))
                 .collect(),
             data_bytes: report
                 .volumes
                 .iter()
-                .filter(|own| own.moments > 0)
-                .map(|own| (own.id, own.used_bytes.min(outlook.stored_bytes(own))))
+                .filter(|volume| volume.moments > 0)
+                .map(|volume| (volume.id, volume.used_bytes.min(outlook.stored_bytes(volume))))
                 .collect(),
             with_points: report
                 .volumes

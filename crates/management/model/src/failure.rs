@@ -28,7 +28,7 @@ impl Facts {
     pub fn failures(&self, text: &str) -> Result<Vec<Failure>, Message> {
         let (kind, name) = text.split_once(':').unwrap_or((text, ""));
         let (state, name) = (&self.state, name.trim());
-        let is = |own: &str| own.to_lowercase() == name.to_lowercase();
+        let is = |other: &str| other.to_lowercase() == name.to_lowercase();
         let nodes = || state.nodes().map(|(node, _)| node);
         let found: Vec<_> = match kind.trim().to_ascii_lowercase().as_str() {
             "node" => nodes().filter(|node| is(node.as_str())).cloned().map(Failure::Node).collect(),
@@ -36,8 +36,8 @@ impl Facts {
             "link" => nodes().nth(1).map(|_| Failure::Link).into_iter().collect(),
             "remote" => state
                 .remotes()
-                .filter(|(own, _)| is(own.as_str()))
-                .map(|(own, _)| Failure::Remote(own.clone()))
+                .filter(|(remote, _)| is(remote.as_str()))
+                .map(|(remote, _)| Failure::Remote(remote.clone()))
                 .collect(),
             "room" => {
                 let is_inside =
@@ -60,7 +60,7 @@ impl Facts {
                 .pool(node)?
                 .disks
                 .iter()
-                .find(|disk| !name.is_empty() && disk.names.iter().any(|own| own == name))?;
+                .find(|disk| !name.is_empty() && disk.names.iter().any(|alias| alias == name))?;
             Some(Failure::Disk(node.clone(), disk.names[0].clone()))
         };
         let mut found = self.nodes.keys().filter_map(on_node);

@@ -25,22 +25,23 @@ pub fn strictest(state: &ControlState, chosen: &PolicyReplication, group: &[&Vol
     let of_policies = wishes
         .filter(|wish| wish.remote == chosen.remote && *wish != chosen)
         .map(|wish| settings(wish).usable_schedule(None));
-    let is_by_hand = |own: &&Replication| {
-        own.remote == chosen.remote && own.source().is_some() && !is_automatic(own.group)
+    let is_by_hand = |replication: &&Replication| {
+        replication.remote == chosen.remote
+            && replication.source().is_some()
+            && !is_automatic(replication.group)
     };
     let by_hand = group.iter().filter_map(|record| state.replication(record.id)).filter(is_by_hand);
-    let stricter = by_hand.filter(|own| Some(own.every_seconds) < chosen.every_seconds);
-    of_policies.chain(stricter.map(|own| (own.every_seconds, own.objective_seconds))).fold(
-        settings(chosen),
-        |so_far, wanted| {
+    let stricter = by_hand.filter(|replication| Some(replication.every_seconds) < chosen.every_seconds);
+    of_policies
+        .chain(stricter.map(|replication| (replication.every_seconds, replication.objective_seconds)))
+        .fold(settings(chosen), |so_far, wanted| {
             let known = so_far.usable_schedule(None);
             Settings {
                 every_seconds: Some(known.0.min(wanted.0)),
                 objective_seconds: Some(known.1.min(wanted.1)),
                 is_paused: None,
             }
-        },
-    )
+        })
 }
 
 /// The greatest age that a volume's last recovery point may have. A policy's wish also counts where it cannot be carried out.
@@ -71,7 +72,7 @@ pub(crate) fn machines_of<'a>(
     BTreeSet::from_iter(of_policies.chain(["pve-vm"])).into_iter().filter_map(label).map(
         move |(key, value)| {
             let scope =
-                state.scopes().find_map(|scope| label(&scope.key).filter(|(_, own)| *own == scope.value));
+                state.scopes().find_map(|scope| label(&scope.key).filter(|(_, value)| *value == scope.value));
             Machine { platform: scope.or_else(|| label("platform")), key, value }
         },
     )
@@ -83,9 +84,9 @@ pub fn rotations<'a>(
     record: &'a VolumeRecord,
 ) -> impl Iterator<Item = (u64, SnapshotSchedule)> {
     let of_policies = state.policies_of(record).flat_map(|(name, policy)| {
-        policy.rules.schedules.iter().map(move |own| (own.mark(name), own.rotation()))
+        policy.rules.schedules.iter().map(move |schedule| (schedule.mark(name), schedule.rotation()))
     });
-    record.snapshot_schedules.iter().map(|own| (own.every_seconds, own)).chain(of_policies)
+    record.snapshot_schedules.iter().map(|schedule| (schedule.every_seconds, schedule)).chain(of_policies)
 }
 
 /// How a volume is protected.
@@ -101,31 +102,37 @@ type Frequency = (u64, u8, u8);
 
 impl<'a> Level<'a> {
     pub(crate) fn of(state: &'a ControlState, record: &'a VolumeRecord, is_remote_up: bool) -> Self {
-        let own = record.snapshot_schedules.iter().map(|own| ((None, (own.every_seconds, 0, 0)), own));
+        let own = record
+            .snapshot_schedules
+            .iter()
+            .map(|schedule| ((None, (schedule.every_seconds, 0, 0)), schedule));
         let of_policies = state.policies_of(record).flat_map(|(name, policy)| {
-            policy.rules.schedules.iter().map(move |own| ((Some(name), own.frequency()), own.interval))
+            policy
+                .rules
+                .schedules
+                .iter()
+                .map(move |schedule| ((Some(name), schedule.frequency()), schedule.interval))
         });
-        let is_running =
-            |own: &&Replication| is_remote_up && own.source().is_some_and(|source| !source.is_paused);
+        let is_running = |replication: &&Replication| {
+            is_remote_up && replication.source().is_some_and(|source| !source.is_paused)
+        };
         Self {
             window_seconds: state.retention_of(record).map_or(0, |seconds| seconds.get()),
             schedules: own.chain(of_policies).collect(),
             every_seconds: state
                 .replication(record.id)
                 .filter(is_running)
-                .map(|own| wanted_interval(state, record).unwrap_or(own.every_seconds)),
+                .map(|replication| wanted_interval(state, record).unwrap_or(replication.every_seconds)),
         }
     }
 
     /// Whether it has a shorter window than `before`, no schedules, only some of them, fewer snapshots of one, a shorter protection of
     /// those, no replication, and a rarer one.
     pub(crate) fn lacks(&self, before: &Self) -> [bool; 7] {
-        let kept = Vec::from_iter(
-            before
-                .schedules
-                .iter()
-                .filter_map(|(key, old)| Some((old, &self.schedules.iter().find(|(own, _)| own == key)?.1))),
-        );
+        let kept =
+            Vec::from_iter(before.schedules.iter().filter_map(|(key, old)| {
+                Some((old, &self.schedules.iter().find(|(other, _)| other == key)?.1))
+            }));
         [
             self.window_seconds < before.window_seconds,
             self.schedules.is_empty() && !before.schedules.is_empty(),

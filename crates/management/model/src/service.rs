@@ -23,8 +23,9 @@ impl Facts {
             self.has_current_copy(node, record)
                 && (self.has_majority(node) || record.in_sync.iter().eq([*node]))
         };
-        let is_in_service =
-            |node: &&NodeName| self.state.nodes().any(|(name, own)| name == *node && !own.is_in_maintenance);
+        let is_in_service = |node: &&NodeName| {
+            self.state.nodes().any(|(name, member)| name == *node && !member.is_in_maintenance)
+        };
         let moved = self.moved.as_ref().filter(|(id, _)| *id == record.id).map(|(_, node)| node);
         let home = record
             .home
@@ -116,21 +117,23 @@ impl Facts {
     }
 
     fn has_majority(&self, node: &NodeName) -> bool {
-        let votes = |node: &NodeName| self.nodes.get(node).is_some_and(|own| !own.has_left_quorum);
+        let votes = |node: &NodeName| self.nodes.get(node).is_some_and(|facts| !facts.has_left_quorum);
         let has_second_vote = self.witness.is_some()
-            && self.nodes.get(node).is_some_and(|own| !own.lacks_witness)
+            && self.nodes.get(node).is_some_and(|facts| !facts.lacks_witness)
             || self.is_linked && self.nodes.keys().any(|other| other != node && votes(other));
         votes(node) && (has_second_vote || self.has_handed_over)
     }
 
     /// A clone reads through its origin.
     fn lacks_source(&self, node: &NodeName, record: &VolumeRecord) -> bool {
-        let Some(lacking) = self.nodes.get(node).map(|own| &own.without_source).filter(|own| !own.is_empty())
+        let Some(lacking) =
+            self.nodes.get(node).map(|facts| &facts.without_source).filter(|lacking| !lacking.is_empty())
         else {
             return false;
         };
-        let mut lineage =
-            std::iter::successors(Some(record), |own| self.state.volume_by_id(own.origin.as_ref()?.volume));
-        lineage.any(|own| lacking.contains(&own.id))
+        let mut lineage = std::iter::successors(Some(record), |volume| {
+            self.state.volume_by_id(volume.origin.as_ref()?.volume)
+        });
+        lineage.any(|volume| lacking.contains(&volume.id))
     }
 }

@@ -35,7 +35,8 @@ impl Facts {
             |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored || record.primary == *node;
         let bytes = |record: &VolumeRecord| {
             let at_primary = self.pool(&record.primary).filter(|_| !record.in_sync.contains(node));
-            let promised = self.nodes.get(&record.primary).and_then(|own| own.promised_bytes.get(&record.id));
+            let promised =
+                self.nodes.get(&record.primary).and_then(|facts| facts.promised_bytes.get(&record.id));
             pool.stored(record.id).max(at_primary.map_or(0, |other| other.stored(record.id)))
                 + promised.unwrap_or(&0)
         };
@@ -45,7 +46,7 @@ impl Facts {
             in_use.iter().map(|record| bytes(record)).fold(pool.incoming_bytes, u64::saturating_add);
         let promised_bytes = in_use
             .iter()
-            .map(|own| bytes(own).max(own.limits.reserved_bytes))
+            .map(|record| bytes(record).max(record.limits.reserved_bytes))
             .fold(pool.incoming_bytes, u64::saturating_add);
         let deleted_bytes: u64 = deleted.iter().map(|record| bytes(record)).sum();
         let excess = |bytes: u64, limit: u64| bytes.saturating_add(deleted_bytes).saturating_sub(limit);
@@ -88,8 +89,11 @@ impl Facts {
     pub(crate) fn at_remote_quota(&self) -> BTreeSet<VolumeId> {
         let mut full = BTreeSet::new();
         for (name, remote) in self.state.remotes().filter(|(_, remote)| remote.policy.quota_bytes > 0) {
-            let replicas =
-                || self.state.replications().filter(|(_, own)| own.remote == *name && own.is_read_only());
+            let replicas = || {
+                self.state
+                    .replications()
+                    .filter(|(_, replication)| replication.remote == *name && replication.is_read_only())
+            };
             let used = replicas()
                 .filter_map(|(record, _)| self.pool(&record.primary)?.counted_bytes.get(&record.id));
             if used.sum::<u64>() >= remote.policy.quota_bytes {
@@ -121,7 +125,7 @@ pub fn unused_reservations<'a>(
     let here = state
         .live_volumes()
         .filter(|record| record.redundancy == Redundancy::Mirrored || record.primary == *node);
-    let stored_bytes = |id| report.volume(id).map_or(0, |own| outlook.stored_bytes(own));
+    let stored_bytes = |id| report.volume(id).map_or(0, |served| outlook.stored_bytes(served));
     here.map(|record| (record, record.limits.reserved_bytes.saturating_sub(stored_bytes(record.id))))
         .collect()
 }

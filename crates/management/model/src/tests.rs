@@ -85,11 +85,11 @@ fn create(facts: &mut Facts, name: &str, redundancy: Redundancy, gibibytes: u64)
 }
 
 fn texts(facts: &Facts, change: Change) -> Vec<String> {
-    facts.impact(&change).unwrap().iter().map(|own| own.message(None).to_string()).collect()
+    facts.impact(&change).unwrap().iter().map(|consequence| consequence.message(None).to_string()).collect()
 }
 
 fn effects(facts: &Facts, change: Change) -> Vec<Effect> {
-    facts.impact(&change).unwrap().iter().map(|own| own.effect()).collect()
+    facts.impact(&change).unwrap().iter().map(|consequence| consequence.effect()).collect()
 }
 
 fn failing(facts: &Facts, parts: &str) -> Change {
@@ -282,7 +282,7 @@ fn a_node_without_the_source_serves_only_while_the_other_reads_for_it() {
 #[test]
 fn only_a_loss_that_was_not_asked_for_stops_a_call() {
     let verdicts = |purpose: Purpose| {
-        [Effect::HostPath, Effect::DeletedVolume, Effect::Mirror].map(|own| purpose.verdict_on(own))
+        [Effect::HostPath, Effect::DeletedVolume, Effect::Mirror].map(|effect| purpose.verdict_on(effect))
     };
     assert_eq!(verdicts(Purpose::HARMLESS), [Verdict::Stops, Verdict::Stops, Verdict::Warns]);
     assert_eq!(verdicts(Purpose::ASSIGNS), [Verdict::Stops, Verdict::Warns, Verdict::Warns]);
@@ -370,7 +370,13 @@ fn a_schedule_that_would_delete_what_a_former_one_has_left_stops() {
         apply(&mut facts, first);
         let change = Change::Commands(vec![second]);
         assert!(change.needs_reports(&facts.state));
-        Vec::from_iter(facts.impact(&change).unwrap().iter().map(|own| Purpose::SETS_PROTECTION.verdict(own)))
+        Vec::from_iter(
+            facts
+                .impact(&change)
+                .unwrap()
+                .iter()
+                .map(|consequence| Purpose::SETS_PROTECTION.verdict(consequence)),
+        )
     };
     for is_by_label in [false, true] {
         assert_eq!(verdicts(2, Some(DAY_MS), is_by_label), [Verdict::Stops]);
@@ -553,7 +559,13 @@ fn a_quota_or_an_access_entry_that_takes_something_away_is_predicted() {
     .into();
     facts.pool_mut(&node("a")).unwrap().counted_bytes.insert(record.id, 10 * GIB);
     let effects = |command| {
-        Vec::from_iter(facts.impact(&Change::Commands(vec![command])).unwrap().iter().map(|own| own.effect()))
+        Vec::from_iter(
+            facts
+                .impact(&Change::Commands(vec![command]))
+                .unwrap()
+                .iter()
+                .map(|consequence| consequence.effect()),
+        )
     };
     let quota = |gibibytes| {
         let mut limits = record.limits;
@@ -623,8 +635,8 @@ fn losing_one_schedule_or_its_protection_is_predicted() {
     apply(&mut facts, add(3600, 0));
     apply(&mut facts, add(86_400, 600));
     let remove = Command::RemoveSnapshotSchedule { volume: "data".parse().unwrap(), every_seconds: 3600 };
-    let found =
-        [remove, add(86_400, 0), add(86_400, 900)].map(|own| effects(&facts, Change::Commands(vec![own])));
+    let found = [remove, add(86_400, 0), add(86_400, 900)]
+        .map(|command| effects(&facts, Change::Commands(vec![command])));
     assert_eq!(found, [vec![Effect::Protection], vec![Effect::Protection], vec![]]);
 }
 

@@ -285,7 +285,7 @@ async fn succeed(mut command: Command, what: &str) -> Result<(), CliError> {
 
 /// The path of a program installed next to this one, or else its bare name.
 fn program(name: &str) -> PathBuf {
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(name));
+    let beside = std::env::current_exe().ok().map(|program| program.with_file_name(name));
     beside.filter(|path| path.exists()).unwrap_or_else(|| PathBuf::from(name))
 }
 

@@ -25,10 +25,10 @@ fn named(portals: &[SocketAddr], own: &[Address]) -> Vec<NamedPortal> {
     let mut named: Vec<NamedPortal> = Vec::new();
     for portal in portals {
         // The IPv6 wildcard also covers IPv4.
-        let is_meant = |own: &&Address| portal.is_ipv6() || own.ip.is_ipv4();
+        let is_meant = |address: &&Address| portal.is_ipv6() || address.ip.is_ipv4();
         let here: Vec<(IpAddr, Option<u8>)> = match portal.ip() {
             ip if ip.is_unspecified() => {
-                own.iter().filter(is_meant).map(|own| (own.ip, Some(own.prefix))).collect()
+                own.iter().filter(is_meant).map(|address| (address.ip, Some(address.prefix))).collect()
             }
             ip => vec![(ip, None)],
         };

@@ -110,7 +110,7 @@ pub fn finish(config: &Config, records: &StateDirectory) -> Result<(), Box<dyn s
     let (Some(settings), Some(saved)) = (&config.pair, records.control()?) else { return Ok(()) };
     let state = ControlState::decode(&saved)?;
     if !section_path(&config.state_dir).exists()
-        || state.cluster().map(|own| own.uuid) != Some(settings.cluster_uuid)
+        || state.cluster().map(|cluster| cluster.uuid) != Some(settings.cluster_uuid)
     {
         return Ok(());
     }

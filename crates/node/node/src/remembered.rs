@@ -81,7 +81,7 @@ impl<T: Serialize> Inner<T> {
 /// The files that could not be read at some start, and that no one has deleted since.
 pub fn damaged_files(state_dir: &Path) -> Vec<PathBuf> {
     let paths = state_dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.filter(|path| path.extension().is_some_and(|own| own == DAMAGED)).collect()
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == DAMAGED)).collect()
 }
 
 const DAMAGED: &str = "json-damaged";

@@ -54,8 +54,9 @@ struct Restrictions {
 impl Restrictions {
     fn of(state: &ControlState, record: &VolumeRecord) -> Self {
         let replication = state.replication(record.id);
-        let pinned = replication.and_then(|own| Some(own.shown()?.version.into()));
-        let has_no_point = replication.is_some_and(|own| own.is_read_only()) && pinned.is_none();
+        let pinned = replication.and_then(|replication| Some(replication.shown()?.version.into()));
+        let has_no_point =
+            replication.is_some_and(|replication| replication.is_read_only()) && pinned.is_none();
         let is_leaving = state.is_closed_by_switch(record.id);
         let is_closed = record.is_being_imported() || record.is_deleted() || has_no_point || is_leaving;
         Self { is_closed, is_read_only: state.is_replica(record.id) || is_leaving, pinned }

@@ -32,7 +32,7 @@ pub const DESCRIPTION_PREFIX: &str = "Kubernetes claim ";
 /// taken it for its own work.
 pub fn keeps_volume(kind: &str, name: &str) -> bool {
     let is_temporary =
-        ["replication-", "export-", "clone-", "before-import-"].iter().any(|own| name.starts_with(own));
+        ["replication-", "export-", "clone-", "before-import-"].iter().any(|prefix| name.starts_with(prefix));
     kind == "manual" && !is_temporary
 }
 
@@ -63,11 +63,11 @@ pub fn check(labels: &BTreeMap<String, String>, namespace: &str, claim: &str) ->
         return Err("the namespace or the name of its claim is invalid");
     }
     let has_mode = match label(VOLUME_MODE) {
-        None | Some("Filesystem") => label(FILE_SYSTEM).is_none_or(|own| FILE_SYSTEMS.contains(&own)),
+        None | Some("Filesystem") => label(FILE_SYSTEM).is_none_or(|name| FILE_SYSTEMS.contains(&name)),
         mode => mode == Some("Block"),
     };
     match has_mode
-        && label(ACCESS_MODES).is_none_or(|all| all.split(' ').all(|own| KNOWN_ACCESS_MODES.contains(&own)))
+        && label(ACCESS_MODES).is_none_or(|all| all.split(' ').all(|mode| KNOWN_ACCESS_MODES.contains(&mode)))
     {
         true => Ok(()),
         false => Err("its volume mode, access mode or file system is unknown"),

@@ -15,7 +15,7 @@ pub fn attach<T>(response: &mut Response<T>, mut warnings: Vec<Message>) {
 
 /// The warnings of a response. Those that this process attached can be translated.
 pub fn messages<T>(response: &Response<T>) -> Vec<Message> {
-    let own = response.extensions().get::<Attached>().map_or(&[][..], |own| &own.0);
+    let own = response.extensions().get::<Attached>().map_or(&[][..], |attached| &attached.0);
     let all = of(response);
     let received = &all[..all.len().saturating_sub(own.len())];
     received.iter().map(Message::plain).chain(own.iter().cloned()).collect()

@@ -183,6 +183,6 @@ fn is_scratch_name(name: &str) -> bool {
     name.split("vm-").skip(1).any(|rest| {
         let kind = rest.trim_start_matches(|digit: char| digit.is_ascii_digit());
         kind.len() < rest.len()
-            && ["-fleece-", "-cloudinit", "-state-"].iter().any(|own| kind.starts_with(own))
+            && ["-fleece-", "-cloudinit", "-state-"].iter().any(|prefix| kind.starts_with(prefix))
     })
 }

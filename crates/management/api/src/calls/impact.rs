@@ -54,7 +54,7 @@ impl Calls {
             }
             let DryRun { mut plans, result } = wanted.dry_run(gate.around(run(request))).await;
             let mut answer = result.transpose()?;
-            let own = answer.as_mut().and_then(as_plan).map(|own| std::mem::take(&mut own.lines));
+            let own = answer.as_mut().and_then(as_plan).map(|plan| std::mem::take(&mut plan.lines));
             let unchanged = is_one_step && (answer.is_some() || gate.is_no_change());
             let impact = plans.pop().unwrap_or_else(|| Impact { unchanged, ..gate.impact() });
             return intent::end_with(completed(impact, act, own.unwrap_or_default(), warnings)).await;
@@ -97,8 +97,10 @@ pub(super) async fn refuse_destruction(
 /// The first loss of data in a plan that stops.
 fn destruction(plan: &Impact) -> Option<Message> {
     let effects = [Effect::Data, Effect::DeletedVolume, Effect::RecoveryPoints].map(Effect::name);
-    let lost =
-        plan.consequences.iter().find(|own| !own.intended && effects.contains(&own.effect.as_str()))?;
+    let lost = plan
+        .consequences
+        .iter()
+        .find(|consequence| !consequence.intended && effects.contains(&consequence.effect.as_str()))?;
     (plan.verdict == Verdict::Stops.name()).then(|| decode(&lost.message, &lost.message_text))
 }
 
@@ -125,15 +127,15 @@ fn as_plan<T: Any>(answer: &mut Response<T>) -> Option<&mut Plan> {
 /// Those of the call.
 pub fn plan_of<T, E>(DryRun { plans, result }: DryRun<Result<T, E>>) -> Result<Impact, E> {
     result.transpose()?;
-    let is_any = |verdict: &Verdict| plans.iter().any(|own| own.verdict == verdict.name());
+    let is_any = |verdict: &Verdict| plans.iter().any(|plan| plan.verdict == verdict.name());
     let verdict = [Verdict::Stops, Verdict::Warns].into_iter().find(is_any).unwrap_or(Verdict::GoesAhead);
     Ok(Impact {
-        act: Vec::from_iter(plans.iter().map(|own| own.act.as_str())).join("; "),
-        lines: plans.iter().flat_map(|own| own.lines.clone()).collect(),
-        consequences: plans.iter().flat_map(|own| own.consequences.clone()).collect(),
+        act: Vec::from_iter(plans.iter().map(|plan| plan.act.as_str())).join("; "),
+        lines: plans.iter().flat_map(|plan| plan.lines.clone()).collect(),
+        consequences: plans.iter().flat_map(|plan| plan.consequences.clone()).collect(),
         verdict: verdict.name().to_owned(),
-        unchanged: !plans.is_empty() && plans.iter().all(|own| own.unchanged),
-        claims: plans.iter().flat_map(|own| own.claims.clone()).collect(),
+        unchanged: !plans.is_empty() && plans.iter().all(|plan| plan.unchanged),
+        claims: plans.iter().flat_map(|plan| plan.claims.clone()).collect(),
     })
 }
 

@@ -184,7 +184,10 @@ impl Tenant {
                 name.clear();
             }
         }
-        volume.replication.iter_mut().for_each(|own| own.group.retain(|name| self.visible(name).is_ok()));
+        volume
+            .replication
+            .iter_mut()
+            .for_each(|replication| replication.group.retain(|name| self.visible(name).is_ok()));
     }
 
     /// Allows a volume to get this size.

@@ -169,7 +169,7 @@ impl Call for messages::SetMaintenanceRequest {
         let other = service.reachable_others().find(|other| other.as_str() == node.name);
         if let Some(other) = other
             && let Some(theirs) = service.ask(&other, messages::GetStatusRequest {}).await
-            && let Some(own) = theirs.into_inner().nodes.into_iter().find(|own| own.name == node.name)
+            && let Some(own) = theirs.into_inner().nodes.into_iter().find(|listed| listed.name == node.name)
         {
             (node.uptime_seconds, node.sessions) = (own.uptime_seconds, own.sessions);
             (node.engine, node.portals) = (own.engine, own.portals);

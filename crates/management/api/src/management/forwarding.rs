@@ -165,7 +165,7 @@ impl ManagementService {
         let volume = request.name.as_str();
         let (aside, silent) = self.set_aside(volume).await;
         if silent.is_none() && self.control.volumes.may_retain(request) {
-            return Ok(aside.iter().filter_map(|own| own.protected_until_ms).max());
+            return Ok(aside.iter().filter_map(|snapshot| snapshot.protected_until_ms).max());
         }
         let why = match (aside.first(), silent) {
             (Some(messages::Snapshot { name, only_on, protected_until_ms, .. }), _) => {
@@ -319,7 +319,7 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
         }
     }
     let own = theirs.nodes.into_iter().find(|known| known.name == node);
-    if own.as_ref().is_some_and(|own| own.uptime_seconds >= CONNECT_SECONDS) {
+    if own.as_ref().is_some_and(|reported| reported.uptime_seconds >= CONNECT_SECONDS) {
         add_lost_witness(status, &theirs.attention, node);
     }
     if let (Some(own), Some(known)) = (own, status.nodes.iter_mut().find(|known| known.name == node)) {
@@ -440,7 +440,7 @@ mod tests {
     fn a_witness_that_only_the_other_node_has_lost_is_an_alert() {
         let lost =
             |about| Kind::MemberUnreachable.item(Severity::Warning, about, "lost".into(), "fix it".into());
-        let merged = |own, theirs| {
+        let merged = |ours, theirs| {
             let node = |name: &str| messages::Node {
                 name: name.to_owned(),
                 uptime_seconds: 60,
@@ -450,7 +450,7 @@ mod tests {
                 nodes: vec![node("a"), node("b")],
                 ..status(Health::Ok, VolumeState::InSync, attention)
             };
-            let mut asked = of(own);
+            let mut asked = of(ours);
             merge(&mut asked, of(theirs), "b");
             (asked.health(), Vec::from_iter(asked.attention.into_iter().map(|item| item.message)))
         };

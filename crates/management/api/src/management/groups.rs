@@ -120,7 +120,10 @@ impl Call for messages::JoinCutRequest {
 fn moment(service: &ManagementService, request: &messages::CloneGroupRequest) -> Moment {
     let state = service.control.core.state();
     let is_replica = |name: &String| {
-        name.parse().ok().and_then(|name| state.volume(&name)).is_some_and(|own| state.is_replica(own.id))
+        name.parse()
+            .ok()
+            .and_then(|name| state.volume(&name))
+            .is_some_and(|record| state.is_replica(record.id))
     };
     match request.at_ms {
         Some(at_ms) => Moment::At(at_ms),

@@ -42,7 +42,7 @@ impl Call for messages::GetImpactRequest {
         answer(Ok(messages::Impact {
             act: named.join(", "),
             lines: gemel_rpc::text::plan(silent_nodes(&facts), false).lines,
-            consequences: consequences.iter().map(|own| own.encode(None, false)).collect(),
+            consequences: consequences.iter().map(|consequence| consequence.encode(None, false)).collect(),
             ..Default::default()
         }))
     }

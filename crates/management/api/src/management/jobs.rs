@@ -137,7 +137,7 @@ impl ManagementService {
             .into_inner();
         let state = self.control.core.state();
         let exists = state.nodes().any(|(node, _)| node.as_str() == subject)
-            || state.volumes().any(|own| own.name.as_str() == subject);
+            || state.volumes().any(|record| record.name.as_str() == subject);
         let unknown = listed.missing_nodes.pop().filter(|_| exists).map(|node| messages::Job {
             node: node.clone(),
             ..self.control.jobs.named(kind, subject, "waiting", &message!("job-node-silent", node))
@@ -165,11 +165,11 @@ impl ManagementService {
         };
         self.events.look_back(|event| {
             let value =
-                |key| event.evidence.iter().find(|(own, _)| own == key).map(|(_, value)| value.as_str());
+                |key| event.evidence.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str());
             note(event.time_ms, value("job"), value("user"))
         });
         self.events.of_peer().look_back(|_, event| {
-            let value = |key| event.evidence.iter().find_map(|own| own.strip_prefix(key));
+            let value = |key| event.evidence.iter().find_map(|entry| entry.strip_prefix(key));
             note(event.time_ms, value("job="), value("user="))
         });
         for job in jobs {

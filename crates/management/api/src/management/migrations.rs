@@ -51,8 +51,8 @@ impl Call for messages::MigrateVolumeRequest {
             .or_else(|| request.primary.parse().ok().filter(|_| request.local));
         let is_local = control.core.look(|state| {
             let record = request.name.parse().ok().and_then(|name| state.volume(&name));
-            record.map_or(request.local, |own| {
-                own.redundancy == gemel_cluster::state::volume::Redundancy::Local
+            record.map_or(request.local, |record| {
+                record.redundancy == gemel_cluster::state::volume::Redundancy::Local
             })
         });
         let is_unreachable =
@@ -93,7 +93,7 @@ impl Call for messages::MigrateVolumeRequest {
                         node = control.core.node()
                     ));
                 }
-                checked => theirs = checked?.map(|own| own.into_inner().lines).unwrap_or_default(),
+                checked => theirs = checked?.map(|answer| answer.into_inner().lines).unwrap_or_default(),
             },
             None => {}
         }
@@ -171,7 +171,10 @@ impl Call for messages::ListMigrationsRequest {
         let mut migrations = service.control.migrations.list(&request.get_ref().volume).map_err(status)?;
         if !is_forwarded(&request) && !migrations.is_empty() {
             let theirs = service.ask_other(request.into_inner()).await.unwrap_or_default().migrations;
-            for own in migrations.iter_mut().filter(|own| own.waiting.is_empty() && own.phase != "done") {
+            for own in migrations
+                .iter_mut()
+                .filter(|migration| migration.waiting.is_empty() && migration.phase != "done")
+            {
                 if let Some(waiting) =
                     theirs.iter().find(|other| other.volume == own.volume && !other.waiting.is_empty())
                 {

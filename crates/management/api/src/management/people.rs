@@ -12,7 +12,7 @@ impl Call for messages::SetAlertRequest {
 
     // Only a recipient that was read has this field, whose 0 the message cannot tell from its absence.
     fn complete(request: &mut serde_json::Value, _: &gemel_cluster::state::ControlState) {
-        if let Some(delivered_ms) = request.pointer_mut("/alert/delivered_ms").filter(|own| **own == 0) {
+        if let Some(delivered_ms) = request.pointer_mut("/alert/delivered_ms").filter(|time| **time == 0) {
             *delivered_ms = 1.into();
         }
     }

@@ -138,7 +138,7 @@ impl Call for messages::ListScopesRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (mut scopes, own) = (service.control.scopes.list(), request.extensions().get::<Scope>());
-        scopes.retain(|scope| own.is_none_or(|own| own.label() == scope.label));
+        scopes.retain(|scope| own.is_none_or(|callers| callers.label() == scope.label));
         answer(Ok(messages::ListScopesResponse { scopes }))
     }
 }

@@ -47,20 +47,20 @@ impl Call for messages::SetPolicyRequest {
     }
 
     fn audit(&self) -> Option<String> {
-        let timing = |own: &messages::PolicySchedule| {
+        let timing = |schedule: &messages::PolicySchedule| {
             [
-                seconds("every", Some(own.every_seconds).filter(|every| *every > 0)),
-                option("at", &own.at),
-                option("on", &own.days),
+                seconds("every", Some(schedule.every_seconds).filter(|every| *every > 0)),
+                option("at", &schedule.at),
+                option("on", &schedule.days),
             ]
             .concat()
         };
-        let added = self.schedules.iter().chain(&self.schedule).map(|own| {
-            let keep = if own.keep > 0 { own.keep.to_string() } else { String::new() };
-            [timing(own), option("keep", &keep), seconds("protect-for", own.protection())].concat()
+        let added = self.schedules.iter().chain(&self.schedule).map(|schedule| {
+            let keep = if schedule.keep > 0 { schedule.keep.to_string() } else { String::new() };
+            [timing(schedule), option("keep", &keep), seconds("protect-for", schedule.protection())].concat()
         });
         let others = [
-            self.remove_schedule.as_ref().map(|own| timing(own) + " --off").unwrap_or_default(),
+            self.remove_schedule.as_ref().map(|schedule| timing(schedule) + " --off").unwrap_or_default(),
             option("time-zone", self.time_zone.as_deref().unwrap_or_default()),
             switch("consistent", self.consistent),
             option(
@@ -134,7 +134,7 @@ impl Call for messages::AttachPolicyRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let name = request.get_ref().name.parse::<PolicyName>().map_err(invalid_name)?;
         let is_replicated = |state: &ControlState| {
-            state.policies().get(&name).is_some_and(|own| own.rules.replication.is_some())
+            state.policies().get(&name).is_some_and(|policy| policy.rules.replication.is_some())
         };
         if role_of(&request) < Role::Administrator && service.control.core.look(is_replicated) {
             return Err(error::status(

@@ -85,7 +85,7 @@ impl ManagementService {
         };
         let moves: Vec<_> = futures::stream::iter(moves).map(one).buffered(MOVES_AT_ONCE).collect().await;
         if let Some(messages::VolumeMove { to, .. }) = moves.first() {
-            let moved = moves.iter().filter(|own| own.error.is_empty()).count();
+            let moved = moves.iter().filter(|step| step.error.is_empty()).count();
             let message = message!("volumes-rebalanced", moved, planned = moves.len(), node = to);
             self.control.core.events.log_info("volumes-rebalanced", message, &[]);
         }

@@ -110,7 +110,7 @@ impl Call for messages::ReverseByLabelRequest {
         Vec::from_iter(
             selection(&self.label, "", None)
                 .ok()
-                .and_then(|own| gemel_replication::recovery::failback::left_out(state, &own)),
+                .and_then(|selection| gemel_replication::recovery::failback::left_out(state, &selection)),
         )
     }
 
@@ -263,7 +263,7 @@ impl ManagementService {
                 let own = record
                     .and_then(|record| state.replication(record.id))
                     .ok_or_else(|| Refusal::NotFound(message!("volume-not-replicated", volume)))?;
-                let group = state.replication_group(own).filter_map(|(_, own)| own.id);
+                let group = state.replication_group(own).filter_map(|(_, member)| member.id);
                 let only = Some(
                     group
                         .chain(wanted.at_ms.into_iter().flat_map(|at_ms| former_group(&state, own, at_ms)))
@@ -310,10 +310,10 @@ pub(super) fn selection(
 
 /// Going back rewrites what later points have replaced, and those points keep their space.
 fn space_warning(now: &messages::Status, volumes: &[VolumeId]) -> Option<Message> {
-    let selected = now.volumes.iter().filter(|own| volumes.contains(&VolumeId(own.id)));
-    let needed_bytes: u64 = selected.map(|own| own.snapshot_bytes.min(own.size_bytes)).sum();
-    let pools = now.pools.iter().filter(|own| own.capacity_bytes > 0);
-    let free_bytes = pools.map(|own| own.capacity_bytes.saturating_sub(own.used_bytes)).min()?;
+    let selected = now.volumes.iter().filter(|volume| volumes.contains(&VolumeId(volume.id)));
+    let needed_bytes: u64 = selected.map(|volume| volume.snapshot_bytes.min(volume.size_bytes)).sum();
+    let pools = now.pools.iter().filter(|pool| pool.capacity_bytes > 0);
+    let free_bytes = pools.map(|pool| pool.capacity_bytes.saturating_sub(pool.used_bytes)).min()?;
     let [needed, free] = [needed_bytes, free_bytes].map(gemel_rpc::size::show);
     (needed_bytes > free_bytes).then(|| message!("recovery-may-not-fit", needed, free))
 }
@@ -344,8 +344,8 @@ async fn list_of(service: &ManagementService, volumes: &[VolumeId]) -> Replicati
     });
     let mut listed = list(service, "").await?;
     let all = &mut listed.get_mut().replications;
-    all.retain(|own| requests.contains_key(&own.volume));
-    all.iter_mut().for_each(|own| own.requests = requests[&own.volume]);
+    all.retain(|replication| requests.contains_key(&replication.volume));
+    all.iter_mut().for_each(|replication| replication.requests = requests[&replication.volume]);
     Ok(listed)
 }
 

@@ -23,7 +23,7 @@ impl Call for messages::GetRehearsalRequest {
         let Self { label, remote, max_age_seconds } = request.into_inner();
         let selection = selection(&label, &remote, None).map_err(status)?;
         let state = service.control.core.state();
-        let is_running = members(&state).iter().any(|own| own.label == selection.label());
+        let is_running = members(&state).iter().any(|member| member.label == selection.label());
         let at_ms = record_of(&state, &selection.label()).at_unix_ms.filter(|_| is_running);
         let selection = service
             .select(&messages::GetRecoveryPlanRequest { label, remote, at_ms, ..Default::default() })
@@ -78,8 +78,8 @@ impl Call for messages::ScheduleRehearsalRequest {
             remote: selection.remote.clone(),
         };
         service
-            .change_record(&selection.label(), |own| {
-                (own.schedule, own.last) = ((every_seconds > 0).then_some(schedule), None)
+            .change_record(&selection.label(), |record| {
+                (record.schedule, record.last) = ((every_seconds > 0).then_some(schedule), None)
             })
             .await
             .map_err(status)?;
@@ -111,7 +111,7 @@ impl ManagementService {
                 && !state
                     .switches()
                     .values()
-                    .any(|own| own.is_leaving() || own.is_running() && own.partner.is_some())
+                    .any(|switch| switch.is_leaving() || switch.is_running() && switch.partner.is_some())
             {
                 let remote = schedule.remote.as_ref().map(ToString::to_string).unwrap_or_default();
                 let request = messages::StartRehearsalRequest {
@@ -123,7 +123,7 @@ impl ManagementService {
                 match self.rehearse(request, true).await {
                     Ok(_) | Err(Refusal::Elsewhere(_) | Refusal::Unknown(_) | Refusal::Stale(_)) => {}
                     Err(reason) => {
-                        self.change_record(label, |own| own.last = Some((now_ms(), false)))
+                        self.change_record(label, |record| record.last = Some((now_ms(), false)))
                             .await
                             .map_err(status)?;
                         core.events.log_warning(
@@ -158,7 +158,7 @@ impl ManagementService {
         if known.is_unattended && !is_unattended {
             return Err(Refusal::Impossible(message!("rehearsal-scheduled-running", label)));
         }
-        if known.at_unix_ms.is_some() && members(&core.state()).iter().any(|own| own.label == label) {
+        if known.at_unix_ms.is_some() && members(&core.state()).iter().any(|member| member.label == label) {
             return Err(Refusal::Impossible(message!("rehearsal-of-earlier-time", label)));
         }
         create_clones(self, selection.clone(), is_unattended).await?;
@@ -166,8 +166,9 @@ impl ManagementService {
         if at_ms.is_none() {
             let began_ms = report.started_ms.filter(|_| report.passed).unwrap_or_else(now_ms);
             report.last_passed_ms = report.passed.then_some(began_ms).or(known.passed_unix_ms);
-            self.change_record(&label, |own| {
-                (own.last, own.passed_unix_ms) = (Some((began_ms, report.passed)), report.last_passed_ms)
+            self.change_record(&label, |record| {
+                (record.last, record.passed_unix_ms) =
+                    (Some((began_ms, report.passed)), report.last_passed_ms)
             })
             .await?;
         }
@@ -202,8 +203,8 @@ impl Call for messages::EndRehearsalRequest {
         let state = core.state();
         let mapped = members(&state)
             .into_iter()
-            .filter(|own| !force && own.label == label && !own.record.access.is_empty());
-        let used = service.with_sessions(&mapped.map(|own| own.record.id).collect()).await?;
+            .filter(|member| !force && member.label == label && !member.record.access.is_empty());
+        let used = service.with_sessions(&mapped.map(|member| member.record.id).collect()).await?;
         if let Some(record) = used.last().and_then(|id| state.volume_by_id(*id)) {
             return Err(failed_precondition(message!("rehearsal-in-use", volume = record.name)));
         }
@@ -214,7 +215,7 @@ impl Call for messages::EndRehearsalRequest {
             // The other node deletes its clones by their new names. If it does not know them, that fails.
             let _ = service.confirm_on_other(None).await;
         }
-        let withdrawn = || names_of(&core.state(), &label, |own| own.point_unix_ms.is_none());
+        let withdrawn = || names_of(&core.state(), &label, |member| member.point_unix_ms.is_none());
         let (count, mut failure) = (withdrawn().len(), None);
         if count > 0 {
             service.control.volumes.purge_plain_volumes(&withdrawn()).await.map_err(status)?;
@@ -228,7 +229,7 @@ impl Call for messages::EndRehearsalRequest {
             return Err(failure);
         }
         service
-            .change_record(&label, |own| (own.at_unix_ms, own.is_unattended) = (None, false))
+            .change_record(&label, |record| (record.at_unix_ms, record.is_unattended) = (None, false))
             .await
             .map_err(status)?;
         if count > 0 {
@@ -263,16 +264,16 @@ async fn create_clones(
     if planned.is_empty() {
         return Ok(());
     }
-    let clones = Vec::from_iter(planned.iter().cloned().map(|own| NewClone {
-        volume: own.replica_name,
-        snapshot: own.snapshot,
-        name: own.name,
-        labels: own.labels,
-        description: own.description,
+    let clones = Vec::from_iter(planned.iter().cloned().map(|clone| NewClone {
+        volume: clone.replica_name,
+        snapshot: clone.snapshot,
+        name: clone.name,
+        labels: clone.labels,
+        description: clone.description,
     }));
     let prelude: Box<Prelude> = Box::new(move |state: &ControlState| {
-        let record = changed_record(state, &selection.label(), |own| {
-            (own.at_unix_ms, own.is_unattended) = (selection.catalog_at_ms, is_unattended)
+        let record = changed_record(state, &selection.label(), |record| {
+            (record.at_unix_ms, record.is_unattended) = (selection.catalog_at_ms, is_unattended)
         });
         Ok(make_way(state, &selection, &planned)?.into_iter().chain(record).collect())
     });
@@ -284,8 +285,8 @@ async fn create_clones(
 
 /// Some volumes of a rehearsal, each before its origin.
 fn names_of(state: &ControlState, label: &str, is_wanted: fn(&Member<'_>) -> bool) -> Vec<String> {
-    let wanted = members(state).into_iter().rev().filter(|own| own.label == label && is_wanted(own));
-    wanted.map(|own| own.record.name.to_string()).collect()
+    let wanted = members(state).into_iter().rev().filter(|member| member.label == label && is_wanted(member));
+    wanted.map(|member| member.record.name.to_string()).collect()
 }
 
 /// Ages count until `at_ms`, or else until now.
@@ -296,29 +297,30 @@ fn report(
     at_ms: Option<u64>,
 ) -> messages::Rehearsal {
     let (label, mut all) = (selection.label(), members(state));
-    all.retain(|own| own.label == label);
+    all.retain(|member| member.label == label);
     let clones = BTreeMap::from_iter(
-        all.iter().filter(|own| own.point_unix_ms.is_some()).map(|own| (own.origin, *own)),
+        all.iter().filter(|member| member.point_unix_ms.is_some()).map(|member| (member.origin, *member)),
     );
-    let started_ms = clones.values().map(|own| own.record.created_unix_ms).min();
+    let started_ms = clones.values().map(|clone| clone.record.created_unix_ms).min();
     let (plan, at_ms) = (plan(state, selection), at_ms.unwrap_or_else(now_ms));
     let (known, problems) = (record_of(state, &label), platform_problems(state, selection, &all));
-    let machines = Vec::from_iter(plan.machines.iter().map(|own| {
-        machine_report(state, own, &clones, (at_ms, selection.timelines.is_some()), max_age_seconds)
+    let machines = Vec::from_iter(plan.machines.iter().map(|machine| {
+        machine_report(state, machine, &clones, (at_ms, selection.timelines.is_some()), max_age_seconds)
     }));
-    let missing_disks = machines.iter().flat_map(|own| &own.disks).filter(|disk| disk.missing).count() as u32;
-    let late_machines = machines.iter().filter(|own| own.late).count() as u32;
+    let missing_disks =
+        machines.iter().flat_map(|machine| &machine.disks).filter(|disk| disk.missing).count() as u32;
+    let late_machines = machines.iter().filter(|machine| machine.late).count() as u32;
     messages::Rehearsal {
         label,
         cluster: state.cluster().map(|cluster| cluster.name.to_string()).unwrap_or_default(),
         started_ms,
-        passed: machines.iter().any(|own| own.point_ms.is_some())
+        passed: machines.iter().any(|machine| machine.point_ms.is_some())
             && missing_disks + late_machines == 0
             && problems.is_empty(),
         problems: gemel_rpc::text::plan(problems, false).lines,
         at_ms: selection.catalog_at_ms,
         last_passed_ms: known.passed_unix_ms,
-        every_seconds: known.schedule.map_or(0, |own| own.every_seconds),
+        every_seconds: known.schedule.map_or(0, |schedule| schedule.every_seconds),
         machines,
         missing_disks,
         late_machines,
@@ -332,12 +334,12 @@ fn platform_problems(
     selection: &Selection,
     clones: &[Member<'_>],
 ) -> Vec<gemel_message::Message> {
-    let clones = BTreeSet::from_iter(clones.iter().map(|own| own.record.id));
-    let visible = state.live_volumes().filter(|own| {
-        own.labels.get(&selection.key) == Some(&selection.value)
-            && !state.is_replica(own.id)
-            && !own.is_snapshot_export
-            && !own.labels.contains_key(claims::DELETED)
+    let clones = BTreeSet::from_iter(clones.iter().map(|clone| clone.record.id));
+    let visible = state.live_volumes().filter(|record| {
+        record.labels.get(&selection.key) == Some(&selection.value)
+            && !state.is_replica(record.id)
+            && !record.is_snapshot_export
+            && !record.labels.contains_key(claims::DELETED)
     });
     let (mut problems, mut holders, mut residents) =
         (Vec::new(), BTreeMap::new(), BTreeMap::<u32, &gemel_cluster::name::VolumeName>::new());
@@ -400,7 +402,9 @@ fn machine_report(
                 clone.record.origin.as_ref().map(|origin| origin.snapshot_name.clone()).unwrap_or_default();
             points.extend(clone.point_unix_ms);
             objectives.extend(
-                state.replication(clone.origin).map(|own| state.objective_seconds(clone.origin, own)),
+                state
+                    .replication(clone.origin)
+                    .map(|replication| state.objective_seconds(clone.origin, replication)),
             );
         } else if disk.state == DiskState::Ready {
             (shown.state, shown.missing) = ("not-cloned".to_owned(), true);
@@ -422,7 +426,7 @@ fn machine_report(
 
 fn log_report(service: &ManagementService, report: &messages::Rehearsal) {
     let (events, label) = (&service.control.core.events, &report.label);
-    let machines = report.machines.iter().filter(|own| own.point_ms.is_some()).count();
+    let machines = report.machines.iter().filter(|machine| machine.point_ms.is_some()).count();
     let evidence = [("label", label.clone())];
     if let Some(problem) = report.problems.first() {
         events.log_warning(
@@ -437,7 +441,9 @@ fn log_report(service: &ManagementService, report: &messages::Rehearsal) {
             &evidence,
         );
     } else if report.passed {
-        let age = show_duration(report.machines.iter().filter_map(|own| own.age_seconds).max().unwrap_or(0));
+        let age = show_duration(
+            report.machines.iter().filter_map(|machine| machine.age_seconds).max().unwrap_or(0),
+        );
         events.log_info("rehearsal-passed", message!("rehearsal-passed", label, machines, age), &evidence);
     } else {
         let (missing, late) = (report.missing_disks, report.late_machines);

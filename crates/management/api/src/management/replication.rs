@@ -271,8 +271,8 @@ impl Call for messages::RunReplicationRequest {
         let requests = requested.await.map_err(status)?;
         let mut listed = list(service, &volume).await?;
         // The other node's status may not have the request yet.
-        let own = listed.get_mut().replications.iter_mut().filter(|own| own.volume == volume);
-        own.for_each(|own| own.requests = requests);
+        let own = listed.get_mut().replications.iter_mut().filter(|replication| replication.volume == volume);
+        own.for_each(|replication| replication.requests = requests);
         Ok(listed)
     }
 }
@@ -317,7 +317,9 @@ impl Call for messages::PromoteReplicaRequest {
 
     fn warnings(&self, state: &ControlState) -> Vec<Message> {
         let own = self.volume.parse().ok().and_then(|name| state.replication(state.volume(&name)?.id));
-        let Some((own, promoted)) = own.and_then(|own| Some((own, state.catalog_entry(own)?))) else {
+        let Some((own, promoted)) =
+            own.and_then(|replication| Some((replication, state.catalog_entry(replication)?)))
+        else {
             return Vec::new();
         };
         let machine = state
@@ -403,18 +405,14 @@ pub(super) async fn with_unsent_writes(
     mut listed: Response<messages::ListReplicationsResponse>,
 ) -> Response<messages::ListReplicationsResponse> {
     let (core, deadline) = (&service.control.core, tokio::time::Instant::now() + PROMOTION_WAIT);
-    let volumes = Vec::from_iter(
-        listed
-            .get_ref()
-            .replications
-            .iter()
-            .filter_map(|own| Some((core.state().volume(&own.volume.parse().ok()?)?.id, &own.volume))),
-    );
+    let volumes = Vec::from_iter(listed.get_ref().replications.iter().filter_map(|replication| {
+        Some((core.state().volume(&replication.volume.parse().ok()?)?.id, &replication.volume))
+    }));
     let is_unsaved = |state: &ControlState| {
         volumes
             .iter()
             .filter_map(|(id, _)| state.replication(*id)?.replica())
-            .any(|own| own.has_unsaved_contents)
+            .any(|replica| replica.has_unsaved_contents)
     };
     while core.look(is_unsaved) && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(PROMOTION_WAIT / 500).await;
@@ -463,11 +461,14 @@ pub(super) async fn list(service: &ManagementService, volume: &str) -> Replicati
         .into_inner();
     let mut replications = Vec::from_iter(status.volumes.into_iter().filter_map(|volume| volume.replication));
     // The members of a large group name only its first volumes.
-    let group = replications.iter().find(|own| own.volume == volume).map(|own| own.group.clone());
-    replications.retain(|own| {
+    let group = replications
+        .iter()
+        .find(|replication| replication.volume == volume)
+        .map(|replication| replication.group.clone());
+    replications.retain(|replication| {
         volume.is_empty()
-            || own.group.iter().any(|member| member == volume)
-            || Some(&own.group) == group.as_ref()
+            || replication.group.iter().any(|member| member == volume)
+            || Some(&replication.group) == group.as_ref()
     });
     if replications.is_empty() && !volume.is_empty() {
         return Err(error::status(

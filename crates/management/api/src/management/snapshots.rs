@@ -220,8 +220,9 @@ impl Call for messages::SetSnapshotScheduleRequest {
 
     fn complete(request: &mut serde_json::Value, state: &ControlState) {
         let record = request["volume"].as_str().and_then(|name| state.volume(&name.parse().ok()?));
-        let known = record
-            .and_then(|own| own.snapshot_schedules.every(request["schedule"]["every_seconds"].as_u64()?));
+        let known = record.and_then(|record| {
+            record.snapshot_schedules.every(request["schedule"]["every_seconds"].as_u64()?)
+        });
         if let Some(known) = known
             && let Some(schedule) = request["schedule"].as_object_mut()
         {
@@ -303,8 +304,8 @@ async fn existing(
 /// Refuses to pass unprotected snapshots off as those of a request for protection. An earlier date gets only a warning, because a
 /// retry may have computed its date again.
 fn compare_protection(known: &[messages::Snapshot], wanted_ms: Option<u64>) -> Result<Vec<Message>, Status> {
-    let weakest = known.iter().min_by_key(|own| own.protected_until_ms);
-    let Some(weakest) = weakest.filter(|own| own.protected_until_ms < wanted_ms) else {
+    let weakest = known.iter().min_by_key(|snapshot| snapshot.protected_until_ms);
+    let Some(weakest) = weakest.filter(|snapshot| snapshot.protected_until_ms < wanted_ms) else {
         return Ok(Vec::new());
     };
     let (volume, snapshot) = (&weakest.volume, &weakest.name);

@@ -36,8 +36,8 @@ impl Call for messages::GetArrivalsRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let own = service.own_timelines(request.into_inner()).await;
-        answer(own.map(|own| messages::Arrivals {
-            timelines: serde_json::to_vec(&own).expect("plain values encode"),
+        answer(own.map(|timelines| messages::Arrivals {
+            timelines: serde_json::to_vec(&timelines).expect("plain values encode"),
         }))
     }
 }
@@ -85,7 +85,7 @@ fn of_machine(machine: &Machine, all: &Timelines, max_points: usize) -> messages
         cuts.entry(own.point.cut).and_modify(|sum| *sum = join(*sum, point)).or_insert(point);
     }
     let mut points = Vec::from_iter(cuts.into_values());
-    points.sort_by_key(|own| own.arrived_ms);
+    points.sort_by_key(|point| point.arrived_ms);
     // A time selects the last point of its second.
     let points = Vec::from_iter(
         points

@@ -69,7 +69,7 @@ impl ManagementService {
             return Ok(());
         }
         let snapshots = self.control.snapshots.snapshots(&name).await.map_err(status)?;
-        if !snapshots.iter().any(|own| claims::keeps_volume(&own.kind, &own.name)) {
+        if !snapshots.iter().any(|snapshot| claims::keeps_volume(&snapshot.kind, &snapshot.name)) {
             let delete = messages::DeleteVolumeRequest { name, deferred: true, ..Default::default() };
             self.delete_volume(Request::new(delete)).await?;
         }

@@ -235,7 +235,7 @@ fn check_may_limit(
         let before = record.map(|record| record.limits).unwrap_or_default();
         let is_lower = |bytes: u64| bytes > 0 && (before.quota_bytes == 0 || bytes < before.quota_bytes);
         if wanted.quota_bytes.is_some_and(is_lower)
-            && record.is_some_and(|own| state.window_in_effect(own).is_some())
+            && record.is_some_and(|record| state.window_in_effect(record).is_some())
         {
             return Some(message!("quota-needs-administrator", volume = wanted.name));
         }

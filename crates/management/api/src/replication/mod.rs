@@ -227,7 +227,9 @@ impl Site for NodeSite {
         let mut used = self.service.with_sessions(volumes).await.map_err(|error| failure(&error))?;
         self.state(|state| {
             used.extend(
-                volumes.iter().filter(|id| state.volume_by_id(**id).is_some_and(|own| own.import.is_some())),
+                volumes
+                    .iter()
+                    .filter(|id| state.volume_by_id(**id).is_some_and(|record| record.import.is_some())),
             )
         });
         Ok(used)

@@ -274,7 +274,11 @@ impl Drill<'_> {
 /// The hosts that have their last path through `node` now, but did not before. The test host may log in only when it needs a path.
 fn newly_dependent(node: &str, (before, now): (&[Node], &[Node]), test_host: &str) -> Vec<String> {
     let [before, mut hosts] = [before, now].map(|nodes| {
-        nodes.iter().find(|own| own.name == node).map(|own| own.last_path_hosts.clone()).unwrap_or_default()
+        nodes
+            .iter()
+            .find(|listed| listed.name == node)
+            .map(|listed| listed.last_path_hosts.clone())
+            .unwrap_or_default()
     });
     hosts.retain(|host| host != test_host && !before.contains(host));
     hosts

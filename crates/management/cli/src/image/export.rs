@@ -95,7 +95,8 @@ pub async fn export(client: &mut Client, output: Output, arguments: ExportArgume
     let size_bytes = found.size_bytes;
     let sector = Sector { bytes: found.sector_bytes, physical_bytes: found.physical_sector_bytes };
     // A replica shows its last recovery point.
-    let snapshot = snapshot.or(found.replication.map(|own| own.snapshot).filter(|shown| !shown.is_empty()));
+    let snapshot = snapshot
+        .or(found.replication.map(|replication| replication.snapshot).filter(|shown| !shown.is_empty()));
     let (format, compression) = arguments.checked_format()?;
     if format == ImageFormat::Qcow2 && arguments.replaces_backing(&volume) {
         return Err(CliError::usage("the increment would replace its own backing file: choose another name"));
@@ -171,7 +172,7 @@ pub async fn export(client: &mut Client, output: Output, arguments: ExportArgume
 fn is_standard_output(path: &Path) -> bool {
     let both = rustix::fs::stat(path).ok().zip(rustix::fs::fstat(io::stdout()).ok());
     path == Path::new("-")
-        || both.is_some_and(|(own, out)| (own.st_dev, own.st_ino) == (out.st_dev, out.st_ino))
+        || both.is_some_and(|(file, out)| (file.st_dev, file.st_ino) == (out.st_dev, out.st_ino))
 }
 
 impl ExportArguments {

@@ -354,8 +354,11 @@ async fn send(
     };
     // An image that holds all of its partitions is complete.
     let complete_bytes = source.partitions_end.unwrap_or(size_bytes).min(size_bytes);
-    let keep_below =
-        if precaution.as_ref().is_some_and(|own| own.keeps_previous) { complete_bytes } else { 0 };
+    let keep_below = if precaution.as_ref().is_some_and(|precaution| precaution.keeps_previous) {
+        complete_bytes
+    } else {
+        0
+    };
     if intent::is_dry_run() {
         return intent::end_with(crate::impact::of_import(client, file, volume).await?).await;
     }

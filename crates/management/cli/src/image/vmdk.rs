@@ -80,7 +80,8 @@ impl Descriptor {
         let paths = folder.read_dir().ok()?.flatten().map(|entry| entry.path());
         paths
             .filter(|path| {
-                path.extension().is_some_and(|own| own.eq_ignore_ascii_case("vmdk")) && path.is_file()
+                path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("vmdk"))
+                    && path.is_file()
             })
             .find(|path| is_child(path).unwrap_or(false))
     }

@@ -151,14 +151,14 @@ fn call_options(route: &Route) -> Vec<&'static str> {
 }
 
 fn has_own_dry_run(route: &Route) -> bool {
-    route.request().is_some_and(|own| own.fields.iter().any(|field| field.name == DRY_RUN))
+    route.request().is_some_and(|request| request.fields.iter().any(|field| field.name == DRY_RUN))
 }
 
 /// Removes a switch from the query and the body. It is set if either sets it.
 fn take_switch(name: &str, fields: &mut Texts, body: &mut Map<String, Value>) -> Result<bool, Message> {
     let in_body =
         body.remove(name).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-    let given = fields.extract_if(.., |(own, _)| own == name).map(|(_, value)| value).chain(in_body);
+    let given = fields.extract_if(.., |(key, _)| key == name).map(|(_, value)| value).chain(in_body);
     Vec::from_iter(given).into_iter().try_fold(false, |is_set, value| {
         match value.trim().to_ascii_lowercase().as_str() {
             "" | "true" | "1" | "yes" | "on" => Ok(true),

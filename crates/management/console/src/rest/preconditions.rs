@@ -55,7 +55,7 @@ pub async fn check(
         };
     let is_current = |given: &str| match &current {
         Some(own) => {
-            given == "*" || own.as_ref().is_some_and(|own| own.trim_matches('"') == given.trim_matches('"'))
+            given == "*" || own.as_ref().is_some_and(|tag| tag.trim_matches('"') == given.trim_matches('"'))
         }
         None => false,
     };

@@ -102,14 +102,15 @@ impl Control {
     /// Refuses a step of a detach that could bring the clone near its quota.
     async fn check_quota(&self, clone: VolumeId, from: u64) -> Result<(), Message> {
         let state = self.core.state();
-        let Some(record) = state.volume_by_id(clone).filter(|own| state.quota_in_effect(own) > 0) else {
+        let Some(record) = state.volume_by_id(clone).filter(|record| state.quota_in_effect(record) > 0)
+        else {
             return Ok(());
         };
         let report = self.ask(|reply| Request::ReportVolume(clone, reply)).await?;
         let quota = QuotaUse {
             volume: clone,
             name: record.name.to_string(),
-            used_bytes: report.volume(clone).map_or(0, |own| own.used_bytes + own.snapshot_bytes),
+            used_bytes: report.volume(clone).map_or(0, |served| served.used_bytes + served.snapshot_bytes),
             quota_bytes: state.quota_in_effect(record),
         };
         let blocks = (record.size_bytes / BLOCK_SIZE as u64).saturating_sub(from).min(STEP_BLOCKS);
@@ -199,10 +200,11 @@ impl Unmirrorer for Control {
         self.inventory.reconcile().await.map_err(|refusal| refusal.to_message())?;
         // Only this node has the protected snapshots that a forced primary has given up.
         let aside = self.ask(|reply| Request::SetAside(volume, reply)).await?;
-        let protected =
-            aside.iter().find(|own| own.record.is_protected(self.snapshots.time_for(&own.record)));
-        protected.map_or(Ok(()), |own| {
-            Err(Remedy::None.because(message!("job-waits-for-protection", snapshot = own.record.name)))
+        let protected = aside
+            .iter()
+            .find(|snapshot| snapshot.record.is_protected(self.snapshots.time_for(&snapshot.record)));
+        protected.map_or(Ok(()), |snapshot| {
+            Err(Remedy::None.because(message!("job-waits-for-protection", snapshot = snapshot.record.name)))
         })
     }
 

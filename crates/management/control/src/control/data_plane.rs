@@ -77,7 +77,8 @@ impl DataPlane {
         let state = self.core.state();
         let all = unused_reservations(&state, &self.core.node, report, &self.outlook());
         let others = all.into_iter().filter(|(record, _)| {
-            record.detach.is_none() && !state.migrations().get(&record.id).is_some_and(|own| own.is_active())
+            record.detach.is_none()
+                && !state.migrations().get(&record.id).is_some_and(|migration| migration.is_active())
         });
         *self.reserved_bytes.lock() = others.map(|(_, bytes)| bytes).sum();
     }

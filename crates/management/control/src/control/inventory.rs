@@ -162,7 +162,7 @@ impl PoolInventory {
         for (id, stored) in &inventory.volumes {
             let names = self.core.look(|state| {
                 let label = stored.label.as_ref().filter(|_| !state.knows_volume(*id))?;
-                let own = replaced_by(state, label).filter(|own| own.recovery.is_some())?;
+                let own = replaced_by(state, label).filter(|record| record.recovery.is_some())?;
                 Some((own.name.clone(), replaced_name(own)?))
             });
             let Some((name, new_name)) = names else { continue };
@@ -253,7 +253,7 @@ impl PoolInventory {
 
 /// The older volume that has the name in this label.
 fn replaced_by<'a>(state: &'a ControlState, label: &VolumeLabel) -> Option<&'a VolumeRecord> {
-    state.volume(&label.name).filter(|own| own.created_unix_ms < label.created_unix_ms)
+    state.volume(&label.name).filter(|record| record.created_unix_ms < label.created_unix_ms)
 }
 
 /// `NAME.replaced-NUMBER`, with a long name shortened to fit.

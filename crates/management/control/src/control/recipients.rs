@@ -26,7 +26,7 @@ impl Recipients {
             request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required")))?;
         let name: AlertName = alert.name.parse()?;
         let stored = self.alert_targets().into_iter().find(|(known, _)| *known == name);
-        keep_secrets(&mut alert, stored.as_ref().map(|(_, own)| &own.channel))?;
+        keep_secrets(&mut alert, stored.as_ref().map(|(_, target)| &target.channel))?;
         let target = target(alert)?;
         let shown = match &target.channel {
             Channel::Mail { server, port, to, .. } => {

@@ -133,8 +133,8 @@ pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Ste
 
 /// Whether stopping this node would take a mirrored volume from a host, or stop them all.
 pub fn strands_hosts(volumes: &[Mirrored]) -> bool {
-    volumes.iter().any(|own| own.is_only_here && own.has_hosts)
-        || !volumes.is_empty() && volumes.iter().all(|own| own.is_only_here)
+    volumes.iter().any(|volume| volume.is_only_here && volume.has_hosts)
+        || !volumes.is_empty() && volumes.iter().all(|volume| volume.is_only_here)
 }
 
 /// A low battery must be confirmed by a second poll.
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn one_room_hands_over_and_both_stop_together() {
         let long = Duration::from_secs(10);
-        let step = |own, other| decide(own, long, other, true);
+        let step = |power, other| decide(power, long, other, true);
         for own in [Supply::Online, Supply::OnBattery, Supply::Unknown] {
             for other in [Other::None, Other::Unreachable, Other::Reports(Supply::Low)] {
                 assert_eq!(step(own, other), Step::Wait);

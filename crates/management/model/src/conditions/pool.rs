@@ -66,7 +66,7 @@ impl NodeView<'_> {
         let (largest, _) = all.iter().max_by_key(|(_, bytes)| *bytes)?;
         let unused_bytes: u64 = all.iter().map(|(_, bytes)| bytes).sum();
         let may_grow =
-            all.iter().any(|(own, bytes)| *bytes == 0 || own.limits.reserved_bytes < own.size_bytes);
+            all.iter().any(|(record, bytes)| *bytes == 0 || record.limits.reserved_bytes < record.size_bytes);
         let room = |free_bytes| Headroom { capacity_bytes: pool.capacity_bytes, free_bytes };
         if !may_grow || pool.offline || self.report.is_silent || room(self.free_bytes()).is_nearly_full() {
             return None;

@@ -47,7 +47,7 @@ impl NodeView<'_> {
             }
         }
         let alerts = affected.into_iter().map(|((kind, remote), mut volumes)| {
-            volumes.sort_by_key(|(_, own, _)| last_point_ms(own));
+            volumes.sort_by_key(|(_, replication, _)| last_point_ms(replication));
             let (record, own, activity) = &volumes[0];
             let (severity, message, action) = describe(kind, state, record, own, activity, now_ms);
             let is_idle = kind == Kind::ReplicationBehind && activity.transfer.is_none();
@@ -65,8 +65,8 @@ impl NodeView<'_> {
     pub(super) fn orphan_alerts(&self) -> Vec<Attention> {
         let Self { state, now_ms, .. } = *self;
         // Other orphans fall behind their objective.
-        let silent = state.replications().filter(|(_, own)| has_outlived_source(state, own));
-        let remotes = BTreeSet::from_iter(silent.map(|(_, own)| &own.remote));
+        let silent = state.replications().filter(|(_, replication)| has_outlived_source(state, replication));
+        let remotes = BTreeSet::from_iter(silent.map(|(_, replication)| &replication.remote));
         let alerts = remotes.into_iter().filter_map(|remote| {
             let all = orphans(state, remote);
             let count = all.first().filter(|(oldest, _)| oldest.primary == *self.node).map(|_| all.len())?;

@@ -69,10 +69,11 @@ fn duplicate_namespaces(state: &ControlState) -> Vec<Attention> {
 }
 
 fn overridden_policies(state: &ControlState) -> Option<Attention> {
-    let overridden = state.replications().filter(|(record, own)| {
-        let is_elsewhere = replication_wishes(state, record).all(|(_, wish)| wish.remote != own.remote);
-        own.source().zip(wanted_interval(state, record)).is_some_and(|(source, seconds)| {
-            !record.is_retired() && (source.is_paused || is_elsewhere || own.every_seconds > seconds)
+    let overridden = state.replications().filter(|(record, replication)| {
+        let is_elsewhere =
+            replication_wishes(state, record).all(|(_, wish)| wish.remote != replication.remote);
+        replication.source().zip(wanted_interval(state, record)).is_some_and(|(source, seconds)| {
+            !record.is_retired() && (source.is_paused || is_elsewhere || replication.every_seconds > seconds)
         })
     });
     let names = names(overridden.map(|(record, _)| record));
@@ -116,20 +117,20 @@ fn split_machines(state: &ControlState) -> Option<Attention> {
         let replication = state.replication(record.id);
         // A policy is about to replicate a new disk.
         let is_left_out = || !record.is_scratch() && replication_wishes(state, record).next().is_none();
-        if replication.map_or_else(is_left_out, |own| own.source().is_some()) {
+        if replication.map_or_else(is_left_out, |replication| replication.source().is_some()) {
             machines_of(state, record)
                 .for_each(|machine| machines.entry(machine).or_default().push((record, replication)));
         }
     }
     machines.retain(|_, disks| {
-        disks[1..].iter().any(|(_, own)| match (own, disks[0].1) {
-            (Some(own), Some(first)) => !own.is_in_group_with(first),
-            (own, first) => own.is_some() != first.is_some(),
+        disks[1..].iter().any(|(_, replication)| match (replication, disks[0].1) {
+            (Some(replication), Some(first)) => !replication.is_in_group_with(first),
+            (replication, first) => replication.is_some() != first.is_some(),
         })
     });
     let (machine, disks) = machines.first_key_value()?;
     let (label, volumes) =
-        (format!("{}={}", machine.key, machine.value), list(&names(disks.iter().map(|(own, _)| *own))));
+        (format!("{}={}", machine.key, machine.value), list(&names(disks.iter().map(|(record, _)| *record))));
     let message = message!("status-machine-split", label, volumes, count = machines.len());
     Some(Kind::MachineSplit.item(
         Severity::Warning,
@@ -141,9 +142,9 @@ fn split_machines(state: &ControlState) -> Option<Attention> {
 
 fn rotation_alert(state: &ControlState) -> Option<Attention> {
     let rotation = state.authority().rotation.as_ref()?;
-    let awaited = rotation.members.iter().filter(|(_, own)| own.step == rotation.step());
-    let members = Vec::from_iter(awaited.map(|(name, own)| {
-        own.failure.as_ref().map_or_else(|| name.to_string(), |cause| format!("{name} ({cause})"))
+    let awaited = rotation.members.iter().filter(|(_, member)| member.step == rotation.step());
+    let members = Vec::from_iter(awaited.map(|(name, member)| {
+        member.failure.as_ref().map_or_else(|| name.to_string(), |cause| format!("{name} ({cause})"))
     }))
     .join(", ");
     let message = message!("status-ca-rotation", step = rotation.step() as u32 + 1, members);

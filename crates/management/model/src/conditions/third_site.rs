@@ -19,10 +19,10 @@ pub fn max_rehearsal_age_seconds(schedule: &RehearsalSchedule) -> u64 {
 
 pub(super) fn alerts(state: &ControlState, now_ms: u64) -> impl Iterator<Item = Attention> {
     let overdue = state.rehearsals().iter().filter(|(label, _)| !is_pointless(state, label)).filter_map(
-        move |(label, own)| {
-            let schedule = own.schedule.as_ref()?;
-            let since_ms = own.passed_unix_ms.unwrap_or(0).max(schedule.since_unix_ms);
-            let message = match own.last {
+        move |(label, rehearsal)| {
+            let schedule = rehearsal.schedule.as_ref()?;
+            let since_ms = rehearsal.passed_unix_ms.unwrap_or(0).max(schedule.since_unix_ms);
+            let message = match rehearsal.last {
                 Some((failed_ms, false)) => {
                     message!("status-rehearsal-failed", label, time = show_seconds(failed_ms))
                 }
@@ -47,7 +47,8 @@ pub(super) fn alerts(state: &ControlState, now_ms: u64) -> impl Iterator<Item = 
 /// Writes that only a snapshot has. After a disaster they are expected, and only worth knowing.
 pub(super) fn unsent_writes(state: &ControlState, is_unexpected: bool) -> Option<Attention> {
     let names = Vec::from_iter(state.replications().filter_map(|(record, _)| {
-        let (snapshot, _) = state.role_history(record.id).unsent.filter(|own| own.1 == is_unexpected)?;
+        let (snapshot, _) =
+            state.role_history(record.id).unsent.filter(|unsent| unsent.1 == is_unexpected)?;
         Some(format!("{}@{snapshot}", record.name))
     }));
     let (severity, about) =
@@ -62,8 +63,8 @@ pub(super) fn unsent_writes(state: &ControlState, is_unexpected: bool) -> Option
 }
 
 fn not_reversed(state: &ControlState) -> Option<Attention> {
-    let idle = state.replications().filter(|(record, own)| {
-        own.role == ReplicationRole::Promoted
+    let idle = state.replications().filter(|(record, replication)| {
+        replication.role == ReplicationRole::Promoted
             && !record.is_retired()
             && replication_wishes(state, record).next().is_some()
             && state.switch_of(record.id).is_none()

@@ -73,8 +73,10 @@ impl NodeView<'_> {
     fn interrupted_windows(&self) -> Vec<Attention> {
         let mut groups = BTreeMap::<_, (&WindowFault, Vec<String>)>::new();
         for (id, fault) in &self.observed.windows {
-            let Some(record) =
-                self.state.volume_by_id(*id).filter(|own| !own.is_deleted() && own.primary == *self.node)
+            let Some(record) = self
+                .state
+                .volume_by_id(*id)
+                .filter(|record| !record.is_deleted() && record.primary == *self.node)
             else {
                 continue;
             };

@@ -28,13 +28,13 @@ impl NodeView<'_> {
         self.observed
             .troubles
             .iter()
-            .any(|own| matches!(own, Trouble::JobStalled { job, .. } if job.id.kind == kind))
+            .any(|trouble| matches!(trouble, Trouble::JobStalled { job, .. } if job.id.kind == kind))
     }
 
     /// The advice to resume this node's job of that kind, if it is paused.
     pub(super) fn advice_if_paused(&self, kind: JobKind) -> Option<Message> {
         let job = name_of(kind, self.node.as_str());
-        let is_it = |own: &Trouble| matches!(own, Trouble::JobPaused(paused) if *paused == job);
+        let is_it = |trouble: &Trouble| matches!(trouble, Trouble::JobPaused(paused) if *paused == job);
         self.observed.troubles.iter().any(is_it).then(|| message!("action-resume-needed-job", job))
     }
 

@@ -119,7 +119,7 @@ impl Comparison<'_> {
             let through_sibling = || {
                 let state = &self.after.state;
                 let siblings = state.host(state.host_of(&initiator.parse().ok()?)?)?;
-                let paths = siblings.iter().map(|own| (own.as_str(), *volume));
+                let paths = siblings.iter().map(|sibling| (sibling.as_str(), *volume));
                 paths
                     .filter(|path| before.contains_key(path))
                     .filter_map(|path| after.get(&path).copied())
@@ -166,8 +166,8 @@ impl Comparison<'_> {
         for id in self.found.get(&Case::Offline).cloned().unwrap_or_default() {
             let remote = state
                 .replication(id)
-                .map(|own| &own.remote)
-                .filter(|own| !self.after.lost_remotes.contains(*own));
+                .map(|replication| &replication.remote)
+                .filter(|remote| !self.after.lost_remotes.contains(*remote));
             match remote.filter(|_| self.before.sent_ms(id).is_some()) {
                 _ if state.is_replica(id) || state.remotes().next().is_none() => {}
                 Some(remote) => self.add(Case::RemoteLacks(remote.to_string()), [id]),
@@ -179,8 +179,10 @@ impl Comparison<'_> {
 
 impl Facts {
     fn protection<'a>(&'a self, record: &'a VolumeRecord) -> Level<'a> {
-        let is_lost =
-            self.state.replication(record.id).is_some_and(|own| self.lost_remotes.contains(&own.remote));
+        let is_lost = self
+            .state
+            .replication(record.id)
+            .is_some_and(|replication| self.lost_remotes.contains(&replication.remote));
         Level::of(&self.state, record, !is_lost)
     }
 
@@ -190,7 +192,7 @@ impl Facts {
         record: &VolumeRecord,
         mut schedules: impl Iterator<Item = (u64, SnapshotSchedule)>,
     ) -> bool {
-        let left = self.nodes.get(&record.primary).and_then(|own| own.left_snapshots.get(&record.id));
+        let left = self.nodes.get(&record.primary).and_then(|node| node.left_snapshots.get(&record.id));
         // A replica's schedules only rest until its failback.
         let Some(left) = left.filter(|_| !self.state.is_replica(record.id)) else { return false };
         schedules.any(|(key, schedule)| {
@@ -206,7 +208,7 @@ impl Facts {
 
     /// For how many seconds a replica keeps its recovery points.
     fn replica_keeps(&self, volume: VolumeId) -> Option<u64> {
-        let own = self.state.replication(volume).filter(|own| own.replica().is_some())?;
+        let own = self.state.replication(volume).filter(|replication| replication.replica().is_some())?;
         Some(self.state.remote(&own.remote).ok()?.policy.keep_seconds)
     }
 

@@ -236,7 +236,7 @@ impl Consequence {
 
     fn names(&self, scope: Option<&Scope>) -> Vec<String> {
         let is_visible = |record: &&Arc<VolumeRecord>| {
-            scope.is_none_or(|own| record.labels.get(&own.key) == Some(&own.value))
+            scope.is_none_or(|scope| record.labels.get(&scope.key) == Some(&scope.value))
         };
         self.volumes.iter().filter(is_visible).map(|record| record.name.to_string()).collect()
     }

@@ -84,7 +84,9 @@ fn needs_reports(state: &ControlState, command: &Command) -> bool {
         Command::DescribeVolume { volume, labels, .. } => state.volume(volume).is_some_and(|record| {
             let mut after = record.clone();
             after.labels.extend(labels.clone());
-            state.policies_of(&after).any(|(_, own)| !own.rules.schedules.is_empty() && !own.covers(record))
+            state
+                .policies_of(&after)
+                .any(|(_, policy)| !policy.rules.schedules.is_empty() && !policy.covers(record))
         }),
         Command::CreateVolume { .. }
         | Command::CloneVolume { .. }
@@ -125,9 +127,9 @@ impl Facts {
         match change {
             Change::Commands(commands) => {
                 let state = Arc::make_mut(&mut after.state);
-                commands
-                    .iter()
-                    .try_for_each(|own| state.apply(state.applied_index() + 1, own.clone()).map(drop))?;
+                commands.iter().try_for_each(|command| {
+                    state.apply(state.applied_index() + 1, command.clone()).map(drop)
+                })?;
             }
             Change::Move(volume, node) => after.moved = Some((*volume, node.clone())),
             Change::Fail(failures) => failures.iter().for_each(|failure| after.fail(failure)),
@@ -135,7 +137,7 @@ impl Facts {
                 let written =
                     after.nodes.iter_mut().filter(|(node, _)| only.as_ref().is_none_or(|only| only == *node));
                 written
-                    .filter_map(|(_, own)| own.pool.as_mut())
+                    .filter_map(|(_, node)| node.pool.as_mut())
                     .for_each(|pool| pool.incoming_bytes = *bytes);
             }
             Change::Grow(volumes) => {
@@ -144,7 +146,7 @@ impl Facts {
                     let copies = after.nodes.iter_mut().filter(|(node, _)| {
                         record.redundancy == Redundancy::Mirrored || **node == record.primary
                     });
-                    for pool in copies.filter_map(|(_, own)| own.pool.as_mut()) {
+                    for pool in copies.filter_map(|(_, node)| node.pool.as_mut()) {
                         pool.incoming_bytes += *bytes;
                         *pool.counted_bytes.entry(*id).or_default() += *bytes;
                         *pool.data_bytes.entry(*id).or_default() += *bytes;
@@ -161,13 +163,21 @@ impl Facts {
     /// What the other node could not serve without this one, although it is in sync.
     pub fn dependence_on(&self, node: &NodeName) -> Option<gemel_message::Message> {
         let impact = self.impact(&Change::Fail(vec![Failure::Shutdown(node.clone())])).ok()?;
-        Some(impact.iter().find(|own| matches!(own.case, Case::WithoutSource(_)))?.message(None))
+        Some(
+            impact
+                .iter()
+                .find(|consequence| matches!(consequence.case, Case::WithoutSource(_)))?
+                .message(None),
+        )
     }
 
     /// The volumes that are in sync on both nodes, and would still go offline if this one were shut down.
     pub fn not_taken_over(&self, node: &NodeName) -> Vec<String> {
         let impact = self.impact(&Change::Fail(vec![Failure::Shutdown(node.clone())])).unwrap_or_default();
-        let offline = impact.iter().filter(|own| own.case == Case::Offline).flat_map(|own| &own.volumes);
+        let offline = impact
+            .iter()
+            .filter(|consequence| consequence.case == Case::Offline)
+            .flat_map(|consequence| &consequence.volumes);
         offline.filter(|record| record.in_sync.len() == 2).map(|record| record.name.to_string()).collect()
     }
 
@@ -177,7 +187,10 @@ impl Facts {
             .pool(node)
             .is_some_and(|pool| !pool.is_offline && pool.disks.iter().all(|disk| disk.is_whole));
         let impact = self.impact(&Change::Fail(vec![Failure::Disk(node.clone(), disk.to_owned())]));
-        is_whole && impact.is_ok_and(|all| all.iter().all(|own| matches!(own.case, Case::LessParity(..))))
+        is_whole
+            && impact.is_ok_and(|all| {
+                all.iter().all(|consequence| matches!(consequence.case, Case::LessParity(..)))
+            })
     }
 }
 

@@ -99,8 +99,10 @@ impl Gate {
     /// The plan of a dry run.
     pub fn impact(&self) -> Impact {
         let consequences = self.consequences.lock();
-        let verdict = |own: &Consequence| self.purpose.verdict(own);
-        let encode = |own: &Consequence| own.encode(self.scope.as_ref(), verdict(own) == Verdict::GoesAhead);
+        let verdict = |consequence: &Consequence| self.purpose.verdict(consequence);
+        let encode = |consequence: &Consequence| {
+            consequence.encode(self.scope.as_ref(), verdict(consequence) == Verdict::GoesAhead)
+        };
         let worst = consequences.iter().map(verdict).max().unwrap_or(Verdict::GoesAhead);
         Impact {
             act: String::new(),
@@ -109,7 +111,7 @@ impl Gate {
                 .claims
                 .lock()
                 .iter()
-                .flat_map(|own| serde_json::to_vec(&**own).unwrap_or_default())
+                .flat_map(|claim| serde_json::to_vec(&**claim).unwrap_or_default())
                 .collect(),
             lines: plan(
                 self.notes.lock().iter().cloned().chain(self.facts.get().into_iter().flat_map(silent_nodes)),
@@ -122,8 +124,8 @@ impl Gate {
     }
 
     fn messages(&self, consequences: &[Consequence], least: Verdict) -> Vec<Message> {
-        let chosen = consequences.iter().filter(|own| self.purpose.verdict(own) >= least);
-        chosen.map(|own| own.message(self.scope.as_ref())).collect()
+        let chosen = consequences.iter().filter(|consequence| self.purpose.verdict(consequence) >= least);
+        chosen.map(|consequence| consequence.message(self.scope.as_ref())).collect()
     }
 }
 
@@ -222,7 +224,7 @@ impl Core {
     /// Approves the first commands of a call. Later ones complete or undo what was approved.
     pub(crate) async fn approve_first(&self, commands: &[Command]) -> Result<(), Refusal> {
         let is_first = |gate: &Option<Arc<Gate>>| {
-            gate.as_ref().is_some_and(|own| !own.has_asked.load(Ordering::Relaxed))
+            gate.as_ref().is_some_and(|gate| !gate.has_asked.load(Ordering::Relaxed))
         };
         if CURRENT.try_with(is_first).unwrap_or(false) {
             self.approve(Change::Commands(commands.to_vec())).await?;
@@ -264,7 +266,7 @@ impl Core {
             facts.grant(
                 serde_json::Deserializer::from_slice(&earlier)
                     .into_iter()
-                    .map_while(|own| Change::claim(&own.ok()?)),
+                    .map_while(|change| Change::claim(&change.ok()?)),
             );
         }
         let consequences = match facts.impact(change) {
@@ -280,7 +282,8 @@ impl Core {
         gate.consequences.lock().extend(consequences);
         if is_dry_run && let Change::Commands(commands) = change {
             let outcomes = super::applied(&self.state(), commands.clone()).map(|(_, outcomes)| outcomes);
-            let is_no_change = outcomes.is_ok_and(|all| all.iter().all(|own| *own == Outcome::Unchanged));
+            let is_no_change =
+                outcomes.is_ok_and(|all| all.iter().all(|outcome| *outcome == Outcome::Unchanged));
             gate.is_no_change.store(is_no_change, Ordering::Relaxed);
         }
         // Only now: a call may try something else after a refusal.
@@ -312,7 +315,7 @@ pub(crate) fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
 
 /// What a prediction from these facts leaves out.
 pub fn silent_nodes(facts: &Facts) -> impl Iterator<Item = Message> {
-    let silent = facts.nodes.iter().filter(|(_, own)| own.pool.is_none());
+    let silent = facts.nodes.iter().filter(|(_, node)| node.pool.is_none());
     silent.map(|(node, _)| message!("impact-node-silent", node))
 }
 

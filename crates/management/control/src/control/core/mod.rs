@@ -155,7 +155,8 @@ impl Core {
     pub(super) fn ending(&self, kind: JobKind, subject: &str) -> Option<String> {
         let (name, volume) = (gemel_jobs::name_of(kind, subject), self.volume_of_job(kind, subject));
         let all = self.endings.lock();
-        let found = all.iter().find(|(other, _, own)| *other == name && (volume.is_none() || *own == volume));
+        let found =
+            all.iter().find(|(other, _, number)| *other == name && (volume.is_none() || *number == volume));
         found.map(|(_, ending, _)| ending.clone())
     }
 
@@ -307,7 +308,10 @@ impl Core {
     pub(super) fn or_shown(&self, volume: &VolumeName, snapshot: &str) -> Result<String, Refusal> {
         self.look(|state| {
             let own = state.volume(volume).and_then(|record| state.replication(record.id));
-            match own.filter(|own| snapshot.is_empty() && own.is_read_only()).map(|own| own.shown()) {
+            match own
+                .filter(|replication| snapshot.is_empty() && replication.is_read_only())
+                .map(|replication| replication.shown())
+            {
                 None => Ok(snapshot.to_owned()),
                 Some(Some(point)) => Ok(point.name.clone()),
                 Some(None) => Err(Refusal::Impossible(message!("volume-replica-incomplete", volume))),

@@ -60,8 +60,8 @@ impl Disks {
 /// The paths of the spares that are smaller than every member of their tier.
 fn outgrown_spares(disks: &[DiskReport]) -> impl Iterator<Item = &str> {
     let is_outgrown = move |spare: &&DiskReport| {
-        let members = disks.iter().filter(|own| own.slot.is_some() && own.is_fast == spare.is_fast);
-        spare.state == DiskState::Spare && members.map(|own| own.size_bytes).min() > Some(spare.size_bytes)
+        let members = disks.iter().filter(|disk| disk.slot.is_some() && disk.is_fast == spare.is_fast);
+        spare.state == DiskState::Spare && members.map(|disk| disk.size_bytes).min() > Some(spare.size_bytes)
     };
     disks.iter().filter(is_outgrown).map(|spare| spare.path.as_str())
 }

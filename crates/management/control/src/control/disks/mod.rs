@@ -279,7 +279,7 @@ impl Disks {
         let reasons =
             is_leaving.then(|| message!("disk-is-leaving")).into_iter().chain([disk.reason.clone()]);
         let (reason, reason_text) = encode(&if is_leaving {
-            Message::clauses(reasons.filter(|own| !own.is_empty()))
+            Message::clauses(reasons.filter(|reason| !reason.is_empty()))
         } else {
             disk.reason.clone()
         });

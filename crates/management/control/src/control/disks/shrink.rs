@@ -60,10 +60,10 @@ impl Disks {
 
 /// The most that migrations have yet to write to a node's pool.
 fn uncopied_bytes(state: &ControlState, node: &NodeName) -> u64 {
-    let copying = state.migrations().iter().filter(|(_, own)| own.phase == Phase::Copying);
-    let blocks = copying.filter_map(|(id, own)| {
+    let copying = state.migrations().iter().filter(|(_, migration)| migration.phase == Phase::Copying);
+    let blocks = copying.filter_map(|(id, migration)| {
         let record = state.volume_by_id(*id).filter(|record| record.in_sync.contains(node))?;
-        Some(own.blocks().saturating_sub(own.position(record, node).block))
+        Some(migration.blocks().saturating_sub(migration.position(record, node).block))
     });
     blocks.sum::<u64>() * BLOCK_SIZE as u64
 }

@@ -20,7 +20,7 @@ pub fn planned_clones(state: &ControlState, request: &CloneGroupRequest) -> Resu
     let names = match (names.len(), prefix.len() + suffix.len(), *guest) {
         (count, 0, _) if count == volumes.len() => names.clone(),
         (0, 1.., 0) => volumes.iter().map(|volume| format!("{prefix}{volume}{suffix}")).collect(),
-        (0, 0, 1..) => disk_names(&volumes, *guest, state.live_volumes().map(|own| own.name.as_str()))?,
+        (0, 0, 1..) => disk_names(&volumes, *guest, state.live_volumes().map(|record| record.name.as_str()))?,
         _ => return Err(Refusal::Invalid(message!("group-clone-names-required"))),
     };
     let clone = |(volume, name): (VolumeName, String)| {

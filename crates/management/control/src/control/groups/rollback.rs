@@ -17,7 +17,7 @@ impl Groups {
     pub fn node_for_rollback(&self, request: &RollBackGroupRequest) -> Option<NodeName> {
         let state = self.core.state();
         let mut records = request.volumes.iter().filter_map(|name| state.volume(&name.parse().ok()?));
-        let elsewhere = records.find(|own| !own.in_sync.contains(&self.core.node))?;
+        let elsewhere = records.find(|record| !record.in_sync.contains(&self.core.node))?;
         Some(elsewhere.primary.clone()).filter(|node| !request.abandon && self.core.is_reachable(node))
     }
 
@@ -47,15 +47,22 @@ impl Groups {
         };
         let sources = self.sources(&wanted, others).await?;
         self.warn_of_absent(&wanted.volume_ids, &sources);
-        if let Some((record, used)) = records.iter().zip(&sources).find(|(_, own)| own.sessions > 0 && !force)
+        if let Some((record, used)) =
+            records.iter().zip(&sources).find(|(_, source)| source.sessions > 0 && !force)
         {
             let (volume, sessions) = (&record.name, used.sessions);
             return Err(Refusal::Impossible(message!("rollback-volume-has-sessions", volume, sessions)));
         }
-        let (taken_ms, target_name) =
-            sources.iter().map(|own| (own.point.taken_unix_ms, own.name.clone())).max().unwrap_or_default();
-        let targets =
-            records.iter().zip(&sources).map(|(record, own)| (record.id, own.point.version.into())).collect();
+        let (taken_ms, target_name) = sources
+            .iter()
+            .map(|source| (source.point.taken_unix_ms, source.name.clone()))
+            .max()
+            .unwrap_or_default();
+        let targets = records
+            .iter()
+            .zip(&sources)
+            .map(|(record, source)| (record.id, source.point.version.into()))
+            .collect();
         let (id, undo_name) = (new_number()?, format!("before-rollback-{}", show_time(now_ms())));
         let undo_snapshot = if discard { String::new() } else { undo_name.clone() };
         let begin =
@@ -68,7 +75,7 @@ impl Groups {
                     .announce_discard(record.id, message!("impact-contents-discarded", volume = record.name));
             }
         }
-        let targets = Vec::from_iter(sources.iter().map(|own| own.point.version));
+        let targets = Vec::from_iter(sources.iter().map(|source| source.point.version));
         self.snapshots.approve_rewriting(&records, &targets, discard).await?;
         self.core.change(begin).await?;
         self.wait_for_end(id).await?;
@@ -98,24 +105,25 @@ impl Groups {
         let state = self.core.state();
         let found = records
             .iter()
-            .find_map(|own| state.group_rollbacks().get_key_value(&state.group_rollback_of(own.id)?));
+            .find_map(|record| state.group_rollbacks().get_key_value(&state.group_rollback_of(record.id)?));
         let (id, rollback) = found.ok_or_else(|| Refusal::NotFound(message!("group-rollback-not-found")))?;
-        let all =
-            Vec::from_iter(state.live_volumes().filter(|own| rollback.plan.targets.contains_key(&own.id)));
-        if let Some(other) = all.iter().find(|own| records.iter().all(|named| named.id != own.id)) {
+        let all = Vec::from_iter(
+            state.live_volumes().filter(|record| rollback.plan.targets.contains_key(&record.id)),
+        );
+        if let Some(other) = all.iter().find(|record| records.iter().all(|named| named.id != record.id)) {
             return Err(Refusal::Invalid(message!("group-member-left-out", volume = other.name)));
         }
         self.core.change(GroupCommand::Abandon(*id).into_command()).await?;
         self.data_plane.catch_up().await?;
         let undo_snapshot = rollback.plan.undo_name.clone();
-        let volumes = abridged(all.iter().map(|own| &own.name));
+        let volumes = abridged(all.iter().map(|record| &record.name));
         let message = message!("group-rollback-abandoned", volumes, previous = undo_snapshot);
         self.core.events.log_warning("volume-rolled-back", message, &[]);
         let done = all
             .iter()
-            .filter(|own| rollback.phase == Phase::Committed && !rollback.waiting.contains(&own.id));
+            .filter(|record| rollback.phase == Phase::Committed && !rollback.waiting.contains(&record.id));
         Ok(RollBackGroupResponse {
-            volumes: done.map(|own| own.name.to_string()).collect(),
+            volumes: done.map(|record| record.name.to_string()).collect(),
             taken_ms: 0,
             undo_snapshot,
         })

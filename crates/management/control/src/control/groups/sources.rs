@@ -45,17 +45,18 @@ impl Groups {
             }
             tries += 1;
         };
-        let all = Vec::from_iter(found.iter().map(|own| Vec::from_iter(own.points.iter().map(decoded))));
+        let all =
+            Vec::from_iter(found.iter().map(|source| Vec::from_iter(source.points.iter().map(decoded))));
         let points = match wanted.at_ms {
             Some(at_ms) => line_at(&all, at_ms)?,
             None => all.concat(),
         };
-        let sources = found.iter().zip(points).zip(&wanted.snapshots).map(|((own, point), snapshot)| {
+        let sources = found.iter().zip(points).zip(&wanted.snapshots).map(|((source, point), snapshot)| {
             let name = match wanted.at_ms {
                 Some(_) => format!("moment-{}", show_seconds(point.taken_unix_ms)),
                 None => snapshot.clone(),
             };
-            Source { point, name, epoch: own.epoch, sessions: own.sessions }
+            Source { point, name, epoch: source.epoch, sessions: source.sessions }
         });
         Ok(sources.collect())
     }
@@ -63,7 +64,9 @@ impl Groups {
     /// Warns of the volumes that took part in these group snapshots, and are not restored with them.
     pub(super) fn warn_of_absent(&self, volumes: &[u32], sources: &[Source]) {
         let (state, mut absent) = (self.core.state(), std::collections::BTreeMap::new());
-        for (id, own) in volumes.iter().zip(sources).filter(|(_, own)| !own.name.starts_with("received-")) {
+        for (id, own) in
+            volumes.iter().zip(sources).filter(|(_, source)| !source.name.starts_with("received-"))
+        {
             let earlier = || {
                 state
                     .rosters_of(VolumeId(*id))
@@ -82,7 +85,9 @@ impl Groups {
         }
         crate::control::gate::warn(|scope| {
             let named = absent.iter().map(|(id, then)| match state.volume_by_id(**id) {
-                now if scope.is_some_and(|scope| !now.is_some_and(|own| state.is_in_scope(scope, own))) => {
+                now if scope
+                    .is_some_and(|scope| !now.is_some_and(|record| state.is_in_scope(scope, record))) =>
+                {
                     "?".to_owned()
                 }
                 Some(now) if now.name != **then => format!("{then} ({})", now.name),
@@ -139,7 +144,8 @@ impl Groups {
                 }
             }
         }
-        let Some(id) = found.iter().find(|own| own.points.is_empty()).map(|own| VolumeId(own.volume_id))
+        let Some(id) =
+            found.iter().find(|source| source.points.is_empty()).map(|source| VolumeId(source.volume_id))
         else {
             return Ok(found);
         };

@@ -112,8 +112,8 @@ impl Hosts {
         let Ok((volume, denied)) = entry(volume, initiator) else { return Vec::new() };
         let state = self.core.state();
         let members = state.members(&denied);
-        let covers = |own: &&AllowedInitiator| {
-            **own == AllowedInitiator::Everyone || !state.members(own).is_disjoint(&members)
+        let covers = |entry: &&AllowedInitiator| {
+            **entry == AllowedInitiator::Everyone || !state.members(entry).is_disjoint(&members)
         };
         state
             .volume(&volume)
@@ -229,9 +229,9 @@ fn entries(state: &ControlState, records: &[&VolumeRecord]) -> Vec<messages::Acc
                 let members = state.members(initiator);
                 let all = |test: fn(&InitiatorChap) -> bool| {
                     !members.is_empty()
-                        && members.iter().all(|name| in_force.get(name).is_some_and(|(_, own)| test(own)))
+                        && members.iter().all(|name| in_force.get(name).is_some_and(|(_, chap)| test(chap)))
                 };
-                (all(|_| true), all(|own| own.mutual.is_some()))
+                (all(|_| true), all(|chap| chap.mutual.is_some()))
             });
             let lun = luns.get(&(record.id, initiator));
             entries.push(messages::AccessEntry {

@@ -84,9 +84,11 @@ impl Hosts {
         self.data_plane.catch_up().await?;
         let report = self.session_report().await?;
         for (initiator, former) in state.former_chap() {
-            let own =
-                Vec::from_iter(report.sessions.iter().filter(|own| own.initiator == initiator.as_str()));
-            let (count, worst) = (clamp(own.len() as u64), own.iter().map(|own| own.credentials).max());
+            let own = Vec::from_iter(
+                report.sessions.iter().filter(|session| session.initiator == initiator.as_str()),
+            );
+            let (count, worst) =
+                (clamp(own.len() as u64), own.iter().map(|session| session.credentials).max());
             let sessions = match (former.awaited.get(node), worst) {
                 (Some(awaited), Some(Validity::Current)) if count >= *awaited => 0,
                 (None, Some(Validity::Former)) => count,

@@ -92,9 +92,9 @@ impl Hosts {
             }
             let (preferred, own) =
                 (usable_portals(state, (name.as_str(), is_nvme), &[], &[]), own.into_iter().flatten());
-            portals.extend(
-                own.map(|own| portal(own.address.clone(), own.prefix, preferred.contains(&own.address))),
-            );
+            portals.extend(own.map(|published| {
+                portal(published.address.clone(), published.prefix, preferred.contains(&published.address))
+            }));
         }
         Ok(portals)
     }

@@ -86,9 +86,10 @@ impl Hosts {
     /// This node's sessions, fresh from the data plane.
     pub async fn own_sessions(&self) -> Result<GetSessionsResponse, Refusal> {
         let report = self.session_report().await?;
-        let outdated = report.sessions.iter().filter(|own| own.credentials != Validity::Current);
+        let outdated = report.sessions.iter().filter(|session| session.credentials != Validity::Current);
         // Sorted, so that the worst of an initiator's sessions counts.
-        let outdated = BTreeSet::from_iter(outdated.map(|own| (own.initiator.clone(), own.credentials)));
+        let outdated =
+            BTreeSet::from_iter(outdated.map(|session| (session.initiator.clone(), session.credentials)));
         let name = |id: VolumeId| self.core.look(|state| Some(state.volume_by_id(id)?.name.to_string()));
         let path = |session: SessionReport| {
             Some(HostPath {
@@ -130,8 +131,8 @@ impl Hosts {
         let counts = reach.count(other.iter().flat_map(|other| &other.paths));
         *self.other_counts.lock() = counts;
         let several = state.hosts().filter(|(_, initiators)| initiators.len() > 1);
-        let adapters =
-            several.flat_map(|(host, all)| all.iter().map(move |own| (own.to_string(), host.clone())));
+        let adapters = several
+            .flat_map(|(host, all)| all.iter().map(move |adapter| (adapter.to_string(), host.clone())));
         let mut known = self.known_hosts.lock();
         known.adapters = adapters.collect();
         known.update(other, &reach.mirrored(), Instant::now());

@@ -238,7 +238,7 @@ fn check_removal(
     for entry in removed {
         if let AllowedInitiator::Named(initiator) = entry
             && let Some(host) = state.host_of(initiator).filter(|_| !direct.contains(initiator))
-            && state.hosts_of_group(group).any(|own| own == host)
+            && state.hosts_of_group(group).any(|member| member == host)
             && !removed.contains(&AllowedInitiator::Host(host.clone()))
         {
             return Err(Refusal::Impossible(message!("group-member-through-host", initiator, group, host)));

@@ -13,7 +13,7 @@ pub fn usable_portals(
     all: &[String],
     from: &[IpAddr],
 ) -> Vec<String> {
-    match state.nodes().find(|(own, _)| own.as_str() == name).zip(own_portals(state, name, is_nvme)) {
+    match state.nodes().find(|(member, _)| member.as_str() == name).zip(own_portals(state, name, is_nvme)) {
         Some(((_, node), own)) => choose(own, &node.description.addresses, from),
         None => all.to_vec(),
     }
@@ -26,11 +26,11 @@ pub(super) fn own_portals<'a>(
     is_nvme: bool,
 ) -> Option<Vec<&'a NodePortal>> {
     let all = || {
-        state
-            .nodes()
-            .map(|(own, node)| (own, if is_nvme { state.nvme_portals(own) } else { &node.portals[..] }))
+        state.nodes().map(|(member, node)| {
+            (member, if is_nvme { state.nvme_portals(member) } else { &node.portals[..] })
+        })
     };
-    let (_, own) = all().find(|(own, portals)| own.as_str() == name && !portals.is_empty())?;
+    let (_, own) = all().find(|(member, portals)| member.as_str() == name && !portals.is_empty())?;
     Some(own.iter().filter(|portal| all().filter(|(_, other)| other.contains(portal)).count() == 1).collect())
 }
 

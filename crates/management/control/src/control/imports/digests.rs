@@ -42,7 +42,7 @@ impl DigestCache {
     /// The entry of the newest snapshot up to `wanted`. Removes those of the volume's snapshots that are not `listed`.
     fn nearest(&self, wanted: &VolumeSnapshot, end: u64, listed: &[VolumeSnapshot]) -> Option<Cached> {
         let is_listed = |entry: &Cached| {
-            listed.iter().any(|own| (own.version, own.record.id) == (entry.version, entry.id))
+            listed.iter().any(|snapshot| (snapshot.version, snapshot.record.id) == (entry.version, entry.id))
         };
         let is_usable = |entry: &&Cached| {
             entry.volume == wanted.volume && entry.version <= wanted.version && entry.end <= end

@@ -76,7 +76,7 @@ impl Imports {
         let listed = self.snapshots.list(id, volume).await?;
         self.leases.0.lock().retain(|(of, snapshot), lease| {
             let is_read = Arc::strong_count(&lease.readers) > 1;
-            *of != id || is_read || listed.iter().any(|own| own.record.id == *snapshot)
+            *of != id || is_read || listed.iter().any(|known| known.record.id == *snapshot)
         });
         for snapshot in &listed {
             if self.leases.is_expired(snapshot, Instant::now()) && !self.snapshots.is_cloned(snapshot) {

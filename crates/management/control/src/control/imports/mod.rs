@@ -350,7 +350,7 @@ impl Imports {
 
     /// Ends an import, which is then undone.
     pub(super) async fn cancel(&self, volume: VolumeId) -> Result<(), Refusal> {
-        let import = self.import_of(volume).filter(|own| own.phase == ImportPhase::Writing);
+        let import = self.import_of(volume).filter(|import| import.phase == ImportPhase::Writing);
         let import = import.ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?;
         gemel_rpc::intent::before_change().await;
         self.progress.lock().cancelled.insert(volume);

@@ -28,7 +28,8 @@ impl Jobs {
         let (state, worker @ (node, progress)) = (self.core.state(), self.core.worker());
         let in_pool = Wait::from(cause_in_pool(report, &self.data_plane.outlook()));
         let migrations = migration::running(&state).filter(|(record, _)| has_copy(record, node));
-        let mut jobs = Vec::from_iter(migrations.map(|(record, own)| self.migrations.job(record, own)));
+        let mut jobs =
+            Vec::from_iter(migrations.map(|(record, migration)| self.migrations.job(record, migration)));
         for record in state.live_volumes().filter(|record| has_copy(record, node)) {
             jobs.extend(detach::job(record, worker));
             jobs.extend(self.verifications.job(record));
@@ -36,9 +37,9 @@ impl Jobs {
                 jobs.extend(self.imports.job(record));
                 jobs.extend(self.transfer(&state, record));
             }
-            jobs.extend(rollbacks.remove(&record.id).map(|own| {
-                let job = Job::new(JobKind::Rollback.of(record.id, own.run()), &record.name, "copying");
-                let wait = own.error.map(|error| match error {
+            jobs.extend(rollbacks.remove(&record.id).map(|rollback| {
+                let job = Job::new(JobKind::Rollback.of(record.id, rollback.run()), &record.name, "copying");
+                let wait = rollback.error.map(|error| match error {
                     SnapshotError::Store(StoreError::OutOfSpace) => {
                         Remedy::FreeSpace.because(message!("stall-no-space"))
                     }
@@ -53,9 +54,9 @@ impl Jobs {
                 Job {
                     wait,
                     timeout,
-                    activity: own.cursor,
-                    attempt: own.epoch.into(),
-                    ..job.at(bytes(own.reached), record.size_bytes)
+                    activity: rollback.cursor,
+                    attempt: rollback.epoch.into(),
+                    ..job.at(bytes(rollback.reached), record.size_bytes)
                 }
             }));
         }
@@ -83,7 +84,7 @@ impl Jobs {
     /// A transfer to a remote. Replication has alerts of its own.
     fn transfer(&self, state: &ControlState, record: &VolumeRecord) -> Option<Job> {
         let source = state.replication(record.id)?.source().filter(|_| !record.is_retired());
-        let source = source.filter(|own| own.pending.is_some() || own.is_requested)?;
+        let source = source.filter(|source| source.pending.is_some() || source.is_requested)?;
         let (id, activity) = (
             JobKind::Replication.of(record.id, source.last.map_or(0, |cut| cut.unix_ms)),
             self.activities.of(record.id),
@@ -94,7 +95,7 @@ impl Jobs {
             None => ("preparing", 0),
         };
         Some(Job {
-            wait: activity.problem.map(|own| own.message.into()),
+            wait: activity.problem.map(|problem| problem.message.into()),
             ..Job::new(id, &record.name, phase).at(done_bytes, record.size_bytes)
         })
     }
@@ -103,10 +104,9 @@ impl Jobs {
     fn resync(&self, state: &ControlState, report: &EngineReport) -> Option<Job> {
         let (peer, seat) = state.nodes().find(|(name, _)| **name != self.core.node)?;
         let alone = mirrored(state).filter(|record| record.in_sync.iter().eq([&self.core.node]));
-        let runs =
-            Vec::from_iter(alone.map(|record| {
-                (record.id, report.volume(record.id).and_then(|own| own.part.as_ref()?.resync))
-            }));
+        let runs = Vec::from_iter(alone.map(|record| {
+            (record.id, report.volume(record.id).and_then(|served| served.part.as_ref()?.resync))
+        }));
         let mut known = self.resyncs.lock();
         let activity = known
             .observe(runs.iter().map(|(id, run)| (*id, run.map(|run| [run.cursor.0, run.copied_blocks]))));
@@ -144,7 +144,8 @@ impl Jobs {
         // The disks have their own alerts.
         let timeout = |limit| (awaited.is_none() && !pool.offline).then(|| (limit, cause.clone()));
         let rebuild = pool.disks.iter().find(|disk| disk.state == DiskState::Rebuilding).map(|disk| {
-            let (done, total) = disk.rebuild.map_or((0, 0), |own| (own.done_bytes, own.total_bytes));
+            let (done, total) =
+                disk.rebuild.map_or((0, 0), |rebuild| (rebuild.done_bytes, rebuild.total_bytes));
             let (timeout, is_committed) =
                 (Some((STALL, cause.clone())), successor(pool).is_none_or(|new| new.id != disk.id));
             Job {
@@ -155,7 +156,8 @@ impl Jobs {
             }
         });
         let restripe = (pool.restripe.is_some() || !outlook.leaving.is_empty()).then(|| {
-            let (done, total) = pool.restripe.map_or((0, 0), |own| (own.done_bytes, own.total_bytes));
+            let (done, total) =
+                pool.restripe.map_or((0, 0), |restripe| (restripe.done_bytes, restripe.total_bytes));
             // The map is rewritten without a measure of progress, and its size follows the data.
             let (phase, limit) = if done < total {
                 ("copying", STALL)
@@ -184,8 +186,8 @@ impl Jobs {
                 .board
                 .lock()
                 .jobs()
-                .find(|own| own.id == job.id)
-                .map_or(0, |own| own.total_bytes)
+                .find(|known| known.id == job.id)
+                .map_or(0, |known| known.total_bytes)
                 .max(left);
             job.at(total - left, total)
         });
@@ -233,12 +235,17 @@ impl Jobs {
             JobKind::Import if record.is_none() => unless(ending? != "done"),
             _ if kind <= JobKind::GroupRollback && record?.is_deleted() && !is_migrated => unless(true),
             JobKind::Migration => {
-                match state.migrations().get(&record?.id).filter(|own| !own.is_active())?.unreadable_blocks {
+                match state
+                    .migrations()
+                    .get(&record?.id)
+                    .filter(|migration| !migration.is_active())?
+                    .unreadable_blocks
+                {
                     0 => unless(false),
                     _ => failed,
                 }
             }
-            JobKind::Detach => unless(record.filter(|own| own.detach.is_none())?.origin.is_some()),
+            JobKind::Detach => unless(record.filter(|record| record.detach.is_none())?.origin.is_some()),
             JobKind::Verification => {
                 let (started_ms, is_clean) = self.verifications.result(record?.id)?;
                 id = Some(kind.of(record?.id, started_ms));
@@ -252,9 +259,9 @@ impl Jobs {
                 unless(state.ending_of(number)? != &gemel_cluster::state::group::Ending::Done)
             }
             JobKind::Rollback | JobKind::Import | JobKind::Replication => {
-                let record = record.filter(|own| own.primary == *node)?;
-                let served = report.volume(record.id).filter(|own| {
-                    own.part.as_ref().is_none_or(|part| part.state == gemel_pair::ReplicaState::Serving)
+                let record = record.filter(|record| record.primary == *node)?;
+                let served = report.volume(record.id).filter(|served| {
+                    served.part.as_ref().is_none_or(|part| part.state == gemel_pair::ReplicaState::Serving)
                 });
                 match (served, kind) {
                     (None, _) => ("waiting", message!("volume-temporarily-not-served", volume = subject)),

@@ -180,8 +180,8 @@ impl Jobs {
                 pace.bytes_per_second = state.settings().resync_limit_bytes_per_second.unwrap_or(0)
             }
             JobKind::Replication => {
-                let source = state.replication(job.id.volume()).and_then(|own| own.source());
-                pace.is_paused = source.is_some_and(|own| own.is_paused && !own.is_requested);
+                let source = state.replication(job.id.volume()).and_then(|replication| replication.source());
+                pace.is_paused = source.is_some_and(|source| source.is_paused && !source.is_requested);
             }
             _ => {}
         }

@@ -340,8 +340,9 @@ fn node_removal(state: &ControlState, name: &NodeName) -> Result<Vec<Command>, R
     let (local, held): (Vec<&VolumeRecord>, Vec<&VolumeRecord>) =
         state.volumes_in_use().filter(is_held).partition(|record| record.redundancy == Redundancy::Local);
     if !held.is_empty() {
-        let volumes =
-            gemel_node::volume_names::list(&Vec::from_iter(held.iter().map(|own| own.name.to_string())));
+        let volumes = gemel_node::volume_names::list(&Vec::from_iter(
+            held.iter().map(|record| record.name.to_string()),
+        ));
         return Err(Refusal::Impossible(message!("remove-member-would-lose-data", node = name, volumes)));
     }
     // Otherwise a remote would take its replica, which may be the last copy, for that of a volume that was deleted on purpose.

@@ -66,8 +66,11 @@ impl Migrations {
             true => Message::clauses([loss, message!("migration-only-snapshots-lose")]),
             false => loss,
         };
-        let clones = state.family(record).into_iter().filter(|own| own.id != record.id && !own.is_deleted());
-        let loss = match Vec::from_iter(clones.map(|own| own.name.to_string())) {
+        let clones = state
+            .family(record)
+            .into_iter()
+            .filter(|relative| relative.id != record.id && !relative.is_deleted());
+        let loss = match Vec::from_iter(clones.map(|relative| relative.name.to_string())) {
             clones if clones.is_empty() => loss,
             clones => {
                 Message::clauses([loss, message!("migration-clones-lose-too", volumes = list(&clones))])
@@ -181,7 +184,7 @@ impl Migrations {
 pub(super) fn check_shown(request: &MigrateVolumeRequest, accepted: &[Message]) -> Result<(), Refusal> {
     let is_shown = |line: &Message| {
         let identifier = line.arguments().iter().find(|(name, _)| name == "identifier");
-        request.confirmed_plan.contains(identifier.map_or(line, |(_, own)| own).as_str())
+        request.confirmed_plan.contains(identifier.map_or(line, |(_, value)| value).as_str())
     };
     match accepted.iter().find(|line| !request.confirmed_plan.is_empty() && !is_shown(line)) {
         Some(line) => Err(Refusal::Impossible(message!("migration-plan-outdated", line))),

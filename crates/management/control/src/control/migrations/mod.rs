@@ -104,15 +104,17 @@ impl Migrations {
         if let Some(sector) = sector.filter(|bytes| ![0, *bytes].contains(&request.sector_bytes)) {
             return Err(Refusal::Impossible(message!("migration-sector-fixed", volume, sector)));
         }
-        let known =
-            record.and_then(|record| state.migrations().get(&record.id)).filter(|own| own.is_active());
+        let known = record
+            .and_then(|record| state.migrations().get(&record.id))
+            .filter(|migration| migration.is_active());
         let link = match record.filter(|_| known.is_none()) {
             Some(record) => {
                 Some(self.links().await?.remove(&record.id).ok_or(Rejection::VolumeExists(volume.clone()))?)
             }
             None => None,
         };
-        let mut settings = settings_of(request, known.map(|own| self.opened(&own.settings)).transpose()?)?;
+        let mut settings =
+            settings_of(request, known.map(|migration| self.opened(&migration.settings)).transpose()?)?;
         let (mut found, mut lines) = (self.describe(&settings).await?, Vec::new());
         if let Some(own) = known {
             found = found.limited_to(&own.settings.identity);
@@ -127,8 +129,8 @@ impl Migrations {
         settings.accepted_user = Some(sign.map_or("", Message::id).to_owned());
         settings.is_forced = false;
         settings.identity = found.identity.clone();
-        let is_mirrored = record.map_or(self.core.quorum().is_some() && !request.local, |own| {
-            own.redundancy == Redundancy::Mirrored
+        let is_mirrored = record.map_or(self.core.quorum().is_some() && !request.local, |record| {
+            record.redundancy == Redundancy::Mirrored
         });
         let create = record.is_none().then(|| self.creation(request, &found, is_mirrored)).transpose()?;
         let mut plan = MigrationPlan { volume, create, decisions: Vec::new(), settings, is_mirrored, lines };
@@ -292,8 +294,10 @@ impl Migrations {
 
     /// The secrets of `settings` must be open.
     fn initiator(&self, settings: &MigrationSettings) -> Initiator {
-        let cluster =
-            self.core.look(|state| state.cluster().map(|own| own.name.to_string())).unwrap_or_default();
+        let cluster = self
+            .core
+            .look(|state| state.cluster().map(|cluster| cluster.name.to_string()))
+            .unwrap_or_default();
         let clear = |(user, secret): &(String, Secret)| Some((user.clone(), secret.clear()?.to_owned()));
         Initiator {
             name: format!("iqn.2026-11.io.gemel:{cluster}:node:{}", self.core.node),
@@ -348,26 +352,29 @@ fn settings_of(
     known: Option<MigrationSettings>,
 ) -> Result<MigrationSettings, Refusal> {
     let given = Some(request.source.trim()).filter(|source| !source.is_empty());
-    let address = given.or(known.as_ref().map(|own| own.address.as_str())).unwrap_or_default().to_owned();
+    let address =
+        given.or(known.as_ref().map(|settings| settings.address.as_str())).unwrap_or_default().to_owned();
     // Another address must not get the secrets.
-    let kept = known.as_ref().filter(|own| own.address == address && request.chap_user.is_empty());
-    let chap =
-        credential(&request.chap_user, &request.chap_secret)?.or(kept.and_then(|own| own.chap.clone()));
+    let kept = known.as_ref().filter(|settings| settings.address == address && request.chap_user.is_empty());
+    let chap = credential(&request.chap_user, &request.chap_secret)?
+        .or(kept.and_then(|settings| settings.chap.clone()));
     let mutual_chap = credential(&request.mutual_user, &request.mutual_secret)?
-        .or(kept.and_then(|own| own.mutual_chap.clone()));
+        .or(kept.and_then(|settings| settings.mutual_chap.clone()));
     // With one secret for both directions, an impostor could reflect the challenge.
     if mutual_chap
         .as_ref()
-        .is_some_and(|(_, theirs)| chap.as_ref().is_none_or(|(_, own)| own.clear() == theirs.clear()))
+        .is_some_and(|(_, theirs)| chap.as_ref().is_none_or(|(_, secret)| secret.clear() == theirs.clear()))
     {
         return Err(Refusal::Invalid(message!("migration-mutual-invalid")));
     }
-    let trusts_holes = request.trust_holes || known.as_ref().is_some_and(|own| own.trusts_holes);
-    let limit = request.limit_bytes_per_second.or(known.as_ref().map(|own| own.limit_bytes_per_second));
+    let trusts_holes = request.trust_holes || known.as_ref().is_some_and(|settings| settings.trusts_holes);
+    let limit =
+        request.limit_bytes_per_second.or(known.as_ref().map(|settings| settings.limit_bytes_per_second));
     if limit.is_some_and(|limit| (1..BLOCK_SIZE as u64).contains(&limit)) {
         return Err(Refusal::Invalid(message!("migration-limit-invalid")));
     }
-    let (is_forced, accepted_user) = known.map(|own| (own.is_forced, own.accepted_user)).unwrap_or_default();
+    let (is_forced, accepted_user) =
+        known.map(|settings| (settings.is_forced, settings.accepted_user)).unwrap_or_default();
     Ok(MigrationSettings {
         address,
         chap,

@@ -27,16 +27,17 @@ impl Migrations {
         };
         let only = if only.is_empty() { None } else { Some(id_of(only.parse()?)?) };
         let listed = in_use(&state).filter(|(record, _)| only.is_none_or(|id| id == record.id));
-        Ok(listed.map(|(record, own)| self.message(&state, record, own)).collect())
+        Ok(listed.map(|(record, migration)| self.message(&state, record, migration)).collect())
     }
 
     /// The migrations that are running, and what stops them on this node.
     pub(crate) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
         let mut troubles = Vec::new();
-        for (record, own) in in_use(state).filter(|(_, own)| own.is_active()) {
+        for (record, own) in in_use(state).filter(|(_, migration)| migration.is_active()) {
             let volume = || record.name.clone();
             troubles.push(Trouble::Migrating(volume(), own.settings.address.clone()));
-            let source = self.sources.lock().get(&record.id).and_then(|own| own.source.clone().ok());
+            let source =
+                self.sources.lock().get(&record.id).and_then(|attached| attached.source.clone().ok());
             if source.is_some_and(|source| source.is_deleted()) {
                 troubles.push(Trouble::SourceDeleted(volume(), own.settings.address.clone()));
             }
@@ -57,7 +58,8 @@ impl Migrations {
             let Some((record, migration)) = state.volume_by_id(*id).zip(state.migrations().get(id)) else {
                 return false;
             };
-            let source = sources.get(id).and_then(|own| own.source.as_ref().ok()).map(Source::condition);
+            let source =
+                sources.get(id).and_then(|attached| attached.source.as_ref().ok()).map(Source::condition);
             migration.phase == Phase::Copying
                 && migration.position(record, &self.core.node).block < migration.blocks()
                 && matches!(source, None | Some(Condition::Unavailable(_)))
@@ -67,12 +69,16 @@ impl Migrations {
 
     pub(super) fn report_end(&self, id: VolumeId) {
         let state = self.core.state();
-        if state.migrations().get(&id).is_some_and(|own| own.accepts_changes && !own.is_active()) {
+        if state
+            .migrations()
+            .get(&id)
+            .is_some_and(|migration| migration.accepts_changes && !migration.is_active())
+        {
             // Nothing has shown yet that both nodes have copied the same.
             self.verifications.queue(&state, id);
         }
-        let has_ended = |(record, own): &(&VolumeRecord, &Migration)| {
-            record.id == id && record.primary == self.core.node && !own.is_active()
+        let has_ended = |(record, migration): &(&VolumeRecord, &Migration)| {
+            record.id == id && record.primary == self.core.node && !migration.is_active()
         };
         let Some((record, own)) = in_use(&state).find(has_ended) else { return };
         let (volume, source) = (&record.name, &own.settings.address);
@@ -119,7 +125,7 @@ impl Migrations {
             percent,
             limit_bytes_per_second: own.settings.limit_bytes_per_second,
             unreadable_bytes: positions()
-                .map(|own| own.unreadable_blocks)
+                .map(|position| position.unreadable_blocks)
                 .fold(own.unreadable_blocks, u64::max)
                 * BLOCK_SIZE as u64,
             waiting,
@@ -138,8 +144,8 @@ impl Migrations {
 
 /// The deleted volume with this name, if its migration goes on for its clones or protected snapshots.
 pub(super) fn deleted_and_migrating(state: &ControlState, name: &VolumeName) -> Option<VolumeId> {
-    let found =
-        in_use(state).find(|(record, own)| record.is_deleted() && record.name == *name && own.is_active());
+    let found = in_use(state)
+        .find(|(record, migration)| record.is_deleted() && record.name == *name && migration.is_active());
     found.map(|(record, _)| record.id)
 }
 
@@ -149,17 +155,17 @@ fn remaining_reader<'a>(state: &'a ControlState, ended: &Migration) -> Option<&'
         return None;
     }
     // Some targets give different disks one identifier.
-    let reads_it = |own: &Migration| {
-        let (own, ended, is_active) = (&own.settings, &ended.settings, own.is_active());
+    let reads_it = |migration: &Migration| {
+        let (settings, ended, is_active) = (&migration.settings, &ended.settings, migration.is_active());
         is_active
-            && own.identity.is_same_disk(&ended.identity)
-            && (own.address == ended.address || !own.identity.was_written(&ended.identity))
+            && settings.identity.is_same_disk(&ended.identity)
+            && (settings.address == ended.address || !settings.identity.was_written(&ended.identity))
     };
-    in_use(state).find(|(_, own)| reads_it(own)).map(|(record, _)| &record.name)
+    in_use(state).find(|(_, migration)| reads_it(migration)).map(|(record, _)| &record.name)
 }
 
 fn in_use(state: &ControlState) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
-    state.migrations().iter().filter_map(|(id, own)| Some((used_record(state, *id)?, own)))
+    state.migrations().iter().filter_map(|(id, migration)| Some((used_record(state, *id)?, migration)))
 }
 
 fn used_record(state: &ControlState, id: VolumeId) -> Option<&VolumeRecord> {

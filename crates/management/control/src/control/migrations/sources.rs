@@ -57,7 +57,7 @@ impl Migrations {
         for _ in (0..50).take_while(|_| is_awaited()) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let failure = self.sources.lock().get(&volume).and_then(|own| own.source.clone().err());
+        let failure = self.sources.lock().get(&volume).and_then(|attached| attached.source.clone().err());
         failure.map_or(Ok(()), |reason| Err(Refusal::Broken(reason)))
     }
 
@@ -72,11 +72,11 @@ impl Migrations {
             self.report_end(volume);
         }
         for (volume, settings) in wanted {
-            let is_open = |own: &Attached| {
-                own.source.is_ok()
-                    && (&own.settings.address, &own.settings.chap, &own.settings.identity)
+            let is_open = |attached: &Attached| {
+                attached.source.is_ok()
+                    && (&attached.settings.address, &attached.settings.chap, &attached.settings.identity)
                         == (&settings.address, &settings.chap, &settings.identity)
-                    && (&own.settings.mutual_chap, own.settings.trusts_holes)
+                    && (&attached.settings.mutual_chap, attached.settings.trusts_holes)
                         == (&settings.mutual_chap, settings.trusts_holes)
             };
             if !self.sources.lock().get(&volume).is_some_and(is_open) {
@@ -93,7 +93,7 @@ impl Migrations {
 
     /// Lets the pool resync the volumes whose source is closed, because they are deleted or it cannot be opened.
     async fn set_known(&self, state: &ControlState) -> Result<(), Refusal> {
-        let active = state.migrations().iter().filter(|(_, own)| own.is_active());
+        let active = state.migrations().iter().filter(|(_, migration)| migration.is_active());
         let known = BTreeSet::from_iter(active.map(|(id, _)| *id));
         if known != *self.known.lock() {
             self.data_plane
@@ -106,11 +106,11 @@ impl Migrations {
 
     /// Finds out which of the sources that this node lacks the other can read.
     pub(crate) async fn check_relays(&self, others: Option<&PeerClients>) -> Result<(), tonic::Status> {
-        let is_lacking = |own: &SourcePaths| matches!(own.own.condition(), Condition::Unavailable(_));
+        let is_lacking = |paths: &SourcePaths| matches!(paths.own.condition(), Condition::Unavailable(_));
         let lacking = Vec::from_iter(
             self.wanted(&self.core.state()).keys().filter_map(|id| self.paths(*id, false)).filter(is_lacking),
         );
-        let answers = join_all(lacking.iter().map(|own| own.ask_other(0..0))).await;
+        let answers = join_all(lacking.iter().map(|paths| paths.ask_other(0..0))).await;
         for (own, answer) in lacking.iter().zip(&answers) {
             self.sources
                 .lock()
@@ -145,7 +145,7 @@ impl Migrations {
         let own = state
             .migrations()
             .get(&volume)
-            .filter(|own| request.blocks <= MAX_READ_BLOCKS && blocks.end <= own.blocks());
+            .filter(|migration| request.blocks <= MAX_READ_BLOCKS && blocks.end <= migration.blocks());
         let settings = &own.ok_or_else(unavailable)?.settings;
         let source =
             self.paths(volume, false).map(|paths| paths.own).filter(|source| match source.condition() {
@@ -181,8 +181,11 @@ impl Migrations {
     /// The state of a source, by either path.
     pub(crate) fn condition(&self, volume: VolumeId) -> Condition {
         let (state, sources) = (self.core.state(), self.sources.lock());
-        let is_current = |own: &&Attached| {
-            state.migrations().get(&volume).is_some_and(|now| now.settings.identity == own.settings.identity)
+        let is_current = |attached: &&Attached| {
+            state
+                .migrations()
+                .get(&volume)
+                .is_some_and(|now| now.settings.identity == attached.settings.identity)
         };
         let Some(own) = sources.get(&volume).filter(is_current) else { return Condition::Opening };
         match own.source.as_ref().map(Source::condition) {
@@ -201,7 +204,7 @@ impl Migrations {
     pub(super) fn wanted<'a>(&self, state: &'a ControlState) -> BTreeMap<VolumeId, &'a MigrationSettings> {
         running(state)
             .filter(|(record, _)| has_copy(record, &self.core.node))
-            .map(|(record, own)| (record.id, &own.settings))
+            .map(|(record, migration)| (record.id, &migration.settings))
             .collect()
     }
 

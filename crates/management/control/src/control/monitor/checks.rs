@@ -67,8 +67,8 @@ mod tests {
         grade(status, measurements, None)
             .checks
             .into_iter()
-            .filter(|own| own.state > 0)
-            .map(|own| own.name)
+            .filter(|check| check.state > 0)
+            .map(|check| check.name)
             .collect()
     }
 

@@ -15,13 +15,17 @@ impl Monitor {
     pub(super) fn divergences(&self, state: &ControlState) -> BTreeMap<VolumeId, Failure> {
         let (activities, known) =
             (self.remotes.replication_activities(), self.observed.divergences.lock().clone());
-        let now = Divergences::from_iter(state.replications().filter_map(|(record, own)| {
-            let (activity, times) =
-                (activities.of(record.id), (own.since_unix_ms, own.source()?.last.map(|cut| cut.unix_ms)));
-            let has_answer =
-                activity.problem.as_ref().map_or(activity.is_confirmed, |own| !own.kind.is_transient());
+        let now = Divergences::from_iter(state.replications().filter_map(|(record, replication)| {
+            let (activity, times) = (
+                activities.of(record.id),
+                (replication.since_unix_ms, replication.source()?.last.map(|cut| cut.unix_ms)),
+            );
+            let has_answer = activity
+                .problem
+                .as_ref()
+                .map_or(activity.is_confirmed, |problem| !problem.kind.is_transient());
             let found = match has_answer {
-                true => (activity.problem.filter(|own| own.kind == FailureKind::Diverged)?, times),
+                true => (activity.problem.filter(|problem| problem.kind == FailureKind::Diverged)?, times),
                 false => known.get(&record.id).filter(|(_, then)| *then == times)?.clone(),
             };
             Some((record.id, found))

@@ -22,8 +22,8 @@ impl Monitor {
         let (claims, applied_index) = (self.core.claims(), self.core.state().applied_index());
         let report = self.data_plane.current_report().await.ok();
         let rolled_back =
-            report.iter().flat_map(|report| &report.volumes).filter(|own| own.rollback.is_some());
-        let left = Vec::from_iter(rolled_back.map(|own| own.id)).into_iter().map(|id| async move {
+            report.iter().flat_map(|report| &report.volumes).filter(|served| served.rollback.is_some());
+        let left = Vec::from_iter(rolled_back.map(|served| served.id)).into_iter().map(|id| async move {
             (
                 id,
                 self.data_plane

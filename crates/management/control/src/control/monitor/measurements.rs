@@ -48,24 +48,33 @@ impl Monitor {
             ));
         }
         let replications = status.volumes.iter().filter_map(|volume| volume.replication.as_ref());
-        all.extend(replications.filter(|own| own.state != "stopped").filter_map(|own| {
-            let since_ms = state.replication(state.volume(&own.volume.parse().ok()?)?.id)?.since_unix_ms;
-            let age = measured(
-                "replication",
-                "replica_age_seconds",
-                &own.volume,
-                own.age_seconds.unwrap_or(age_seconds(since_ms)),
-            );
-            Some(Measurement { warning: Some(own.objective_seconds), ..age })
-        }));
+        all.extend(replications.filter(|replication| replication.state != "stopped").filter_map(
+            |replication| {
+                let since_ms =
+                    state.replication(state.volume(&replication.volume.parse().ok()?)?.id)?.since_unix_ms;
+                let age = measured(
+                    "replication",
+                    "replica_age_seconds",
+                    &replication.volume,
+                    replication.age_seconds.unwrap_or(age_seconds(since_ms)),
+                );
+                Some(Measurement { warning: Some(replication.objective_seconds), ..age })
+            },
+        ));
         all.extend(self.observed.clock_offset.lock().map(|offset| Measurement {
             warning: Some(MAX_SKEW.as_secs()),
             ..measured("clocks", "clock_offset_seconds", "", offset.as_secs())
         }));
-        all.extend(state.rehearsals().iter().filter_map(|(label, own)| {
-            let age = age_seconds(own.passed_unix_ms.or(own.schedule.as_ref().map(|own| own.since_unix_ms))?);
-            let warning =
-                own.schedule.as_ref().map(gemel_model::conditions::third_site::max_rehearsal_age_seconds);
+        all.extend(state.rehearsals().iter().filter_map(|(label, rehearsal)| {
+            let age = age_seconds(
+                rehearsal
+                    .passed_unix_ms
+                    .or(rehearsal.schedule.as_ref().map(|schedule| schedule.since_unix_ms))?,
+            );
+            let warning = rehearsal
+                .schedule
+                .as_ref()
+                .map(gemel_model::conditions::third_site::max_rehearsal_age_seconds);
             Some(Measurement { warning, ..measured("replication", "rehearsal_age_seconds", label, age) })
         }));
         let tokens = state.users().flat_map(|(_, user)| user.tokens.values());

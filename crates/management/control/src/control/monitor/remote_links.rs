@@ -43,9 +43,9 @@ mod tests {
     #[test]
     fn a_link_is_missing_until_it_is_seen() {
         let (mut links, start) = (MissingLinks::default(), Instant::now());
-        let mut at = |seconds, own: &[&'static str]| {
+        let mut at = |seconds, connected: &[&'static str]| {
             let now = start + Duration::from_secs(seconds);
-            links.update(["a", "b"], [own.iter().copied().collect(), ["dr", "far"].into()], now);
+            links.update(["a", "b"], [connected.iter().copied().collect(), ["dr", "far"].into()], now);
             Vec::from_iter(links.troubles().map(|trouble| match trouble {
                 Trouble::RemoteOnOneNode(link, lasted) => format!("{} {}", link.join(" "), lasted.as_secs()),
                 _ => panic!("another trouble"),

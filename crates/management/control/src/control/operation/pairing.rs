@@ -52,10 +52,12 @@ impl Operation {
         crate::control::gate::note(message!("pairing-plan-restart"));
         let state = self.core.state();
         let mirrored = Vec::from_iter(crate::control::core::mirrored(&state));
-        let purged =
-            Vec::from_iter(state.deleted_volumes().filter(|own| !own.in_sync.contains(&self.core.node)));
-        let names =
-            |records: &[&VolumeRecord]| list(&Vec::from_iter(records.iter().map(|own| own.name.to_string())));
+        let purged = Vec::from_iter(
+            state.deleted_volumes().filter(|record| !record.in_sync.contains(&self.core.node)),
+        );
+        let names = |records: &[&VolumeRecord]| {
+            list(&Vec::from_iter(records.iter().map(|record| record.name.to_string())))
+        };
         if !mirrored.is_empty() && self.core.are_all_reachable() {
             return Err(Refusal::Impossible(message!("pairing-undo-mirrored", volumes = names(&mirrored))));
         }

@@ -27,7 +27,7 @@ impl Operation {
         for peer in &pair.peers {
             let member = &peer.name;
             let takes_part = state.key_of(Some(member).filter(|_| !peer.witness)).is_some()
-                && known.rotation.as_ref().is_none_or(|own| own.members.contains_key(member));
+                && known.rotation.as_ref().is_none_or(|rotation| rotation.members.contains_key(member));
             if takes_part && self.core.is_reachable(member) {
                 members.insert(member.clone());
             } else if takes_part && !request.force {
@@ -56,7 +56,7 @@ fn consequences(state: &ControlState, config: &Config) -> Vec<Message> {
     let mut lines = vec![message!("rotation-plan-identities")];
     if config.console.tls && config.console.certificate.is_none() {
         lines.push(message!("rotation-plan-console"));
-        for (user, own) in state.users().filter(|(_, own)| !own.tokens.is_empty()) {
+        for (user, own) in state.users().filter(|(_, account)| !account.tokens.is_empty()) {
             lines.push(message!("rotation-plan-tokens", user, tokens = listed(own.tokens.keys())));
         }
     }

@@ -94,16 +94,17 @@ pub(super) fn parse_change(
     let new = parse(given)?;
     let (has_interval, has_time, has_days) =
         (given.every_seconds > 0, !given.at.trim().is_empty(), !given.days.trim().is_empty());
-    let fits = |own: &&PolicySchedule| match given.keep {
+    let fits = |schedule: &&PolicySchedule| match given.keep {
         0 => {
-            (!has_interval || own.interval.every_seconds == new.interval.every_seconds)
-                && (!has_days || (own.weekdays, own.day_of_month) == (new.weekdays, new.day_of_month))
+            (!has_interval || schedule.interval.every_seconds == new.interval.every_seconds)
+                && (!has_days
+                    || (schedule.weekdays, schedule.day_of_month) == (new.weekdays, new.day_of_month))
         }
         // With a count, the request can also mean a new daily schedule. No snapshot is deleted on a guess.
-        keep => !(has_interval || has_time || has_days) && known.len() == 1 && keep >= own.interval.keep,
+        keep => !(has_interval || has_time || has_days) && known.len() == 1 && keep >= schedule.interval.keep,
     };
     let only = known.iter().find(fits).filter(|_| known.iter().filter(fits).count() == 1);
-    let Some(old) = known.iter().find(|own| own.frequency() == new.frequency()).or(only) else {
+    let Some(old) = known.iter().find(|schedule| schedule.frequency() == new.frequency()).or(only) else {
         return match given.keep == 0 && !known.is_empty() {
             true => Err(Refusal::Invalid(message!("policy-schedule-unclear"))),
             false => Ok(new),
@@ -136,7 +137,7 @@ pub(super) fn without_times(
 
 /// Joins the daily schedules that differ only in their times.
 pub(super) fn merged(mut schedules: Vec<PolicySchedule>) -> Vec<PolicySchedule> {
-    schedules.sort_by_key(|own| (own.frequency(), own.at_minute));
+    schedules.sort_by_key(|schedule| (schedule.frequency(), schedule.at_minute));
     schedules.dedup_by(|later, first| {
         let is_alike = (later.frequency(), later.interval) == (first.frequency(), first.interval)
             && first.interval.every_seconds == DAY_SECONDS
@@ -325,7 +326,10 @@ mod tests {
     #[test]
     fn times_and_days_are_read_as_people_write_them() {
         let read = |at, days| {
-            schedule(0, at, days).ok().map(|own| show(&own)).map(|own| format!("{} {}", own.at, own.days))
+            schedule(0, at, days)
+                .ok()
+                .map(|parsed| show(&parsed))
+                .map(|shown| format!("{} {}", shown.at, shown.days))
         };
         assert_eq!(read("2h30", "Lun-Mer").unwrap(), "02:30 mon,tue,wed");
         assert_eq!(read("12 am", "Saturday, sunday").unwrap(), "00:00 sat,sun");

@@ -42,7 +42,9 @@ impl Policies {
             let clones = clone_counts(&state);
             for record in state.live_volumes().filter(|record| record.primary == self.core.node) {
                 // Every schedule keeps at least one.
-                let Some(own) = report.volume(record.id).filter(|own| own.snapshots > 1) else { continue };
+                let Some(own) = report.volume(record.id).filter(|served| served.snapshots > 1) else {
+                    continue;
+                };
                 let basis = Basis {
                     snapshots: own.snapshots,
                     clones: clones.get(&record.id).copied().unwrap_or(0),

@@ -116,7 +116,9 @@ impl Policies {
                     return Err(Rejection::NoSuchRemote(remote).into());
                 }
                 let (every_seconds, objective_seconds) =
-                    rules.replication.map_or((None, None), |own| (own.every_seconds, own.objective_seconds));
+                    rules.replication.map_or((None, None), |replication| {
+                        (replication.every_seconds, replication.objective_seconds)
+                    });
                 rules.replication = Some(PolicyReplication { remote, every_seconds, objective_seconds });
             }
             None => {}
@@ -279,9 +281,9 @@ fn policy_message(state: &ControlState, name: &PolicyName, policy: &Policy) -> m
         consistent: rules.is_consistent,
         group_by: rules.group_by.clone().unwrap_or_default(),
         retention_seconds: rules.retention_seconds.map_or(0, |seconds| seconds.get().into()),
-        remote: replication.map(|own| own.remote.to_string()).unwrap_or_default(),
-        replication_every_seconds: replication.and_then(|own| own.every_seconds),
-        replication_objective_seconds: replication.and_then(|own| own.objective_seconds),
+        remote: replication.map(|replication| replication.remote.to_string()).unwrap_or_default(),
+        replication_every_seconds: replication.and_then(|replication| replication.every_seconds),
+        replication_objective_seconds: replication.and_then(|replication| replication.objective_seconds),
         volumes: named.map(VolumeName::to_string).collect(),
         attached_labels: labels.iter().map(|(key, value)| format!("{key}={value}")).collect(),
         volume_count: clamp(groups_of(state, policy).iter().map(|group| group.len() as u64).sum()),

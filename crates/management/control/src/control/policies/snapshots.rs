@@ -118,8 +118,10 @@ impl Policies {
                     next_ms,
                 });
                 for group in &groups {
-                    let is_running =
-                        group.own.iter().any(|id| before.get(&(mark, *id)).is_some_and(|own| own.is_running));
+                    let is_running = group
+                        .own
+                        .iter()
+                        .any(|id| before.get(&(mark, *id)).is_some_and(|followed| followed.is_running));
                     let mut due = Vec::new();
                     for id in &group.own {
                         let mut followed = before.remove(&(mark, *id)).unwrap_or_default();
@@ -232,7 +234,7 @@ impl Policies {
                     if has_snapshot != Some(true) {
                         self.take_alone(turn, id, volume, ALONE).await?;
                     }
-                    let refusal = failed.iter().find_map(|own| own.as_ref().err());
+                    let refusal = failed.iter().find_map(|outcome| outcome.as_ref().err());
                     let reason =
                         refusal.map_or_else(|| message!("policy-group-not-led"), ToMessage::to_message);
                     followed.failure = Some(message!("policy-group-failed", volume, reason));

@@ -24,7 +24,7 @@ pub fn window(state: &ControlState, volume: &str, seconds: Option<u64>) -> Vec<M
     };
     let windows = state
         .policies_of(record)
-        .filter_map(|(name, own)| Some((u64::from(own.rules.retention_seconds?.get()), name)));
+        .filter_map(|(name, policy)| Some((u64::from(policy.rules.retention_seconds?.get()), name)));
     match windows.max().filter(|(length, _)| *length > seconds) {
         Some((length, policy)) => {
             vec![message!("policy-overrides-window", policy, volume, length = show_duration(length))]
@@ -38,7 +38,7 @@ pub fn window(state: &ControlState, volume: &str, seconds: Option<u64>) -> Vec<M
 
 /// For setting or removing a volume's own schedules.
 pub fn schedules(state: &ControlState, volume: &str) -> Vec<Message> {
-    let scheduled = policies_of(state, volume).filter(|(_, own)| !own.rules.schedules.is_empty());
+    let scheduled = policies_of(state, volume).filter(|(_, policy)| !policy.rules.schedules.is_empty());
     scheduled.map(|(policy, _)| message!("policy-keeps-schedules", policy, volume)).collect()
 }
 
@@ -47,7 +47,7 @@ pub fn labels(state: &ControlState, volume: &str, labels: &BTreeMap<String, Stri
     let Some(before) = find(state, volume) else { return Vec::new() };
     let mut after = before.clone();
     after.labels.extend(labels.clone());
-    let warning = |(policy, own): (&PolicyName, &Policy)| match own.covers(&after) {
+    let warning = |(policy, definition): (&PolicyName, &Policy)| match definition.covers(&after) {
         false => Some(message!("policy-lost-by-label", policy, volume)),
         true => (after.is_scratch() && !before.is_scratch())
             .then(|| message!("policy-covers-scratch", policy, volume)),
@@ -58,11 +58,11 @@ pub fn labels(state: &ControlState, volume: &str, labels: &BTreeMap<String, Stri
 /// For giving labels to a volume, which may be a new one.
 pub fn joined_groups(state: &ControlState, volume: &str, labels: &BTreeMap<String, String>) -> Vec<Message> {
     let record = find(state, volume);
-    let mut after = record.map(|own| own.labels.clone()).unwrap_or_default();
+    let mut after = record.map(|record| record.labels.clone()).unwrap_or_default();
     after.extend(labels.clone());
     let warning = |(name, policy): (&PolicyName, &Policy)| {
         policy.labels_among(labels).next()?;
-        let is_named = record.is_some_and(|own| policy.volumes.contains(&own.id));
+        let is_named = record.is_some_and(|record| policy.volumes.contains(&record.id));
         overlap((name, policy), volume, is_named, &after)
     };
     state.policies().iter().filter_map(warning).collect()
@@ -104,9 +104,9 @@ pub fn changed_replication(state: &ControlState, request: &SetReplicationRequest
     let volume = &request.volume;
     let Some((policy, _, wanted)) = replicating(state, volume) else { return Vec::new() };
     let present = find(state, volume).and_then(|record| state.replication(record.id));
-    let is_reset = present.is_some_and(|own| {
-        own.remote == wanted.remote
-            && (is_automatic(own.group) || !is_stricter(wanted, request.every_seconds))
+    let is_reset = present.is_some_and(|replication| {
+        replication.remote == wanted.remote
+            && (is_automatic(replication.group) || !is_stricter(wanted, request.every_seconds))
     }) && differs(wanted, request.every_seconds, request.objective_seconds);
     let paused =
         (request.paused == Some(true)).then(|| message!("policy-replication-suspended", policy, volume));
@@ -126,8 +126,9 @@ pub fn removed_replication(state: &ControlState, volume: &str) -> Vec<Message> {
 
 /// For removing a remote.
 pub fn removed_remote(state: &ControlState, remote: &str) -> Vec<Message> {
-    let uses_it =
-        |policy: &Policy| policy.rules.replication.as_ref().is_some_and(|own| own.remote.as_str() == remote);
+    let uses_it = |policy: &Policy| {
+        policy.rules.replication.as_ref().is_some_and(|replication| replication.remote.as_str() == remote)
+    };
     let users = state.policies().iter().filter(|(_, policy)| uses_it(policy));
     users.map(|(policy, _)| message!("policy-loses-remote", policy, remote)).collect()
 }
@@ -215,8 +216,8 @@ fn regrouped(state: &ControlState, request: &SetPolicyRequest) -> Option<Message
 
 fn first_overlap(state: &ControlState, name: &PolicyName, policy: &Policy) -> Option<Message> {
     let mut volumes = state.live_volumes().filter(|record| !state.is_replica(record.id));
-    volumes.find_map(|own| {
-        overlap((name, policy), own.name.as_str(), policy.volumes.contains(&own.id), &own.labels)
+    volumes.find_map(|record| {
+        overlap((name, policy), record.name.as_str(), policy.volumes.contains(&record.id), &record.labels)
     })
 }
 

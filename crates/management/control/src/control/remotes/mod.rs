@@ -65,7 +65,7 @@ impl Remotes {
     pub async fn replace_key(&self, is_dry_run: bool) -> Result<messages::Plan, Refusal> {
         let (state, command) = (self.core.state(), Command::DiscardRemoteIdentity {});
         self.core.check(command.clone())?;
-        let steps = pairing::all_paired(&state).map(|(remote, own)| match own.addresses.is_empty() {
+        let steps = pairing::all_paired(&state).map(|(remote, paired)| match paired.addresses.is_empty() {
             true => message!("remote-key-plan-caller", remote),
             false => message!("remote-key-plan-called", remote),
         });
@@ -207,7 +207,8 @@ impl Remotes {
             used_bytes: used_bytes(&state, name, &report),
             keep_seconds: remote.policy.keep_seconds,
             bandwidth: bandwidth::show(&remote.policy.bandwidth),
-            volumes: state.replications().filter(|(_, own)| own.remote == *name).count() as u32,
+            volumes: state.replications().filter(|(_, replication)| replication.remote == *name).count()
+                as u32,
         };
         Ok(pairing::all_paired(&state).map(message).collect())
     }
@@ -215,8 +216,11 @@ impl Remotes {
 
 /// The space of a remote's replicas, with their snapshots.
 fn used_bytes(state: &ControlState, remote: &RemoteName, report: &EngineReport) -> u64 {
-    let is_replica =
-        |id| state.replication(id).is_some_and(|own| own.remote == *remote && own.is_read_only());
+    let is_replica = |id| {
+        state
+            .replication(id)
+            .is_some_and(|replication| replication.remote == *remote && replication.is_read_only())
+    };
     let replicas = report.volumes.iter().filter(|volume| is_replica(volume.id));
     replicas.map(|volume| volume.used_bytes + volume.snapshot_bytes).sum()
 }

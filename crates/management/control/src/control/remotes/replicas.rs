@@ -34,7 +34,7 @@ impl Remotes {
         let affects_hosts = matches!(&command, ReplicationCommand::Swap(changes) if self.core.look(|state| {
             changes.iter().any(|(id, (_, new))| {
                 let [old, new] = [state.replication(*id), new.as_ref()]
-                    .map(|own| own.filter(|own| own.is_read_only()).map(|own| own.shown()));
+                    .map(|replication| replication.filter(|replication| replication.is_read_only()).map(|replication| replication.shown()));
                 old != new
             })
         }));
@@ -128,7 +128,7 @@ impl Remotes {
         report
             .volumes
             .iter_mut()
-            .for_each(|own| own.snapshot_bytes = own.snapshot_bytes.saturating_sub(bytes));
+            .for_each(|served| served.snapshot_bytes = served.snapshot_bytes.saturating_sub(bytes));
         // A volume that fills its quota by itself gains nothing from deleting snapshots.
         let has_snapshots = report.volume(id).is_some_and(|volume| volume.snapshot_bytes > 0);
         let quota =

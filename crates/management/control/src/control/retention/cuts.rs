@@ -133,7 +133,7 @@ impl Cuts {
         let cut = self.plan.lock().cut(time_ms, answer);
         let request = |reply| Request::Group(GroupRequest::Cut(cut, reply));
         let (known, taken) = self.data_plane.ask(request).await?;
-        for (id, member) in self.plan.lock().members.iter_mut().filter(|(_, own)| own.is_due(time_ms)) {
+        for (id, member) in self.plan.lock().members.iter_mut().filter(|(_, member)| member.is_due(time_ms)) {
             member.taken_ms = taken.contains(id).then_some(time_ms);
         }
         Ok(known)

@@ -147,7 +147,7 @@ impl Retention {
                 all_progress.retain(|id, _| all.binary_search_by_key(id, |kept| kept.id).is_ok());
                 let now = self.snapshots.clocks();
                 let is_ending = |kept: &VolumeWindow| {
-                    all_progress.get(&kept.id).is_some_and(|own| own.is_ending(now, kept.window_ms))
+                    all_progress.get(&kept.id).is_some_and(|progress| progress.is_ending(now, kept.window_ms))
                 };
                 let is_check = ticks.next() == Some(0) || all.iter().any(is_ending);
                 let report = if is_check { self.data_plane.report().await.ok() } else { None };
@@ -169,7 +169,7 @@ impl Retention {
                 failures.retain(|id, _| all_progress.contains_key(id));
                 let faults = all_progress
                     .iter()
-                    .filter_map(|(id, own)| Some((*id, own.fault(clocks, failures.get(id))?)));
+                    .filter_map(|(id, progress)| Some((*id, progress.fault(clocks, failures.get(id))?)));
                 *self.window_faults.lock() = faults.collect();
             })
             .await;

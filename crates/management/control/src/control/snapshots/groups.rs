@@ -112,8 +112,8 @@ impl Snapshots {
             self.core.events.log_info("snapshot-created", message, &[]);
         }
         if !gemel_replication::is_cut_name(&name) && mark != Some(MARK) {
-            let members = members.iter().map(|own| (own.id, own.volume.clone())).collect();
-            let since_unix_ms = taken.iter().map(|own| own.taken_ms).min().unwrap_or_default();
+            let members = members.iter().map(|member| (member.id, member.volume.clone())).collect();
+            let since_unix_ms = taken.iter().map(|snapshot| snapshot.taken_ms).min().unwrap_or_default();
             self.record_roster(mark.map(|_| name.as_str()), members, since_unix_ms).await;
         }
         Ok(taken)

@@ -119,7 +119,8 @@ impl Snapshots {
         volume: &VolumeName,
         name: &str,
     ) -> Result<bool, Refusal> {
-        Ok(intent::is_dry_run() && self.list(id, volume).await?.iter().any(|own| own.record.name == name))
+        Ok(intent::is_dry_run()
+            && self.list(id, volume).await?.iter().any(|snapshot| snapshot.record.name == name))
     }
 
     /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
@@ -221,7 +222,7 @@ impl Snapshots {
         targets: &[Version],
         discard: bool,
     ) -> Result<(), Refusal> {
-        let mut growth = Vec::from_iter(records.iter().map(|own| (own.id, own.size_bytes)));
+        let mut growth = Vec::from_iter(records.iter().map(|record| (record.id, record.size_bytes)));
         let (state, is_harmless) =
             (self.core.state(), self.core.is_harmless(&Change::Grow(growth.clone())).await);
         for ((own, to), (_, bytes)) in records.iter().zip(targets).zip(&mut growth) {
@@ -470,7 +471,12 @@ impl Snapshots {
         snapshot: &VolumeSnapshot,
     ) -> Result<(), Refusal> {
         let VolumeSnapshot { volume: id, version, record } = snapshot;
-        match self.core.state().replication(*id).is_some_and(|own| own.needs((*version).into())) {
+        match self
+            .core
+            .state()
+            .replication(*id)
+            .is_some_and(|replication| replication.needs((*version).into()))
+        {
             true => Err(Refusal::Impossible(message!(
                 "snapshot-needed-by-replica",
                 volume,

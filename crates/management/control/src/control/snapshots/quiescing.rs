@@ -70,7 +70,7 @@ impl Snapshots {
     fn note_quiescing(&self, volumes: &str) {
         let state = self.core.state();
         let id_of = |name: &str| {
-            name.parse::<VolumeName>().ok().and_then(|name| state.volume(&name).map(|own| own.id))
+            name.parse::<VolumeName>().ok().and_then(|name| state.volume(&name).map(|record| record.id))
         };
         let mut reasons = self.snapshot_commands.unquiesced_volumes(|name| id_of(name).is_some());
         self.unquiesced.update(|failures| {
@@ -91,7 +91,8 @@ impl Snapshots {
         let mut volumes = self.unquiesced.lock();
         volumes.retain(|id, (taken_ms, _)| self.is_last_snapshot(state, state.volume_by_id(*id), *taken_ms));
         let volumes = Vec::from_iter(volumes.iter().filter_map(|(id, (_, reason))| {
-            let record = state.volume_by_id(*id).filter(|own| !own.is_deleted() && !own.is_retired())?;
+            let record =
+                state.volume_by_id(*id).filter(|record| !record.is_deleted() && !record.is_retired())?;
             shortest_interval(state, record).map(|_| (&record.name, reason))
         }));
         let (volume, reason) = volumes.first().copied().filter(|_| self.quiesces_hosts())?;

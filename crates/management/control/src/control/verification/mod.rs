@@ -74,7 +74,7 @@ impl Verifications {
             records
                 .volumes
                 .get_mut(&record.id)
-                .filter(|own| own.done.next.is_some())
+                .filter(|verification| verification.done.next.is_some())
                 .into_iter()
                 .for_each(Verification::end);
         } else if request.background {

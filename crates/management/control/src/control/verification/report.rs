@@ -22,7 +22,7 @@ impl Verifications {
             .lock()
             .volumes
             .iter()
-            .filter_map(|(id, own)| Some((*id, own.differences()?.clone())))
+            .filter_map(|(id, verification)| Some((*id, verification.differences()?.clone())))
             .collect()
     }
 

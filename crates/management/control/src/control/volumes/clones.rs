@@ -49,14 +49,14 @@ impl Volumes {
             // A deleted snapshot that clones still need gives up its name.
             let listed =
                 if request.if_not_exists { self.snapshots.list(id, &volume).await? } else { Vec::new() };
-            let named = listed.iter().rfind(|own| own.record.name == source);
+            let named = listed.iter().rfind(|snapshot| snapshot.record.name == source);
             let has_labels = request
                 .labels
                 .iter()
                 .all(|(key, value)| known.labels.get(key).map_or("", String::as_str) == value.as_str());
             let is_same = known.origin.is_some_and(|origin| {
                 origin.volume == id
-                    && named.is_none_or(|own| own.version == origin.version())
+                    && named.is_none_or(|snapshot| snapshot.version == origin.version())
                     && match is_taken {
                         true => is_named_for(&origin.snapshot_name, &name),
                         false => origin.snapshot_name == source,

@@ -57,8 +57,9 @@ impl Volumes {
             true => self.retention_for(&record, &snapshots, set_aside_until_ms),
             false => self.snapshots.check_unprotected(&name, &snapshots).map(|()| None)?,
         };
-        let held_until_ms = retained.and_then(|own| own.protected_until_ms);
-        let is_partial = record.is_being_imported() && record.import.is_some_and(|own| own.is_new_volume);
+        let held_until_ms = retained.and_then(|retained| retained.protected_until_ms);
+        let is_partial =
+            record.is_being_imported() && record.import.is_some_and(|import| import.is_new_volume);
         let is_unusable = record.recovery.is_some() || self.unopened(&self.core.state()).contains(&id);
         let is_lost = self.is_offline(&record, &report) && is_lost(id, &report, is_unusable);
         let is_worth_keeping = !is_lost && !is_partial && !record.is_snapshot_export;
@@ -110,7 +111,7 @@ impl Volumes {
                 && record.forks.is_empty()
                 && record.import.is_none();
             is_whole
-                && report.volume(record.id).is_some_and(|own| own.snapshots == 0)
+                && report.volume(record.id).is_some_and(|served| served.snapshots == 0)
                 && state.clones(record.id).next().is_none()
         });
         let commands = plain.map(|record| Command::DeleteVolume {
@@ -305,7 +306,7 @@ impl Volumes {
 /// only hold up the recovery of its pool.
 fn is_lost(id: VolumeId, report: &EngineReport, is_unusable: bool) -> bool {
     let has_problem =
-        report.volume(id).and_then(|own| own.part.as_ref()).is_some_and(|part| part.problem.is_some());
+        report.volume(id).and_then(|served| served.part.as_ref()).is_some_and(|part| part.problem.is_some());
     !report.pool.offline && (is_unusable || has_problem)
 }
 

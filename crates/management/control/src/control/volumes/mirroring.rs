@@ -30,7 +30,7 @@ impl Volumes {
             state
                 .migrations()
                 .get(&record.id)
-                .is_some_and(|own| own.is_active() && own.has_unreadable_blocks())
+                .is_some_and(|migration| migration.is_active() && migration.has_unreadable_blocks())
         };
         let family = state.family(state.volume(&volume.parse().ok()?)?);
         family.into_iter().find(has_bad_source).map(|record| record.name.to_string())
@@ -50,7 +50,7 @@ impl Volumes {
             return Ok(plan([message!("mirror-plan-unchanged", volume)], false));
         }
         let command = RedundancyCommand::Set {
-            epochs: family.iter().map(|own| (own.id, own.epoch)).collect(),
+            epochs: family.iter().map(|member| (member.id, member.epoch)).collect(),
             redundancy,
         };
         self.core.check(command.clone().into())?;
@@ -68,7 +68,7 @@ impl Volumes {
             if is_on { message!("mirror-turned-on", volume) } else { message!("mirror-turned-off", volume) };
         self.core.events.log_info("volume-mirror-changed", message, &[("volume", volume.to_string())]);
         self.open_local_volumes().await;
-        self.data_plane.store_labels(family.iter().map(|own| own.id).collect()).await?;
+        self.data_plane.store_labels(family.iter().map(|member| member.id).collect()).await?;
         for before in family {
             if !self.core.wait_for_record(before.id, |now| now.epoch > before.epoch + 1).await {
                 return Err(Refusal::Impossible(message!("mirror-changed-not-served", volume = before.name)));
@@ -92,7 +92,7 @@ impl Volumes {
         let (mut stored_bytes, mut needed_bytes) = (0, 0);
         for record in family {
             // Only a copy that is being served is known to be complete.
-            let served = report.volume(record.id).filter(|own| match &own.part {
+            let served = report.volume(record.id).filter(|served| match &served.part {
                 Some(part) => part.state == ReplicaState::Serving,
                 None => is_on && self.opened.lock().contains(&record.id),
             });
@@ -106,13 +106,13 @@ impl Volumes {
                     volume = record.name
                 )));
             }
-            let is_bad_source = |own: &VolumeDamage| {
+            let is_bad_source = |damage: &VolumeDamage| {
                 peer.migrated
                     .iter()
-                    .any(|theirs| theirs.volume == record.name.as_str() && is_unreadable_too(own, theirs))
+                    .any(|theirs| theirs.volume == record.name.as_str() && is_unreadable_too(damage, theirs))
             };
             if has_other_copy
-                && outlook.damage.iter().any(|own| own.volume == record.id && !is_bad_source(own))
+                && outlook.damage.iter().any(|damage| damage.volume == record.id && !is_bad_source(damage))
             {
                 return Err(Refusal::Impossible(message!("mirror-copy-damaged", volume = record.name, node)));
             }
@@ -120,7 +120,7 @@ impl Volumes {
             needed_bytes += outlook.stored_bytes(served).max(record.limits.reserved_bytes);
         }
         let (volumes, size) =
-            (Vec::from_iter(family.iter().map(|own| own.name.as_str())).join(", "), show(stored_bytes));
+            (Vec::from_iter(family.iter().map(|member| member.name.as_str())).join(", "), show(stored_bytes));
         let effect = match peer.pool {
             _ if !is_on => message!("mirror-plan-off", size, node),
             None => return Err(Refusal::Impossible(message!("mirror-other-pool-unavailable"))),

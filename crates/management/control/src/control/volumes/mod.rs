@@ -205,7 +205,7 @@ impl Volumes {
         let state = self.core.state();
         self.opened
             .lock()
-            .retain(|id| state.volume_by_id(*id).is_none_or(|own| own.redundancy == Redundancy::Local));
+            .retain(|id| state.volume_by_id(*id).is_none_or(|record| record.redundancy == Redundancy::Local));
         for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened.lock().contains(&spec.id))
         {
             let (id, name) = (spec.id, spec.name.clone());

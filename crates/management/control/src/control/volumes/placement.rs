@@ -77,14 +77,14 @@ impl Volumes {
             let message = message!("force-origin-first", node, volume = name, origin = origin.name);
             return Err(Refusal::Impossible(message));
         }
-        let kept = report.volume(record.id).and_then(|own| own.part.as_ref()?.kept_state.as_ref());
+        let kept = report.volume(record.id).and_then(|served| served.part.as_ref()?.kept_state.as_ref());
         if let Some((_, snapshot)) = kept {
             gate::warn(|_| message!("force-during-resync", node, volume = name, snapshot = snapshot.name));
         }
         if intent::is_dry_run() {
             let is_whole = report
                 .volume(record.id)
-                .and_then(|own| own.part.as_ref())
+                .and_then(|served| served.part.as_ref())
                 .is_some_and(|part| part.problem.is_none());
             let is_primary_up =
                 self.core.is_reachable(&record.primary) || self.core.witness_reaches_other_node();
@@ -144,7 +144,8 @@ impl Volumes {
             )));
         }
         let is_in_maintenance = |node: &NodeName| {
-            self.core.look(|state| state.nodes().any(|(name, own)| name == node && own.is_in_maintenance))
+            self.core
+                .look(|state| state.nodes().any(|(name, member)| name == node && member.is_in_maintenance))
         };
         if is_in_maintenance(&to) && !is_in_maintenance(&primary) {
             return Err(Refusal::Impossible(message!("move-node-in-maintenance", volume = name, node = to)));

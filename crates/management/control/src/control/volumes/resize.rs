@@ -92,10 +92,11 @@ impl Volumes {
         finished: &mut BTreeSet<(VolumeId, u32, u32)>,
     ) -> Result<(), Refusal> {
         let shrunk: BTreeSet<_> = self.core.look(|state| {
-            let shrunk = state.live_volumes().filter(|own| own.was_shrunk && own.primary == self.core.node);
-            shrunk.map(|own| (own.id, own.epoch, own.revision)).collect()
+            let shrunk =
+                state.live_volumes().filter(|record| record.was_shrunk && record.primary == self.core.node);
+            shrunk.map(|record| (record.id, record.epoch, record.revision)).collect()
         });
-        finished.retain(|own| shrunk.contains(own));
+        finished.retain(|key| shrunk.contains(key));
         let mut outcome = Ok(());
         for volume @ (id, ..) in &shrunk - finished {
             // The command may still be running, and may fail.

@@ -29,12 +29,14 @@ impl Volumes {
         snapshots: &[SnapshotRecord],
         set_aside_until_ms: Option<u64>,
     ) -> Option<Retained> {
-        let protected = snapshots.iter().filter(|own| own.is_protected(self.snapshots.time_for(own)));
+        let protected =
+            snapshots.iter().filter(|snapshot| snapshot.is_protected(self.snapshots.time_for(snapshot)));
         let protected_until_ms =
-            protected.filter_map(|own| own.protected_until_unix_ms).chain(set_aside_until_ms).max();
+            protected.filter_map(|snapshot| snapshot.protected_until_unix_ms).chain(set_aside_until_ms).max();
         // Kubernetes may know any snapshot of a claim by its handle.
         let known = snapshots.iter().filter(|_| record.is_retired());
-        let expires_ms = self.core.look(|state| known.map(|own| expiry_ms(state, record, own)).max());
+        let expires_ms =
+            self.core.look(|state| known.map(|snapshot| expiry_ms(state, record, snapshot)).max());
         protected_until_ms.or(expires_ms).map(|_| Retained { protected_until_ms, expires_ms })
     }
 
@@ -62,8 +64,10 @@ impl Volumes {
             return Ok(());
         }
         let listed = self.snapshots.list(volume, &record.name).await?;
-        self.snapshots
-            .check_unprotected(&record.name, &Vec::from_iter(listed.into_iter().map(|own| own.record)))?;
+        self.snapshots.check_unprotected(
+            &record.name,
+            &Vec::from_iter(listed.into_iter().map(|snapshot| snapshot.record)),
+        )?;
         let retained = Retained { protected_until_ms: None, ..retained };
         self.core.change(Command::RetainVolume { volume, deleted_unix_ms, retained }).await?;
         self.data_plane.catch_up().await
@@ -81,18 +85,18 @@ impl Volumes {
         }
         let report = self.data_plane.current_report().await?;
         let stored = |record: &VolumeRecord| {
-            report.volume(record.id).map_or(0, |own| own.used_bytes + own.snapshot_bytes)
+            report.volume(record.id).map_or(0, |served| served.used_bytes + served.snapshot_bytes)
         };
         let to_copy =
             |clone: &VolumeRecord| ancestors(&state, clone).map(stored).sum::<u64>().min(clone.size_bytes);
         let copying =
-            state.volumes_of(VolumeKind::Clone).filter(|own| own.detach.is_some() && !own.is_deleted());
+            state.volumes_of(VolumeKind::Clone).filter(|other| other.detach.is_some() && !other.is_deleted());
         let limit_bytes =
             report.pool.capacity_bytes / 100 * u64::from(state.settings().space_warning_percent);
         let free_bytes =
             limit_bytes.saturating_sub(report.pool.used_bytes + copying.map(to_copy).sum::<u64>());
         let due = clones.into_iter().find(|(clone, kept)| {
-            let used_bytes = report.volume(clone.id).map_or(0, |own| own.used_bytes);
+            let used_bytes = report.volume(clone.id).map_or(0, |served| served.used_bytes);
             let bytes = used_bytes + kept.iter().copied().map(stored).sum::<u64>();
             (kept.len() > 1 || bytes > clone.size_bytes) && to_copy(clone) <= free_bytes
         });
@@ -140,9 +144,12 @@ pub(super) fn crowded_volumes(state: &ControlState) -> BTreeSet<VolumeId> {
 fn expiry_ms(state: &ControlState, volume: &VolumeRecord, snapshot: &SnapshotRecord) -> u64 {
     let schedule = match snapshot.kind {
         SnapshotKind::Schedule { every_seconds } => volume.snapshot_schedules.every(every_seconds),
-        _ => snapshot.group.and_then(|mark| state.policy_schedule(mark)).map(|(_, own)| own.spacing()),
+        _ => snapshot
+            .group
+            .and_then(|mark| state.policy_schedule(mark))
+            .map(|(_, schedule)| schedule.spacing()),
     };
-    let seconds = schedule.map_or(0, |own| own.every_seconds.saturating_mul(own.keep.into()));
+    let seconds = schedule.map_or(0, |schedule| schedule.every_seconds.saturating_mul(schedule.keep.into()));
     snapshot.taken_unix_ms.saturating_add(seconds.saturating_mul(1000))
 }
 
@@ -155,13 +162,13 @@ fn last_clones(state: &ControlState) -> Vec<(&VolumeRecord, Vec<&VolumeRecord>)>
     for origin in state.volumes_in_use().filter_map(|record| record.origin.as_ref()) {
         *clone_counts.entry(origin.volume).or_default() += 1;
     }
-    let is_freed = |own: &&VolumeRecord| {
-        own.is_deleted() && !state.is_held(own.id) && clone_counts.get(&own.id) == Some(&1)
+    let is_freed = |volume: &&VolumeRecord| {
+        volume.is_deleted() && !state.is_held(volume.id) && clone_counts.get(&volume.id) == Some(&1)
     };
     state
         .volumes_of(VolumeKind::Clone)
-        .filter(|own| !(own.is_deleted() || own.is_snapshot_export || own.detach.is_some()))
-        .filter(|own| state.scopes().any(|scope| scope.contains(own)))
+        .filter(|volume| !(volume.is_deleted() || volume.is_snapshot_export || volume.detach.is_some()))
+        .filter(|volume| state.scopes().any(|scope| scope.contains(volume)))
         .map(|clone| (clone, Vec::from_iter(ancestors(state, clone).take_while(is_freed))))
         .filter(|(_, kept)| !kept.is_empty())
         .collect()

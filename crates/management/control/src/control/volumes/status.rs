@@ -105,7 +105,7 @@ impl Volumes {
             saved_bytes,
             compression_ratio_percent: served
                 .filter(|_| saved_bytes > 0)
-                .map(|own| ratio_percent(outlook.stored_bytes(own), saved_bytes)),
+                .map(|served| ratio_percent(outlook.stored_bytes(served), saved_bytes)),
             ..identity(state, record)
         }
     }
