@@ -22,6 +22,7 @@ client-identity-revoked = the administrator's identity has been revoked
 
 hello-no-version = the peer sent no valid protocol version
 hello-version-mismatch = { $peer } (gemel { $build }) supports { $supported } of the { $protocol } protocol, but { $member } (gemel { $own_build }) supports { $own }: upgrade the older one
+hello-release-too-old = { $peer } runs gemel { $build }, which is too old for this release: upgrade every member to 1.1.0 first, or stop the whole pair and its witness and upgrade them at once
 hello-other-cluster = { $peer } belongs to cluster { $peer_cluster }, but { $member } belongs to cluster { $cluster }
 hello-unknown-member = the configuration of { $member } has no member "{ $peer }": check [[pair.peers]]
 hello-kind-mismatch = { $peer } is configured here with a different role (node or witness)
@@ -58,6 +59,7 @@ join-member-not-configured = the configuration of { $node } has no other member 
 join-no-listen-address = pair.listen in the configuration of { $node } has no address that another machine can connect to: list the node's own addresses instead of 0.0.0.0 or [::]
 join-ca-unavailable = { $error }; both nodes have the CA key, so try the other node
 join-version-mismatch = { $node } supports version { $version } of the join protocol, but this machine uses version { $requested }: use the same version of gemel on both
+join-release-too-old = this machine runs a release before 1.1.0, which is too old for the cluster: upgrade it, then run this command again
 join-rate-limited = too many invalid join tokens from this address: try again in a minute
 join-no-remote-address = the connection has no remote address
 join-certificate-unreadable = cannot parse the new certificate

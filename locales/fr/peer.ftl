@@ -22,6 +22,7 @@ client-identity-revoked = l’identité de l’administrateur a été révoquée
 
 hello-no-version = le pair n’a annoncé aucune version de protocole valide
 hello-version-mismatch = { $peer } (gemel { $build }) prend en charge { $supported } du protocole { $protocol }, mais { $member } (gemel { $own_build }) prend en charge { $own } : mettre à niveau le plus ancien
+hello-release-too-old = { $peer } exécute gemel { $build }, trop ancien pour cette version : mettre d’abord tous les membres à niveau vers 1.1.0, ou arrêter toute la paire et son témoin et les mettre à niveau en une fois
 hello-other-cluster = { $peer } appartient au cluster { $peer_cluster }, mais { $member } appartient au cluster { $cluster }
 hello-unknown-member = la configuration de { $member } ne contient aucun membre « { $peer } » : vérifier [[pair.peers]]
 hello-kind-mismatch = { $peer } est configuré ici avec un autre rôle (nœud ou témoin)
@@ -58,6 +59,7 @@ join-member-not-configured = la configuration de { $node } ne contient aucun aut
 join-no-listen-address = pair.listen, dans la configuration de { $node }, ne contient aucune adresse joignable par une autre machine : indiquer les adresses du nœud au lieu de 0.0.0.0 ou [::]
 join-ca-unavailable = { $error } ; les deux nœuds ont la clé de l’autorité de certification : essayer sur l’autre nœud
 join-version-mismatch = { $node } prend en charge la version { $version } du protocole d’adhésion, mais cette machine utilise la version { $requested } : utiliser la même version de gemel sur les deux
+join-release-too-old = cette machine exécute une version antérieure à 1.1.0, trop ancienne pour le cluster : la mettre à niveau, puis relancer cette commande
 join-rate-limited = trop de jetons d’adhésion non valides depuis cette adresse : réessayer dans une minute
 join-no-remote-address = la connexion n’a pas d’adresse distante
 join-certificate-unreadable = le nouveau certificat est illisible

@@ -87,7 +87,7 @@ mod tests {
     use crate::name::InitiatorName;
     use crate::state::access::{ChapCredentials, InitiatorChap};
     use crate::state::alert::{AlertTarget, Channel, Level};
-    use crate::state::secret::{SecretWithContext, URL_SEALING_FORMAT};
+    use crate::state::secret::SecretWithContext;
 
     const SECRET: &str = "a secret of a host";
 
@@ -133,27 +133,24 @@ mod tests {
     #[test]
     fn a_token_opens_with_the_url_that_it_is_for() {
         let key = SealingKey::derive(&[7; 32]);
-        let (name, now) = ("pager".parse().unwrap(), URL_SEALING_FORMAT);
+        let name = "pager".parse().unwrap();
         let [url, token] = ["https://pager/its-path", SECRET].map(|text| Secret::new(text.to_owned()));
         let channel = Channel::Webhook { url, token: Some(token) };
         let clear = AlertTarget { channel, least: Level::Error, repeat_hours: 0, summary_minute: None };
         let open = |(place, secret): SecretWithContext<'_>| key.open(&place, secret);
         let mut sealed = clear.clone();
-        // An older release seals the token; the URL is sealed later.
-        for format in [now - 1, now] {
-            let seal = |(place, secret): SecretWithContext<'_>| {
-                key.seal(&place, secret, [format as u8; NONCE_BYTES]);
-                Ok::<_, UnsealError>(())
-            };
-            sealed.change_secrets(&name, format, seal).unwrap();
-            assert_eq!(serde_json::to_string(&sealed).unwrap().contains("its-path"), format < now);
-        }
+        let seal = |(place, secret): SecretWithContext<'_>| {
+            key.seal(&place, secret, [1; NONCE_BYTES]);
+            Ok::<_, UnsealError>(())
+        };
+        sealed.change_secrets(&name, seal).unwrap();
+        assert!(!serde_json::to_string(&sealed).unwrap().contains("its-path"));
         let mut opened = sealed.clone();
-        assert_eq!(opened.change_secrets(&name, now, open), Ok(()));
+        assert_eq!(opened.change_secrets(&name, open), Ok(()));
         assert_eq!(opened, clear);
         let Channel::Webhook { url, .. } = &mut sealed.channel else { panic!("it is a webhook") };
         *url = Secret::new("https://elsewhere".to_owned());
-        assert_eq!(sealed.change_secrets(&name, now, open), Err(UnsealError));
+        assert_eq!(sealed.change_secrets(&name, open), Err(UnsealError));
     }
 
     #[test]

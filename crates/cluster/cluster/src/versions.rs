@@ -10,6 +10,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::state::format;
 use gemel_message::{Message, ToMessage, message};
 
 /// A protocol between members.
@@ -96,8 +97,12 @@ pub struct SupportedVersions {
     forward: Versions,
 }
 
-/// These versions differ in the newest control state format that they support ([`crate::state::format`]).
-const CONTROL: Versions = Versions { oldest: 1, newest: 16 };
+/// These versions differ in the newest control state format that they support ([`format`](mod@format)).
+const CONTROL: Versions =
+    Versions { oldest: OLDEST_CONTROL, newest: format::version_of(format::NEWEST_FORMAT) };
+
+/// The control version of 1.1.0. A member of an earlier release is refused.
+pub const OLDEST_CONTROL: u32 = format::version_of(format::BASE_FORMAT);
 
 /// Since version 3 the mirror stream marks blocks that are shared with others, and blocks that are unreadable. Since
 /// version 4 both ends can request blocks that exist only in snapshots.
@@ -188,6 +193,12 @@ mod tests {
             assert_eq!(versions(c, d).agree(versions(a, b)), agreed, "both come to the same");
         }
         assert_eq!((Versions::new(0, 1), Versions::new(2, 1)), (None, None));
+    }
+
+    #[test]
+    fn the_oldest_control_version_is_that_of_1_1_0() {
+        let control = SupportedVersions::default().of(Protocol::Control);
+        assert_eq!((control.oldest(), format::of_version(control.newest())), (16, format::NEWEST_FORMAT));
     }
 
     #[test]

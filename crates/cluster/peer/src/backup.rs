@@ -11,19 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::authority::{Authority, AuthorityError};
 use super::sealing::seal;
 use super::settings::PeerAddress;
-use gemel_base::units::VolumeId;
-use gemel_cluster::name::{ClusterName, NodeName, VolumeName};
-use gemel_cluster::state::format::{
-    LIFECYCLE_FORMAT, REPLICATION_FORMAT, RESERVE_FORMAT, SITE_FORMAT, TIERING_FORMAT,
-};
+use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
-use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::replication::{ReplicationCommand, ReplicationRole, SourceState};
 use gemel_cluster::state::schedule::ScheduleChange;
-use gemel_cluster::state::secret::{SEALING_FORMAT, URL_SEALING_FORMAT};
 use gemel_cluster::state::tier::Tier;
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 
 /// A backup. It is stored as a JSON file, which must be protected like a private key.
@@ -73,20 +67,7 @@ impl Backup {
     ) -> Result<Self, BackupError> {
         let cluster = state.cluster().ok_or(BackupError::NoCluster)?;
         Ok(Self {
-            // The oldest backup format that can express the state, so that older releases can restore it.
-            format: match state.format() {
-                ..SEALING_FORMAT => 1,
-                SEALING_FORMAT..URL_SEALING_FORMAT => 2,
-                URL_SEALING_FORMAT..IDENTITY_FORMAT => 3,
-                IDENTITY_FORMAT..TIERING_FORMAT => 4,
-                TIERING_FORMAT..LIFECYCLE_FORMAT => 5,
-                LIFECYCLE_FORMAT..REPLICATION_FORMAT => 6,
-                REPLICATION_FORMAT..RESERVE_FORMAT => 7,
-                RESERVE_FORMAT => 8,
-                SITE_FORMAT => 9,
-                gemel_cluster::state::format::INTEGRITY_FORMAT => 10,
-                _ => FORMAT,
-            },
+            format: FORMAT,
             cluster: cluster.name.clone(),
             uuid: cluster.uuid,
             authority_certificate: authority.certificate_pem().to_owned(),
@@ -186,38 +167,18 @@ fn commands(state: &ControlState, members: &[PeerAddress]) -> Result<Vec<Command
     commands.extend(state.host_commands());
     let revoke = |name: &NodeName| Command::RevokeAdministrator { name: name.clone() };
     commands.extend(state.revoked_administrators().map(revoke));
-    let mut next_id = 1;
     for record in state.volumes() {
         let primary = record.primary.clone();
-        if state.format() >= IDENTITY_FORMAT {
-            commands.push(Command::AdoptVolume { volume: record.id, label: state.label(record), primary });
-        } else {
-            commands.extend((next_id..record.id.0).flat_map(|id| skip_volume_id(state, VolumeId(id))));
-            next_id = record.id.0 + 1;
-            commands.push(Command::CreateVolume {
-                name: record.name.clone(),
-                size_bytes: record.size_bytes,
-                sector: record.sector,
-                redundancy: record.redundancy,
-                primary,
-                created_unix_ms: record.created_unix_ms,
-            });
-        }
-        commands.extend(
-            record
-                .snapshot_schedules
-                .iter()
-                .map(|schedule| state.schedule_command(record.name.clone(), ScheduleChange::Set(schedule))),
-        );
+        commands.push(Command::AdoptVolume { volume: record.id, label: state.label(record), primary });
+        let schedules = record.snapshot_schedules.iter();
+        commands.extend(schedules.map(|schedule| ScheduleChange::Set(schedule).command(record.name.clone())));
         commands.extend(volume_settings(state, record));
     }
     commands.extend(state.target_commands());
     commands.extend(state.deferral_commands().chain(state.policy_commands()));
     let accept = |host: &_| Command::AcceptSinglePath { host: Clone::clone(host), is_accepted: true };
     commands.extend(state.accepted_single_paths().map(accept));
-    if state.format() >= IDENTITY_FORMAT {
-        commands.push(Command::ReserveVolumeIds { through: state.last_volume_id() });
-    }
+    commands.push(Command::ReserveVolumeIds { through: state.last_volume_id() });
     commands.extend(state.chap_initiators().map(|(initiator, chap)| Command::SetChap {
         initiator: initiator.clone(),
         incoming: chap.incoming.clone(),
@@ -303,38 +264,12 @@ fn volume_settings(state: &ControlState, record: &VolumeRecord) -> Vec<Command> 
     record.access.iter().map(allow).chain(settings.into_iter().flatten()).collect()
 }
 
-/// Skips a volume ID by creating a volume and deleting it at once.
-fn skip_volume_id(state: &ControlState, volume: VolumeId) -> Vec<Command> {
-    let nodes: Vec<&NodeName> = state.nodes().map(|(name, _)| name).collect();
-    let sector = state.volumes().next().map(|record| record.sector);
-    let (Some(primary), Some(name), Some(sector)) = (nodes.first(), free_name(state), sector) else {
-        return Vec::new();
-    };
-    let create = Command::CreateVolume {
-        name: name.clone(),
-        size_bytes: 1 << 20,
-        sector,
-        redundancy: Redundancy::Local,
-        primary: (*primary).clone(),
-        created_unix_ms: 0,
-    };
-    let delete = Command::DeleteVolume { name, force: true, deleted_unix_ms: 0 };
-    let purged = nodes.iter().map(|node| Command::VolumePurged { volume, node: (*node).clone() });
-    [create, delete].into_iter().chain(purged).collect()
-}
-
-/// A name that no volume has.
-fn free_name(state: &ControlState) -> Option<VolumeName> {
-    let names = (0..).map(|number| format!("passed-over-{number}").parse::<VolumeName>());
-    names.flatten().find(|name| state.volume(name).is_none())
-}
-
 #[derive(Deserialize)]
 struct Header {
     format: u32,
 }
 
-/// The newest backup format. Older ones can still be read.
+/// The backup format that is written. Older ones differ only in having fewer kinds of command.
 const FORMAT: u32 = 11;
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::raft::MemberId;
 use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::versions::{Protocol, SupportedVersions, Versions};
+use gemel_cluster::versions::{OLDEST_CONTROL, Protocol, SupportedVersions, Versions};
 use gemel_message::message;
 
 /// The identity that this member presents to the others.
@@ -76,8 +76,12 @@ impl LocalIdentity {
         known: &[PeerAddress],
     ) -> Result<PeerIdentity, Status> {
         let (own, build) = (self.speaks.of(protocol), sanitize(&hello.build));
-        let supported = versions_of(hello)
+        let supported = Versions::new(hello.oldest_protocol_version, hello.protocol_version)
             .ok_or_else(|| status::new(Code::InvalidArgument, message!("hello-no-version")))?;
+        if protocol == Protocol::Control && supported.newest() < OLDEST_CONTROL {
+            let too_old = message!("hello-release-too-old", peer = sanitize(&hello.name), build);
+            return Err(status::new(Code::FailedPrecondition, too_old));
+        }
         let version = supported.agree(own).ok_or_else(|| {
             status::new(
                 Code::FailedPrecondition,
@@ -127,15 +131,6 @@ impl LocalIdentity {
     }
 }
 
-/// The versions that the sender supports. A hello without an oldest version supports only the newest.
-fn versions_of(hello: &Hello) -> Option<Versions> {
-    let newest = hello.protocol_version;
-    Versions::new(
-        if hello.oldest_protocol_version == 0 { newest } else { hello.oldest_protocol_version },
-        newest,
-    )
-}
-
 /// Makes untrusted text safe to display.
 fn sanitize(text: &str) -> String {
     text.chars().filter(|character| !character.is_control()).take(64).collect()
@@ -164,6 +159,9 @@ mod tests {
             (peer_identity.name.as_str(), peer_identity.member, peer_identity.version),
             ("b", MemberId(2), newest)
         );
+        // 1.1.0, while its cluster is still in an old format.
+        let previous = Hello { protocol_version: 16, oldest_protocol_version: 8, ..good.clone() };
+        assert_eq!(own.check(&previous, Protocol::Control, &known).unwrap().version, 16);
         // A newer release that still supports this release's version.
         let newer = Hello { protocol_version: newest + 1, oldest_protocol_version: 1, ..good.clone() };
         assert_eq!(own.check(&newer, Protocol::Control, &known).unwrap().version, newest);
@@ -177,10 +175,14 @@ mod tests {
                 },
                 "b (gemel 9.1) supports versions 98 to 99 of the control protocol, but a (gemel",
             ),
-            // An older release, which sends only one version.
             (
-                Hello { protocol_version: 99, oldest_protocol_version: 0, ..good.clone() },
-                "supports version 99",
+                Hello {
+                    protocol_version: 15,
+                    oldest_protocol_version: 1,
+                    build: "1.0.0".into(),
+                    ..good.clone()
+                },
+                "b runs gemel 1.0.0, which is too old for this release: upgrade every member to 1.1.0 first",
             ),
             (Hello { protocol_version: 0, oldest_protocol_version: 0, ..good.clone() }, "no valid protocol"),
             (Hello { protocol_version: 1, oldest_protocol_version: 2, ..good.clone() }, "no valid protocol"),

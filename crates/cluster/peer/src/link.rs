@@ -131,8 +131,8 @@ pub enum InboundMessage {
     Ping {
         /// The health of the sender's store.
         store: StoreHealth,
-        /// Whether the sender has a link to a node other than this member. Older releases do not report it.
-        sees_other_node: Option<bool>,
+        /// Whether the sender has a link to a node other than this member.
+        sees_other_node: bool,
         /// The capacity and free space of the sender's pool, if reported.
         room: Option<Headroom>,
     },
@@ -338,7 +338,7 @@ impl Links {
             let inbound = match frame.content {
                 Some(Content::Ping(ping)) => InboundMessage::Ping {
                     store: store_of(&ping),
-                    sees_other_node: ping.sees_other_node,
+                    sees_other_node: ping.sees_other_node(),
                     room: room_of(&ping),
                 },
                 Some(Content::Message(bytes)) => match Message::decode(&bytes) {

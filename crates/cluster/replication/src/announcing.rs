@@ -24,7 +24,6 @@ use gemel_base::runtime::Instant;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::catalog::CatalogCommand;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::replication::ReplicationCommand;
 
 /// This node's memory of its announcements to one remote, and from it.
@@ -106,11 +105,7 @@ impl<S: Site> Replicator<S> {
         digest: u64,
         route: &mut usize,
     ) -> Result<u64, Failure> {
-        let is_answer = |answer: &Control| match answer {
-            // An earlier release keeps no catalogue.
-            Control::Refused(failure) => failure.message.id() == frame::invalid().message.id(),
-            other => matches!(other, Control::Done | Control::Continue),
-        };
+        let is_answer = |answer: &Control| matches!(answer, Control::Done | Control::Continue);
         let (mut link, Control::Continue) =
             self.open(remote, route, Control::Announce(digest), is_answer).await?
         else {
@@ -146,18 +141,14 @@ impl<S: Site> Replicator<S> {
         let stored = || self.site.state(|state| state.catalog(remote).digest);
         key()?;
         let own = self.announcer(remote);
-        // What an older format has stored lacks the settings, so it must not count as the same.
-        let has_settings = self.site.state(ControlState::format) >= gemel_cluster::state::format::JOBS_FORMAT;
-        let as_stored = |digest: u64| digest.rotate_left(has_settings.into());
+        // Format 22 stored the digest itself, with entries that lack the settings. That must not count as the same.
+        let as_stored = |digest: u64| digest.rotate_left(1);
         let offered = as_stored(offered);
         if offered != stored() {
             // A refusal would also fail the source's cut. The sessions that can wait here are limited.
             self.runtime.sleep(own.received.take(1, self.runtime.now(), self.second)).await;
         }
         let (first_key, expected) = (key()?, stored());
-        if self.site.state(ControlState::format) < INTEGRITY_FORMAT {
-            return Ok(());
-        }
         if offered != expected {
             let (digest, all) = within(&*self.runtime, self.second * TIMEOUT_SECONDS, read(link)).await?;
             let (digest, now_ms) = (as_stored(digest), self.now_ms());
@@ -198,12 +189,8 @@ impl<S: Site> Replicator<S> {
         own.current.get().1
     }
 
-    /// Empty in a format that does not record deletions.
     fn announcement(&self, state: &ControlState, remote: &RemoteName) -> Announcement {
-        match state.format() {
-            INTEGRITY_FORMAT.. => Announcement::of(state, &self.site.policy_groups(state), remote),
-            _ => Announcement::default(),
-        }
+        Announcement::of(state, &self.site.policy_groups(state), remote)
     }
 
     fn announcer(&self, remote: &RemoteName) -> Rc<Announcer> {

@@ -111,10 +111,6 @@ impl Announcement {
         now_ms: u64,
     ) -> Result<BTreeMap<ClusterUuid, Option<Entry>>, Failure> {
         let (known, mut entries) = (&state.catalog(remote).entries, self.volumes);
-        let is_upgraded = state.format() >= gemel_cluster::state::format::JOBS_FORMAT;
-        if !is_upgraded {
-            entries.values_mut().for_each(|entry| (entry.settings, entry.is_unlisted) = (None, false));
-        }
         for (id, (record, own)) in by_identity(state, remote) {
             // A disk that was promoted without its settings does not get them from a source that was upgraded since.
             if id != state.volume_uuid(record)
@@ -137,7 +133,7 @@ impl Announcement {
                     // A volume that stands in for the remote's needs its machine's name for the way back.
                     let stands_in = !record.is_deleted() && id != state.volume_uuid(record);
                     let kept = known.get(&id).filter(|_| own.is_read_only() || stands_in).cloned();
-                    kept.map(|entry| Entry { is_unlisted: is_upgraded && entry.departure.is_none(), ..entry })
+                    kept.map(|entry| Entry { is_unlisted: entry.departure.is_none(), ..entry })
                 }
             };
             if let Some(kept) = kept {

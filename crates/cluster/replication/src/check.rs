@@ -1,78 +1,49 @@
 //! The source's regular question to the remote: would it accept a transfer, and does it still have the last one?
 
-use super::admission::{refused, spare_name};
-use super::frame::{Control, Holding, Intent, Offer, Question, SMALL_GROUP_VOLUMES};
+use super::admission::spare_name;
+use super::frame::{Control, Holding, Intent, Offer, Question};
 use super::incoming::{copy_of, origin_of};
 use super::points;
 use super::records::{record_in, superseded};
+use super::sender::too_old;
 use super::{Event, Failure, Replicator, Site, SiteVolume};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
-use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_message::message;
 
 impl<S: Site> Replicator<S> {
-    /// Asks the remote about a volume. `None` if it runs a release that only says whether it would accept a transfer.
-    pub(super) async fn ask(
-        &self,
-        record: &VolumeRecord,
-        own: &Replication,
-    ) -> Result<Option<Holding>, Failure> {
+    /// Asks the remote about a volume.
+    pub(super) async fn ask(&self, record: &VolumeRecord, own: &Replication) -> Result<Holding, Failure> {
         let cut = own.source().and_then(|source| source.last).map(|cut| cut.id);
-        Ok(match self.offer(record, own, Intent::Check, Some(Question { cut })).await?.1 {
-            Control::Holds(holding) => Some(holding),
-            _ => None,
-        })
-    }
-
-    /// Refuses a group of `count` volumes, of which this is one, if either cluster has a member that could not replicate it.
-    pub(super) async fn check_large_group(
-        &self,
-        count: usize,
-        id: VolumeId,
-        own: &Replication,
-    ) -> Result<(), Failure> {
-        if count <= SMALL_GROUP_VOLUMES {
-            return Ok(());
+        match self.offer(record, own, Intent::Check, Some(Question { cut })).await?.1 {
+            Control::Holds(holding) => Ok(holding),
+            _ => Err(too_old(&own.remote)),
         }
-        let (record, _) = self.find_by_id(id)?;
-        let is_taken =
-            Box::pin(self.ask(&record, own)).await?.is_some_and(|theirs| theirs.takes_large_groups);
-        if is_taken && self.site.state(ControlState::format) >= INTEGRITY_FORMAT {
-            return Ok(());
-        }
-        Err(refused(message!("replication-group-needs-upgrade", max = SMALL_GROUP_VOLUMES)))
     }
 
     /// Asks the remote, and corrects the source's record. A group whose last cut is gone there is sent again at once.
     pub(super) async fn check(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
         let (id, last) = (record.id, own.source().ok_or_else(superseded)?.last);
         let copy = self.site.state(|state| Some(copy_of(state, id)?.0.id));
-        let holding = self.ask(record, own).await?;
-        if let Some(Holding { name, has_cut, .. }) = holding {
-            let (name, is_lost) =
-                (name.filter(|name| *name != own.remote_volume), last.is_some() && !has_cut);
-            if name.is_some() || is_lost {
-                self.modify(id, |_, group| {
-                    let now =
-                        group.get_mut(&id).filter(|now| now.source().is_some_and(|now| now.last == last));
-                    let now = now.ok_or_else(superseded)?;
-                    now.remote_volume = name.clone().unwrap_or_else(|| now.remote_volume.clone());
-                    for member in group.values_mut().filter(|_| is_lost) {
-                        if let ReplicationRole::Source(source) = &mut member.role {
-                            (source.last, source.is_sent) = (None, false);
-                        }
+        let Holding { name, has_cut, .. } = self.ask(record, own).await?;
+        let (name, is_lost) = (name.filter(|name| *name != own.remote_volume), last.is_some() && !has_cut);
+        if name.is_some() || is_lost {
+            self.modify(id, |_, group| {
+                let now = group.get_mut(&id).filter(|now| now.source().is_some_and(|now| now.last == last));
+                let now = now.ok_or_else(superseded)?;
+                now.remote_volume = name.clone().unwrap_or_else(|| now.remote_volume.clone());
+                for member in group.values_mut().filter(|_| is_lost) {
+                    if let ReplicationRole::Source(source) = &mut member.role {
+                        (source.last, source.is_sent) = (None, false);
                     }
-                    Ok(())
-                })
-                .await?;
-            }
-            if is_lost {
-                self.site.log(id, Event::CopyLost(own.remote.clone()));
-            }
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        if is_lost {
+            self.site.log(id, Event::CopyLost(own.remote.clone()));
         }
         self.confirm(id, copy).await;
         Ok(())
@@ -94,12 +65,11 @@ impl<S: Site> Replicator<S> {
         (remote, offer): (&RemoteName, &Offer),
         question: Question,
     ) -> Result<Holding, Failure> {
-        let takes_large_groups = self.site.state(ControlState::format) >= INTEGRITY_FORMAT;
         let Some(id) = replica else {
             return Ok(Holding {
                 name: self.site.state(|state| spare_name(state, remote, offer)),
                 has_cut: false,
-                takes_large_groups,
+                takes_large_groups: true,
             });
         };
         let (name, shown) = self.site.state(|state| {
@@ -108,7 +78,7 @@ impl<S: Site> Replicator<S> {
             Ok::<_, Failure>((name, own.shown().filter(|shown| shown.cut.is_some()).cloned()))
         })?;
         let Some((shown, cut)) = shown.zip(question.cut) else {
-            return Ok(Holding { name: Some(name), has_cut: false, takes_large_groups });
+            return Ok(Holding { name: Some(name), has_cut: false, takes_large_groups: true });
         };
         let mut snapshots = self.site.volume(id)?.snapshots().await?;
         snapshots.retain(|(version, _)| *version <= shown.version.into());
@@ -116,6 +86,6 @@ impl<S: Site> Replicator<S> {
         // The source may not have learnt that a later cut has arrived too.
         let has_cut =
             shown.cut == Some(cut) || snapshots.iter().any(|(_, point)| points::is_of_cut(point, cut));
-        Ok(Holding { name: Some(name), has_cut: is_there && has_cut, takes_large_groups })
+        Ok(Holding { name: Some(name), has_cut: is_there && has_cut, takes_large_groups: true })
     }
 }

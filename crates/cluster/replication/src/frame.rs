@@ -1,14 +1,13 @@
 //! The frames of a replication session. Decoding trusts nothing: the other end may be compromised.
 //!
 //! The source sends an [`Offer`]. The destination answers `Done` or `Refused`, or `Start` and then surveys what it has
-//! that differs from the common base. The source sends `Data` in address order, `Sent` and `Commit`, and the destination
-//! answers `Done` once the recovery point is durable. A check with a [`Question`] is answered with `Holds`. Unknown
-//! fields are ignored, so a release that does not know the question answers `Done`. `CommitHash` replaces `Commit`
-//! if both ends know it.
+//! that differs from the common base. The source sends `Data` in address order, `Sent` and `CommitHash`, and the
+//! destination answers `Done` once the recovery point is durable. A check with a [`Question`] is answered with `Holds`. Unknown
+//! fields are ignored.
 //!
 //! A session that begins with `Announce` describes the source's volumes instead. The destination answers `Done` if it knows the digest,
-//! or else `Continue`. The source then sends one LZ4 block of JSON in frames with tag 3, and `Announce` again. A release that
-//! keeps no catalogue refuses the first frame as invalid. So does one that does not know `Switch`, whose answer is `Switching`.
+//! or else `Continue`. The source then sends one LZ4 block of JSON in frames with tag 3, and `Announce` again. `Switch` is
+//! answered with `Switching`.
 //!
 //! A frame begins with the protocol version and a tag, one byte each. Tag 0 is followed by a [`Control`] as JSON. Tags 1
 //! (survey) and 2 (data) are followed by the block that they reach (u64), a count (u32), and that many runs of first
@@ -35,7 +34,7 @@ pub const MAX_DATA_BLOCKS: u64 = 64;
 pub const MAX_RUNS: usize = 256;
 /// Maximum volumes in a group, as in a group snapshot.
 pub const MAX_GROUP_VOLUMES: usize = 1024;
-/// The same in earlier releases.
+/// Up to this size, a group's records are changed and listed as a whole.
 pub const SMALL_GROUP_VOLUMES: usize = 64;
 /// Maximum size of a part of an announcement.
 pub const MAX_PART_BYTES: usize = 256 << 10;
@@ -84,15 +83,15 @@ pub enum Control {
         base: Option<u64>,
         /// The block at which the transfer resumes.
         from: u64,
-        /// Whether the destination knows [`Self::CommitHash`].
+        /// Always true. A destination that omits it is too old.
         #[serde(default)]
         accepts_hash: bool,
     },
     /// All data has been sent.
     Sent,
-    /// The CRC sum ([`gemel_volume::digest`]) of the source's snapshot, minus that of the base.
+    /// A random number in place of the hash, from a source that cannot read its base.
     Commit(u64),
-    /// The hash of the same difference.
+    /// The hash ([`gemel_volume::digest`]) of the source's snapshot, minus that of the base.
     CommitHash(Hash),
     /// The destination has done what was offered.
     Done,
@@ -164,7 +163,7 @@ pub struct Holding {
     pub name: Option<VolumeName>,
     /// Whether its hosts can read that cut, or a later one.
     pub has_cut: bool,
-    /// Whether all its nodes take groups of more than [`SMALL_GROUP_VOLUMES`].
+    /// Always true. Without it, a source that runs 1.1.0 sends no group of more than 64 volumes.
     #[serde(default)]
     pub takes_large_groups: bool,
 }
@@ -192,7 +191,7 @@ pub struct Point {
     pub cut: u32,
     /// The number of volumes in the cut.
     pub volumes: usize,
-    /// Their identities. Empty if the source's release does not send them.
+    /// Their identities, as far as the source's records have them.
     #[serde(default)]
     pub members: Vec<ClusterUuid>,
     /// When it was taken, by the source's clock.

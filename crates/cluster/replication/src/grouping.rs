@@ -138,12 +138,12 @@ impl<S: Site> Replicator<S> {
         self.inherit_limits(record, None, remote).await?;
         let mut own = Replication { id: Some(id), ..self.new_record(remote, &record.name) };
         let mut asked = self.ask(record, &own).await;
-        // A remote of an earlier release frees no name.
+        // A remote that has not accepted the announcement frees no name.
         if is_promised || asked.as_ref().is_err_and(|failure| failure.kind == FailureKind::Refused) {
             own.remote_volume = spare(&record.name, id);
             asked = self.ask(record, &own).await;
         }
-        own.remote_volume = asked?.and_then(|holding| holding.name).unwrap_or(own.remote_volume);
+        own.remote_volume = asked?.name.unwrap_or(own.remote_volume);
         Ok(own)
     }
 
@@ -166,7 +166,6 @@ impl<S: Site> Replicator<S> {
         }
         let known = records.iter().min_by_key(|(_, expected, own)| (expected.is_none(), own.every_seconds));
         let (first, _, schedule) = known.cloned().ok_or_else(superseded)?;
-        self.check_large_group(members.len(), first, &schedule).await?;
         let (every_seconds, objective_seconds) = settings.usable_schedule(Some(&schedule));
         let group = self.group_number(members, is_automatic);
         let swap = records.into_iter().map(|(id, expected, own)| {
@@ -282,7 +281,7 @@ pub(super) fn of_volume(record: &VolumeRecord, reason: Failure) -> Failure {
     kind.because(message!("replication-volume-failed", volume = record.name, reason))
 }
 
-/// The high bits of the number of an automatic group. Earlier releases store and send them unchanged.
+/// The high bits of the number of an automatic group.
 const AUTOMATIC: u64 = 0xa_7051;
 const RANDOM_BITS: u32 = 44;
 const RETRY_SECONDS: u32 = 20;

@@ -11,7 +11,6 @@ use super::runs::{Changes, QUERY_BLOCKS, Run};
 use super::{BLOCK_BYTES, Event, Failure, Replicator, Site, SiteVolume};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::Command;
-use gemel_cluster::state::format::JOBS_FORMAT;
 use gemel_cluster::state::replication::{
     ReceivedPoint, ReplicaState, Replication, ReplicationCommand, ReplicationRole,
 };
@@ -53,13 +52,8 @@ impl<S: Site> Replicator<S> {
         let (replicated_unix_ms, max_pause_ms) =
             (points::oldest_cut_ms(&snapshots), own.objective_seconds.saturating_mul(1000));
         volume.begin_gap(Absence { replicated_unix_ms, max_pause_ms }).await?;
-        let (history, is_switched, is_third_site, format) = self.site.state(|state| {
-            (
-                state.role_history(id),
-                state.switch_of(id).is_some(),
-                state.is_third_site_of(&own.remote),
-                state.format(),
-            )
+        let (history, is_switched, is_third_site) = self.site.state(|state| {
+            (state.role_history(id), state.switch_of(id).is_some(), state.is_third_site_of(&own.remote))
         });
         let theirs = match history.last_sent {
             Some(cut) => snapshots.iter().find(|(_, own)| own.name == points::cut_name(cut)),
@@ -72,9 +66,7 @@ impl<S: Site> Replicator<S> {
         };
         // A copy that was carried here has nothing of its own.
         let is_original = own.id == Some(self.site.state(|state| state.volume_uuid(&record)));
-        let has_unsent = !is_unchanged
-            && (is_original || theirs.is_some() || history.last_sent.is_some())
-            && format >= JOBS_FORMAT;
+        let has_unsent = !is_unchanged && (is_original || theirs.is_some() || history.last_sent.is_some());
         // Even an unchanged cut is no substitute: it is deleted later, and the remote may not have it. In a switch, it becomes a
         // recovery point, which expires by itself.
         let sent = history.last_sent.filter(|_| is_unchanged && (is_switched || history.is_handed_over));

@@ -370,7 +370,13 @@ impl<S: Site> Session<'_, S> {
         let digest = if_readable(digest.await)?;
         match incoming.next().await?.0 {
             Frame::Control(Control::CommitHash(theirs)) => Ok(digest.is_some_and(|own| own.hash() == theirs)),
-            Frame::Control(Control::Commit(theirs)) => Ok(digest.is_some_and(|own| own.crc_sum() == theirs)),
+            // Only a release before 1.0 sends the true CRC sum.
+            Frame::Control(Control::Commit(theirs))
+                if digest.is_some_and(|digest| digest.crc_sum() == theirs) =>
+            {
+                Err(refused(message!("replication-source-too-old")))
+            }
+            Frame::Control(Control::Commit(_)) => Ok(false),
             _ => Err(frame::invalid()),
         }
     }

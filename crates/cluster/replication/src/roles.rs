@@ -73,9 +73,6 @@ impl<S: Site> Replicator<S> {
             request(&mut own, false);
             self.inherit_limits(&record, known.as_ref(), &new.remote).await?;
             self.choose_name(&record, &mut own, name.as_ref()).await?;
-            if swap.is_empty() {
-                self.check_large_group(new.volumes.len(), record.id, &own).await?;
-            }
             swap.insert(record.id, (known.map(|known| known.revision), Some(own)));
         }
         self.site.apply(ReplicationCommand::Swap(swap)).await
@@ -97,7 +94,7 @@ impl<S: Site> Replicator<S> {
             };
             others.find(|(_, theirs)| is_rival(theirs)).map(|(other, _)| other.name.clone())
         });
-        match (self.ask(record, own).await.map(|holding| holding?.name), rival) {
+        match (self.ask(record, own).await.map(|holding| holding.name), rival) {
             (Ok(Some(name)), _) if wanted.is_some_and(|wanted| *wanted != name) => {
                 return Err(refused(message!("replica-named-otherwise", volume, remote, name)));
             }

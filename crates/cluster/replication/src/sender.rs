@@ -35,7 +35,6 @@ struct Sending<'a, V> {
     base: Option<Version>,
     /// The blocks that are left.
     blocks: Range<u64>,
-    accepts_hash: bool,
     turn_ends: Instant,
 }
 
@@ -60,6 +59,9 @@ impl<S: Site> Replicator<S> {
         let point = Point { snapshot, cut: cut.id, volumes, members, unix_ms, size_bytes, bases };
         let (link, answer) = self.offer(record, own, Intent::Transfer(point), None).await?;
         let Control::Start { base, from, accepts_hash } = answer else { return Ok(true) };
+        if !accepts_hash {
+            return Err(too_old(&own.remote));
+        }
         let version_of =
             |id| snapshots.iter().find(|(_, snapshot)| snapshot.id == id).map(|(version, _)| *version);
         let base = base.map(|id| version_of(id).ok_or_else(frame::invalid)).transpose()?;
@@ -73,7 +75,6 @@ impl<S: Site> Replicator<S> {
             at,
             base,
             blocks: from.min(end)..end,
-            accepts_hash,
             turn_ends: self.after(TURN_SECONDS),
         };
         let transfer = Transfer {
@@ -140,6 +141,12 @@ impl<S: Site> Replicator<S> {
                 link.outgoing.control(opening.clone()).await?;
                 match link.incoming.next().await?.0 {
                     Frame::Control(answer) if is_answer(&answer) => Ok((link, answer)),
+                    // The remote does not know this kind of session.
+                    Frame::Control(Control::Refused(failure))
+                        if failure.message.id() == frame::invalid().message.id() =>
+                    {
+                        Err(too_old(remote))
+                    }
                     other => Err(refusal(remote, other)),
                 }
             };
@@ -165,9 +172,7 @@ impl<S: Site> Replicator<S> {
         let writing = Box::pin(self.send_changes(sending, surveys, &mut outgoing));
         let reading = Box::pin(read_answers(sending.remote, &mut incoming, surveyed));
         match select(writing, reading).await {
-            // A destination of an earlier release would begin its verification again.
-            Either::Left((Ok(()), reading)) if sending.accepts_hash => self.in_turn(sending, reading).await,
-            Either::Left((Ok(()), reading)) => reading.await,
+            Either::Left((Ok(()), reading)) => self.in_turn(sending, reading).await,
             // The destination may have said why it closed the link.
             Either::Left((Err(failure), reading)) if failure.kind == FailureKind::Link => {
                 within(&*self.runtime, self.second * OFFER_SECONDS, reading).await.and(Err(failure))
@@ -213,9 +218,8 @@ impl<S: Site> Replicator<S> {
         let digest = self.in_turn(sending, digest).await;
         let digest = if base.is_some() { if_readable(digest)? } else { Some(digest?) };
         let commit = match digest {
-            Some(digest) if sending.accepts_hash => Control::CommitHash(digest.hash()),
-            Some(digest) => Control::Commit(digest.crc_sum()),
-            // A mismatch makes a destination of any release ask for a transfer without a base.
+            Some(digest) => Control::CommitHash(digest.hash()),
+            // A mismatch makes the destination ask for a transfer without a base.
             None => Control::Commit(self.runtime.random()),
         };
         outgoing.control(commit).await
@@ -296,6 +300,11 @@ pub(super) fn refusal(remote: &RemoteName, frame: Frame) -> Failure {
         || matches!(reason.kind, FailureKind::Diverged | FailureKind::Full | FailureKind::Retired);
     let kind = if is_kept { reason.kind } else { FailureKind::Refused };
     kind.because(message!("remote-refused", remote, reason))
+}
+
+/// The failure for a remote that runs a release before 1.1.0.
+pub(super) fn too_old(remote: &RemoteName) -> Failure {
+    FailureKind::Refused.because(message!("remote-release-too-old", remote))
 }
 
 /// Reads the data of a batch, and leaves out what the destination has.

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::{Cluster, Feature, NAMES, VOLUMES, WITNESS, growth, identity, micros, name, planned, upgrade};
+use super::{Cluster, Feature, NAMES, VOLUMES, WITNESS, growth, identity, micros, name, planned};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::VolumeId;
 use gemel_disk::{DiskErrorKind, Operation};
@@ -17,7 +17,6 @@ pub(super) fn choose_failing(cluster: &Cluster) -> Option<usize> {
 pub(super) async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), String> {
     let random = &cluster.random;
     let (node, member) = (random.index(2), random.index(3));
-    upgrade::maybe_propose_new_command(cluster);
     if cluster.has(Feature::Growth) {
         growth::maybe_grow(cluster, node);
     }
@@ -170,7 +169,6 @@ pub(super) fn repair_some(cluster: &Rc<Cluster>) -> Result<(), String> {
                 bring_disks_back(cluster, member);
             }
             cluster.repair_log(member);
-            upgrade::maybe_upgrade(cluster, member);
             cluster.start(member)?;
         }
     }

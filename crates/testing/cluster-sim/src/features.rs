@@ -16,7 +16,7 @@ pub(super) enum Feature {
     Compression,
     /// Pools are expanded, and volumes get tier policies.
     Growth,
-    /// All members start on an older release, and are upgraded at random times.
+    /// The pools start without keyed checksums, and are converted at random times.
     Upgrade,
     Partitions,
     Crashes,

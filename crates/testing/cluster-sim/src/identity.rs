@@ -11,7 +11,7 @@ use gemel_array::owner::{Expected, Owner, Verdict};
 use gemel_array::superblock::Uuid;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::Version;
-use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredCopy, StoredVolume, VolumeLabel};
+use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, VolumeLabel};
 use gemel_cluster::state::{ClusterUuid, Command};
 use gemel_mirror::Coverage;
 use gemel_store::Store;
@@ -104,7 +104,7 @@ impl DataPlane {
                 incarnation.member.state(),
                 Inventory { pool, last_volume_id: 0, is_rolled_back: false, volumes },
             );
-            if state.format() >= IDENTITY_FORMAT && !state.copies_to_report(&own, &inventory).is_empty() {
+            if !state.copies_to_report(&own, &inventory).is_empty() {
                 drop(incarnation.member.propose(state.pool_report(&own, &inventory)));
             }
         }

@@ -52,7 +52,6 @@ mod snapshots;
 
 mod transport;
 mod unit;
-mod upgrade;
 mod verification;
 
 use std::cell::{Cell, RefCell};
@@ -181,10 +180,7 @@ impl Cluster {
             coverage_counts: RefCell::default(),
         });
         if cluster.has(Feature::Pairing) {
-            // Only this release can form a pair, so an upgrade is left with converting the pools.
             pairing::prepare(&cluster);
-        } else if cluster.has(Feature::Upgrade) {
-            (0..3).for_each(|member| cluster.network.install(member, upgrade::older_release()));
         }
         cluster.clock.spawn(Box::pin(network::maintain_connections(cluster.clone())));
         cluster.clock.spawn(Box::pin(oracle::watch(cluster.clone())));

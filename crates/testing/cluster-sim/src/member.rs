@@ -19,7 +19,6 @@ use gemel_cluster::quorum::{Effect, Lease, PeerInfo, ProposalError, Quorum, Seat
 use gemel_cluster::raft::MemberId;
 use gemel_cluster::raft::log::{Identity, LogError, Medium, Recovered, recover};
 use gemel_cluster::raft::member::Timing;
-use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_testkit::executor::World;
 use gemel_testkit::random::Random;
@@ -141,9 +140,8 @@ impl Clock {
 pub(super) enum Frame {
     /// An encoded quorum message.
     Message(Vec<u8>),
-    /// The health of the sender's store, and whether the sender has a link to a node other than the receiver. Older
-    /// releases neither send nor use the second field.
-    Ping(StoreHealth, Option<bool>),
+    /// The health of the sender's store, and whether the sender has a link to a node other than the receiver.
+    Ping(StoreHealth, bool),
 }
 
 const PING_TICKS: u32 = 3;
@@ -182,7 +180,7 @@ impl Member {
         let newest_format = cluster.network.newest_format(index);
         use gemel_cluster::raft::member::Member as Consensus;
         let single = cluster.single.state();
-        let founding = || cluster.single.founding_state().unwrap_or_else(|| founding_state(newest_format));
+        let founding = || cluster.single.founding_state().unwrap_or_else(founding_state);
         let opened = match recover(room.file.clone()) {
             // A single node has no log. This member stays idle.
             _ if single.is_some() => Consensus::join(File::new(&cluster.random), identity(), timing),
@@ -246,15 +244,11 @@ impl Member {
                 reported = store;
                 for other in (0..3).filter(|other| *other != self.index) {
                     let sees_other_node = self.quorum.borrow().sees_node_beside(&name(other));
-                    self.send(other, Frame::Ping(store, (!self.is_older()).then_some(sees_other_node)));
+                    self.send(other, Frame::Ping(store, sees_other_node));
                 }
             }
             self.world.sleep(TICK).await;
         }
-    }
-
-    fn is_older(&self) -> bool {
-        self.cluster.network.newest_format(self.index) < NEWEST_FORMAT
     }
 
     /// The current time on this machine's clock, in milliseconds of cluster time.
@@ -297,8 +291,7 @@ impl Member {
             Frame::Message(bytes) => Message::decode(&bytes),
             Frame::Ping(store, sees_other_node) => {
                 self.peer_stores[from].set(store);
-                let heeded = sees_other_node.filter(|_| !self.is_older());
-                self.quorum.borrow_mut().handle_sight(&name(from), heeded);
+                self.quorum.borrow_mut().handle_sight(&name(from), sees_other_node);
                 return self.changed.notify();
             }
         };
@@ -435,8 +428,8 @@ fn kind(index: usize) -> SeatKind {
     if index == WITNESS { SeatKind::Witness } else { SeatKind::Node }
 }
 
-pub(super) fn founding_state(format: u32) -> ControlState {
+pub(super) fn founding_state() -> ControlState {
     let uuid = ClusterUuid(CLUSTER);
     let create = Command::CreateCluster { name: "demo".parse().unwrap(), uuid, created_unix_ms: 1 };
-    ControlState::in_format(format).beginning_with([create]).unwrap()
+    ControlState::founded([create]).unwrap()
 }

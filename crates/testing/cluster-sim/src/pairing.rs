@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use gemel_cluster::quorum::ProposalError;
-use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::{Command, ControlState, Outcome};
 
@@ -46,7 +45,7 @@ impl SingleNode {
 
 /// Leaves only the first node installed.
 pub(super) fn prepare(cluster: &Cluster) {
-    let state = member::founding_state(NEWEST_FORMAT).beginning_with([Command::AddNode { name: name(0) }]);
+    let state = member::founding_state().beginning_with([Command::AddNode { name: name(0) }]);
     cluster.single.saved.replace(Some(state.unwrap().encode()));
     cluster.rooms[1..].iter().for_each(|room| room.is_installed.set(false));
 }

@@ -17,7 +17,7 @@ use super::hosts::{HOSTS, Host, Hosts, MAX_COMMAND_BLOCKS};
 use super::room::Incarnation;
 use super::{
     Cluster, Feature, VOLUMES, WITNESS, features, identity, map_repair, micros, name, network, planned,
-    snapshots, upgrade, verification,
+    snapshots, verification,
 };
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
@@ -190,7 +190,6 @@ async fn heal_watching(cluster: &Rc<Cluster>, watch: impl Fn()) -> Result<(), St
             }
         }
         cluster.repair_log(member);
-        upgrade::finish_upgrade(cluster, member);
         cluster.start(member)?;
     }
     if cluster.has(Feature::Rotation) {
@@ -218,8 +217,7 @@ async fn heal_watching(cluster: &Rc<Cluster>, watch: impl Fn()) -> Result<(), St
     if outcome.is_err() && identity::discard_unknown_volumes(cluster).await {
         outcome = recovery().await;
     }
-    outcome?;
-    upgrade::until_upgraded(cluster).await
+    outcome
 }
 
 /// How far a volume's resyncs have come since it was last in sync.
@@ -329,7 +327,6 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "foreign pools refused",
     "pools that were rolled back",
     "unwritable logs",
-    "members upgraded",
     "members that rejoined",
     "local volumes opened",
     "clones read",

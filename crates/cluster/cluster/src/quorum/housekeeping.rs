@@ -73,9 +73,8 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Whether the nodes have no link to each other while the witness has a link to both. False if any member runs an
-    /// older release that does not report its links, so that a node leads. An older node led by the witness would
-    /// consider its peer lost, because it ignores the witness's report that the peer is up.
+    /// Whether the nodes have no link to each other while the witness has a link to both. False until the
+    /// members have reported their links.
     fn are_nodes_partitioned(&self) -> bool {
         let said_by = |kind: SeatKind| -> Vec<Option<bool>> {
             let others = self.peers.iter().filter(|(_, peer)| peer.kind == kind);

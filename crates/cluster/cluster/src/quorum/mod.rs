@@ -36,7 +36,6 @@ use super::name::NodeName;
 use super::raft::log::Medium;
 use super::raft::member::Member;
 use super::raft::{self, Consensus, ConsensusError, Leadership, MemberId, Voters};
-use super::state::secret::SEALING_FORMAT;
 use super::state::volume::MAX_VOLUMES;
 use super::state::{Command, ControlState, DecodeError, Outcome, Rejection};
 use gemel_message::{ToMessage, message};
@@ -51,7 +50,7 @@ pub struct Quorum<M: Medium> {
     state: Arc<ControlState>,
     /// The other members that are currently connected.
     peers: BTreeMap<NodeName, PeerInfo>,
-    /// Whether each of them has a link to a node other than this member, if it reports that.
+    /// Whether each of them has a link to a node other than this member, once it has reported that.
     reported_links: BTreeMap<NodeName, bool>,
     leadership: Leadership,
     proposals: Proposals,
@@ -278,13 +277,11 @@ impl<M: Medium> Quorum<M> {
             .any(|(name, sees)| *sees && self.peers.get(name).is_some_and(is_leading_witness))
     }
 
-    /// Records another member's report of [`Self::sees_node_beside`]. `None` comes from older releases, which transfer
-    /// leadership by other rules.
-    pub fn handle_sight(&mut self, name: &NodeName, sees_other_node: Option<bool>) {
-        match sees_other_node.filter(|_| self.peers.contains_key(name)) {
-            Some(sees) => self.reported_links.insert(name.clone(), sees),
-            None => self.reported_links.remove(name),
-        };
+    /// Records another member's report of [`Self::sees_node_beside`].
+    pub fn handle_sight(&mut self, name: &NodeName, sees_other_node: bool) {
+        if self.peers.contains_key(name) {
+            self.reported_links.insert(name.clone(), sees_other_node);
+        }
     }
 
     /// Handles a message from another member, which the link has authenticated.
@@ -314,7 +311,7 @@ impl<M: Medium> Quorum<M> {
         self.is_unsettled = true;
         match self.state.check_format(command) {
             Ok(()) => self.proposals.open(now_ms, command, &mut self.effects),
-            // A command that some voter cannot read must not enter the log.
+            // A command that some voter could apply differently must not enter the log.
             Err(rejection) => self.proposals.reject(rejection, &mut self.effects),
         }
     }
@@ -450,11 +447,7 @@ impl<M: Medium> Quorum<M> {
             }
         };
         let deposed = leading::deposed_by(&self.state, &command);
-        let is_sealing = match command {
-            Command::RaiseFormat { format } => format >= SEALING_FORMAT,
-            Command::SealSecrets { .. } => true,
-            _ => false,
-        };
+        let is_sealing = matches!(command, Command::RaiseFormat { .. } | Command::SealSecrets { .. });
         let result = Arc::make_mut(&mut self.state).apply_proposed(place.index, proposal.life, command);
         if is_sealing && result.is_ok() && !self.state.has_secrets_to_seal() {
             // Earlier entries may contain unencrypted secrets. Compact them away once they are no longer needed.
@@ -615,7 +608,8 @@ impl<M: Medium> Quorum<M> {
         let Some(leader) = self.leadership.leader else { return false };
         let may_take =
             if leader == self.own() { self.leading.is_some() } else { self.name_of(leader).is_some() };
-        let due = if may_take { self.proposals.send_due(self.now_ms, leader) } else { Vec::new() };
+        let due =
+            if may_take { self.proposals.send_due(self.now_ms, leader, &self.state) } else { Vec::new() };
         let is_any = !due.is_empty();
         due.into_iter().for_each(|entry| self.send(leader, Message::Propose { entry }));
         is_any

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::message::{ProposalId, encode_entry};
 use super::{Effect, MAX_PROPOSALS, ProposalError};
 use crate::raft::{Leadership, LogPosition, MAX_ENTRY_BYTES, MemberId};
-use crate::state::{Command, Outcome, Rejection};
+use crate::state::{Command, ControlState, Outcome, Rejection};
 use gemel_message::Message;
 
 /// The pending commands of this process.
@@ -23,6 +23,8 @@ pub(super) struct Proposals {
 struct PendingProposal {
     entry: Vec<u8>,
     is_repeatable: bool,
+    /// The format that the state must have before this is sent.
+    format: u32,
     deadline_ms: u64,
     not_before_ms: u64,
     phase: Phase,
@@ -58,6 +60,7 @@ impl Proposals {
             let open = PendingProposal {
                 entry,
                 is_repeatable: is_repeatable(command),
+                format: if matches!(command, Command::RaiseFormat { .. }) { 0 } else { command.format() },
                 deadline_ms: now_ms + PROPOSAL_TIMEOUT_MS,
                 not_before_ms: now_ms,
                 phase: Phase::Waiting,
@@ -80,10 +83,12 @@ impl Proposals {
         self.open.contains_key(&number)
     }
 
-    /// The entries to send to this leader.
-    pub(super) fn send_due(&mut self, now_ms: u64, leader: MemberId) -> Vec<Vec<u8>> {
-        let is_due =
-            |open: &&mut PendingProposal| open.phase == Phase::Waiting && open.not_before_ms <= now_ms;
+    /// The entries to send to this leader. A new member sends none until it has received the state, and so knows its format.
+    pub(super) fn send_due(&mut self, now_ms: u64, leader: MemberId, state: &ControlState) -> Vec<Vec<u8>> {
+        let Some(format) = state.cluster().map(|_| state.format()) else { return Vec::new() };
+        let is_due = |open: &&mut PendingProposal| {
+            open.phase == Phase::Waiting && open.not_before_ms <= now_ms && open.format <= format
+        };
         let send = |open: &mut PendingProposal| {
             open.phase = Phase::Sent(leader);
             open.handed_out += 1;
@@ -189,3 +194,20 @@ fn is_repeatable(command: &Command) -> bool {
 const PROPOSAL_TIMEOUT_MS: u64 = 10_000;
 /// Delay before retrying with a leader that refused a proposal.
 const RETRY_MS: u64 = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::ClusterUuid;
+
+    #[test]
+    fn a_proposal_of_a_new_member_waits_for_the_state_and_its_format() {
+        let (name, uuid) = ("demo".parse().unwrap(), ClusterUuid([7; 16]));
+        let create = Command::CreateCluster { name, uuid, created_unix_ms: 1 };
+        let founded = |format| ControlState::in_format(format).beginning_with([create.clone()]).unwrap();
+        let mut proposals = Proposals::new(1);
+        proposals.open(0, &Command::SetRebalance { is_on: true }, &mut VecDeque::new());
+        let states = [ControlState::new(), founded(22), founded(23)];
+        assert_eq!(states.map(|state| proposals.send_due(0, MemberId(1), &state).len()), [0, 0, 1]);
+    }
+}

@@ -72,8 +72,6 @@ struct World {
     next_incarnation: u64,
     /// The newest format that each member supports.
     formats: [u32; 3],
-    /// Which members report their links and use the reports of others.
-    say: [bool; 3],
     /// State by index, encoded.
     states: BTreeMap<u64, Vec<u8>>,
 }
@@ -91,8 +89,14 @@ fn timing(seat: usize) -> Timing {
 
 fn founding_state(format: u32) -> ControlState {
     let uuid = ClusterUuid([7; 16]);
-    let create = Command::CreateCluster { name: "demo".parse().unwrap(), uuid, created_unix_ms: 1 };
-    ControlState::in_format(format).beginning_with([create]).unwrap()
+    let mut commands =
+        vec![Command::CreateCluster { name: "demo".parse().unwrap(), uuid, created_unix_ms: 1 }];
+    if format < NEWEST_FORMAT {
+        // No volume can be created until the format is raised.
+        commands.extend([0, 1].map(|seat| Command::AddNode { name: name(seat) }));
+        commands.push(create("v", "a"));
+    }
+    ControlState::in_format(format).beginning_with(commands).unwrap()
 }
 
 /// A command of the newest format.
@@ -130,7 +134,7 @@ impl World {
         Self::of_format(seed, NEWEST_FORMAT)
     }
 
-    /// The same, with members that support formats only up to this one.
+    /// The same, with members that support formats only up to this one. An older format comes with the volume `v`.
     fn of_format(seed: u64, format: u32) -> Self {
         let mut world = Self {
             random: ChaCha8Rng::seed_from_u64(seed),
@@ -141,7 +145,6 @@ impl World {
             lossy: false,
             next_incarnation: 1,
             formats: [format; 3],
-            say: [true; 3],
             states: BTreeMap::new(),
         };
         for seat in 0..3 {
@@ -321,8 +324,8 @@ impl World {
 
     fn ping(&mut self, from: usize, to: usize) {
         let sees = self.seats[from].quorum.as_ref().map(|quorum| quorum.sees_node_beside(&name(to)));
-        if let Some(quorum) = &mut self.seats[to].quorum {
-            quorum.handle_sight(&name(from), sees.filter(|_| self.say[from] && self.say[to]));
+        if let Some((quorum, sees)) = self.seats[to].quorum.as_mut().zip(sees) {
+            quorum.handle_sight(&name(from), sees);
         }
     }
 
@@ -555,7 +558,6 @@ fn a_long_log_is_cut_off_and_a_laggard_catches_up() {
 fn a_newer_format_waits_for_the_last_voter() {
     let (older, newest) = (NEWEST_FORMAT - 1, NEWEST_FORMAT);
     let mut world = World::of_format(7, older);
-    world.decide(0, &create("v", "a")).unwrap();
     let upgrade = |world: &mut World, seat: usize| {
         world.crash(seat);
         world.formats[seat] = newest;
@@ -567,7 +569,7 @@ fn a_newer_format_waits_for_the_last_voter() {
         assert_eq!((world.state(1).format(), world.state(2).format()), (older, older));
         let refused = Err(ProposalError::Rejected(Rejection::NewerFormat { needed: newest, present: older }));
         assert_eq!(world.decide(1, &newest_command(91)), refused);
-        world.decide(1, &create(&format!("v{until_ms}"), "b")).unwrap();
+        world.decide(1, &Command::SetMaintenance { node: name(0), is_on: false }).unwrap();
     };
     upgrade(&mut world, 1);
     stays(&mut world);
@@ -590,4 +592,22 @@ fn a_newer_format_waits_for_the_last_voter() {
     let until_ms = world.now_ms + 3000;
     world.wait("the others have a leader", |world| world.now_ms >= until_ms && world.leader().is_some());
     world.decide(0, &create("later", "b")).unwrap();
+}
+
+#[test]
+fn an_old_format_without_one_voter_fails_over_and_is_raised_once_that_one_is_removed() {
+    let mut world = World::of_format(7, 15);
+    world.decide(0, &begin(Transition::Restart, 0, "a", &["a", "b"])).unwrap();
+    (0..3).for_each(|seat| world.crash(seat));
+    world.formats = [NEWEST_FORMAT; 3];
+    (1..3).for_each(|seat| world.restart(seat));
+    world.wait("the remaining node holds a lease", |world| world.holds(1));
+    world.decide(1, &begin(Transition::TakeOver, 1, "b", &["b"])).unwrap();
+    let refused = Rejection::NewerFormat { needed: NEWEST_FORMAT, present: 15 };
+    assert_eq!(world.decide(1, &newest_command(2)), Err(ProposalError::Rejected(refused)));
+    world.decide(1, &Command::RemoveNode { name: name(0) }).unwrap();
+    world.seats[1].quorum.as_mut().unwrap().remove_member(name(0));
+    world
+        .wait("the format is raised", |world| (1..3).all(|seat| world.state(seat).format() == NEWEST_FORMAT));
+    assert_eq!(world.decide(1, &newest_command(2)), Ok(Outcome::Changed));
 }

@@ -19,9 +19,9 @@ pub enum AllowedInitiator {
     /// Every initiator that reaches the portal: written `*`.
     Everyone,
     Named(InitiatorName),
-    /// The members of a host group: written `group:NAME`. Since format 9.
+    /// The members of a host group: written `group:NAME`.
     Group(HostGroupName),
-    /// The initiators of a host: written `host:NAME`. Since format 21.
+    /// The initiators of a host: written `host:NAME`.
     #[doc(hidden)]
     Host(HostName),
 }

@@ -144,7 +144,7 @@ impl ControlState {
         if self.alerts.get(&name) == Some(&target) {
             return Ok(Outcome::Unchanged);
         }
-        let is_clear = target.is_clear(self.format);
+        let is_clear = self.has_clear_secret(&target);
         self.alerts.insert(name, target);
         self.count_clear_secret(is_clear);
         Ok(Outcome::Changed)

@@ -6,6 +6,13 @@ use super::*;
 
 impl ControlState {
     pub(super) fn apply_command(&mut self, incarnation: u64, command: Command) -> Result<Outcome, Rejection> {
+        self.check_legacy_limits(&command)?;
+        let outcome = self.dispatch(incarnation, command);
+        self.clear_newer_fields();
+        outcome
+    }
+
+    fn dispatch(&mut self, incarnation: u64, command: Command) -> Result<Outcome, Rejection> {
         match command {
             Command::CreateCluster { name, uuid, created_unix_ms } => {
                 self.create_cluster(Cluster { name, uuid, created_unix_ms })
@@ -185,7 +192,6 @@ impl ControlState {
             {
                 return Err(Category::Invalid.because(message!("command-not-batchable")));
             }
-            next.check_format(&command)?;
             is_changed |= next.apply_command(incarnation, command)? != Outcome::Unchanged;
         }
         if is_creation {

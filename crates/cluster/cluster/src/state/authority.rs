@@ -1,4 +1,4 @@
-//! Replaces the cluster's certificate authority (CA), and every member's key. Since format 22.
+//! Replaces the cluster's certificate authority (CA), and every member's key.
 //!
 //! Each CA has a *generation*; a new cluster's is 0. A member takes the next [`Step`] when all have taken the one before.
 //!

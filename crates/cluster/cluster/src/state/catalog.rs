@@ -1,5 +1,5 @@
 //! Catalogues: what each remote has said about the volumes that it sends here, and the volumes that this cluster no longer
-//! sends. Since format 22.
+//! sends.
 //!
 //! A catalogue is data from an untrusted party. No scope and no policy reads it: its labels reach a volume only by a promotion.
 //! It also keeps what was said earlier about each replica. Those entries that were valid longest stay, so no flood displaces them.
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AllowedInitiator;
 use super::deletion::RETIRED_LABEL;
-use super::format::{INTEGRITY_FORMAT, JOBS_FORMAT};
+use super::legacy::Rule;
 use super::limits::VolumeLimits;
 use super::naming::{MAX_DESCRIPTION_CHARS, MAX_LABELS, is_label, is_line};
 use super::policy::SCRATCH_KEY;
@@ -60,10 +60,10 @@ pub struct Entry {
     /// Why it is no longer sent, and when this cluster learnt that, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub departure: Option<(Departure, u64)>,
-    /// Its settings there. Since format 23.
+    /// Its settings there.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub settings: Option<DiskSettings>,
-    /// Whether the remote's last announcement has omitted it, as after a failback. Since format 23.
+    /// Whether the remote's last announcement has omitted it, as after a failback.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub is_unlisted: bool,
 }
@@ -151,7 +151,7 @@ pub enum CatalogCommand {
     },
     /// Restores a catalogue from a backup.
     Restore(RemoteName, Catalog),
-    /// Sets entries that this cluster knows better than the remote, until the remote describes them again. Since format 23.
+    /// Sets entries that this cluster knows better than the remote, until the remote describes them again.
     Record(RemoteName, BTreeMap<ClusterUuid, Entry>),
     /// Gives a volume this name, whichever it has now. Later commands of a batch can then rely on the name.
     Name(VolumeId, VolumeName),
@@ -318,8 +318,10 @@ impl ControlState {
     /// Called before a volume's record is replaced. If its remote changes, the former one must not miss it. A source needs its
     /// machine and its settings for the new one.
     pub(super) fn move_entry(&mut self, volume: VolumeId, new: &Replication) {
-        let old =
-            self.replication(volume).filter(|old| self.format >= JOBS_FORMAT && old.remote != new.remote);
+        if self.predates(Rule::MovedEntries) {
+            return;
+        }
+        let old = self.replication(volume).filter(|old| old.remote != new.remote);
         let Some((id, former)) = old.and_then(|old| Some((old.id?, old.remote.clone()))) else { return };
         let entry = self.catalogs.get_mut(&former).and_then(|own| Arc::make_mut(own).entries.remove(&id));
         if let Some(entry) = entry.filter(|_| new.source().is_some()) {
@@ -330,8 +332,7 @@ impl ControlState {
 
     /// Records why a replication record has been removed or, with `None`, that its identity is in use again.
     pub(super) fn set_departure(&mut self, own: &Replication, departure: Option<Departure>) {
-        let Some(id) = own.id.filter(|_| self.format >= INTEGRITY_FORMAT && self.remote(&own.remote).is_ok())
-        else {
+        let Some(id) = own.id.filter(|_| self.remote(&own.remote).is_ok()) else {
             return;
         };
         if departure.is_none() && self.catalog(&own.remote).departures.iter().all(|(other, _)| *other != id) {

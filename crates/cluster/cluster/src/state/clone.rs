@@ -9,7 +9,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::VolumeKind;
-use super::format::SITE_FORMAT;
 use super::volume::{NewVolume, VolumeRecord, Watermark};
 use super::volume_table::VolumeTable;
 use super::{ControlState, Outcome, Rejection};
@@ -94,9 +93,8 @@ impl ControlState {
         if !SnapshotRecord::is_name(&origin.snapshot_name) {
             return Err(Rejection::BadSnapshotName);
         }
-        let limit = if self.format >= SITE_FORMAT { MAX_ANCESTORS } else { OLD_MAX_ANCESTORS };
-        if depth(&self.volumes, &of) >= limit {
-            return Err(Rejection::LineageTooLong { volume: of.name, limit });
+        if depth(&self.volumes, &of) >= MAX_ANCESTORS {
+            return Err(Rejection::LineageTooLong { volume: of.name, limit: MAX_ANCESTORS });
         }
         let outcome = self.create_volume(NewVolume {
             name,
@@ -144,6 +142,3 @@ fn depth(volumes: &VolumeTable, record: &VolumeRecord) -> usize {
     };
     std::iter::successors(parent(record), |record| parent(record)).count()
 }
-
-/// The maximum number of ancestors before format 21.
-const OLD_MAX_ANCESTORS: usize = 8;

@@ -120,7 +120,7 @@ pub enum Command {
         /// The time, in milliseconds since the Unix epoch.
         deleted_unix_ms: u64,
     },
-    /// Deletes a volume, but keeps it so that this can be undone. Since format 18.
+    /// Deletes a volume, but keeps it so that this can be undone.
     TrashVolume {
         name: VolumeName,
         /// Delete even if hosts have persistent registrations on it.
@@ -128,17 +128,17 @@ pub enum Command {
         /// The time, in milliseconds since the Unix epoch.
         deleted_unix_ms: u64,
     },
-    /// Restores a deleted volume that is still kept. Since format 18.
+    /// Restores a deleted volume that is still kept.
     UndeleteVolume {
         name: VolumeName,
     },
-    /// Purges a deleted volume and its clones. Idempotent. Since format 18.
+    /// Purges a deleted volume and its clones. Idempotent.
     PurgeDeletedVolume {
         volume: VolumeId,
         /// When it was deleted, so that a late command does not affect a later deletion.
         deleted_unix_ms: u64,
     },
-    /// Deletes a volume although it may have clones. Since format 21.
+    /// Deletes a volume although it may have clones.
     #[serde(rename(serialize = "delete_volume"))]
     DeferDeletion {
         name: VolumeName,
@@ -149,7 +149,7 @@ pub enum Command {
         /// The time, in milliseconds since the Unix epoch.
         deleted_unix_ms: u64,
     },
-    /// Sets how long a deleted volume stays. The first belongs in one batch with the deletion. Since format 22.
+    /// Sets how long a deleted volume stays. The first belongs in one batch with the deletion.
     #[serde(rename = "retain")]
     RetainVolume {
         volume: VolumeId,
@@ -158,19 +158,19 @@ pub enum Command {
         /// The times.
         retained: Retained,
     },
-    /// Hides a snapshot, which the volume's primary drops later. Idempotent. Since format 21.
+    /// Hides a snapshot, which the volume's primary drops later. Idempotent.
     DeleteSnapshot {
         volume: VolumeId,
         /// The ID in the snapshot's record.
         snapshot: u64,
     },
-    /// The primary has dropped a deleted snapshot. Idempotent. Since format 21.
+    /// The primary has dropped a deleted snapshot. Idempotent.
     SnapshotDropped {
         volume: VolumeId,
         /// The ID in the snapshot's record.
         snapshot: u64,
     },
-    /// Records how far a rollback has come. Since format 22.
+    /// Records how far a rollback has come.
     SaveRollback {
         volume: VolumeId,
         /// The epoch in which the sender serves it.
@@ -180,13 +180,13 @@ pub enum Command {
         /// The rewrites of all blocks before this one have been acknowledged.
         cursor: u64,
     },
-    /// Renames a volume. Its target name stays. Since format 18.
+    /// Renames a volume. Its target name stays.
     RenameVolume {
         name: VolumeName,
         /// Its new name, which must be unused.
         new_name: VolumeName,
     },
-    /// Changes a volume's description and labels. Idempotent. Since format 18.
+    /// Changes a volume's description and labels. Idempotent.
     DescribeVolume {
         volume: VolumeName,
         /// The description, if it changes.
@@ -194,14 +194,14 @@ pub enum Command {
         /// The labels that change. An empty value removes a label.
         labels: BTreeMap<String, String>,
     },
-    /// Begins or cancels making a clone independent ([`super::detach`]). Idempotent. Since format 18.
+    /// Begins or cancels making a clone independent ([`super::detach`]). Idempotent.
     SetDetaching {
         /// The clone.
         volume: VolumeName,
         /// True to begin.
         is_on: bool,
     },
-    /// A node has completed a step of making a clone independent. Ignored if that is no longer due. Since format 18.
+    /// A node has completed a step of making a clone independent. Ignored if that is no longer due.
     ReportDetach {
         /// The clone.
         volume: VolumeId,
@@ -242,18 +242,18 @@ pub enum Command {
         /// The schedule, if any.
         schedule: Option<SnapshotSchedule>,
     },
-    /// Adds a snapshot schedule to a volume, replacing one with the same interval. Idempotent. Since format 13.
+    /// Adds a snapshot schedule to a volume, replacing one with the same interval. Idempotent.
     AddSnapshotSchedule {
         volume: VolumeName,
         schedule: SnapshotSchedule,
     },
-    /// Removes one of a volume's schedules. Idempotent. Since format 13.
+    /// Removes one of a volume's schedules. Idempotent.
     RemoveSnapshotSchedule {
         volume: VolumeName,
         /// The schedule's interval.
         every_seconds: u64,
     },
-    /// Sets or clears a volume's retention window. Idempotent. Since format 10.
+    /// Sets or clears a volume's retention window. Idempotent.
     SetRetentionWindow {
         volume: VolumeName,
         /// The length of the window.
@@ -265,7 +265,7 @@ pub enum Command {
         /// The complete limits.
         limits: VolumeLimits,
     },
-    /// Sets a volume's tier policy. Idempotent. Since format 17.
+    /// Sets a volume's tier policy. Idempotent.
     SetVolumeTier {
         volume: VolumeName,
         /// The policy.
@@ -277,13 +277,13 @@ pub enum Command {
         /// Whether maintenance mode is on.
         is_on: bool,
     },
-    /// Replaces a node's iSCSI portals. Idempotent. Since format 14.
+    /// Replaces a node's iSCSI portals. Idempotent.
     SetPortals {
         node: NodeName,
         /// The complete list.
         portals: Vec<NodePortal>,
     },
-    /// Sets or clears the room of a node or the witness. Idempotent. Since format 15.
+    /// Sets or clears the room of a node or the witness. Idempotent.
     SetRoom {
         /// The member's name. It need not have joined yet.
         member: NodeName,
@@ -295,18 +295,18 @@ pub enum Command {
         /// The access list entry.
         initiator: AllowedInitiator,
     },
-    /// Like [`Command::AllowInitiator`], for reading only. Idempotent. Since format 18.
+    /// Like [`Command::AllowInitiator`], for reading only. Idempotent.
     AllowReading {
         volume: VolumeName,
         /// The access list entry.
         initiator: AllowedInitiator,
     },
-    /// Marks a clone as the read-only export of its origin snapshot. Idempotent. Since format 18.
+    /// Marks a clone as the read-only export of its origin snapshot. Idempotent.
     ExportSnapshot {
         /// The clone.
         volume: VolumeName,
     },
-    /// Turns the alert about hosts that reach only one node off or on. Idempotent. Since format 18.
+    /// Turns the alert about hosts that reach only one node off or on. Idempotent.
     AcceptSinglePath {
         host: AllowedInitiator,
         /// True to turn the alert off.
@@ -349,7 +349,7 @@ pub enum Command {
         /// The time, in milliseconds since the Unix epoch.
         forced_unix_ms: u64,
     },
-    /// A node reports the contents of its pool ([`super::recovery`]). Since format 16.
+    /// A node reports the contents of its pool ([`super::recovery`]).
     ReportPool {
         node: NodeName,
         /// Identity of its pool.
@@ -361,7 +361,7 @@ pub enum Command {
         /// Its copies of volumes that are in recovery or need recovery.
         copies: BTreeMap<VolumeId, StoredCopy>,
     },
-    /// Adds a record for a volume that may already exist in a pool, and puts it into recovery. Since format 16.
+    /// Adds a record for a volume that may already exist in a pool, and puts it into recovery.
     AdoptVolume {
         /// Its number in the pool.
         volume: VolumeId,
@@ -369,13 +369,13 @@ pub enum Command {
         /// A node that may hold it.
         primary: NodeName,
     },
-    /// An administrator ends a volume's recovery with one node's copy, discarding the other. Since format 16.
+    /// An administrator ends a volume's recovery with one node's copy, discarding the other.
     ForceRecovery {
         volume: VolumeId,
         /// The node whose copy is kept. It must have reported.
         node: NodeName,
     },
-    /// Begins, advances or ends an import. Since format 16.
+    /// Begins, advances or ends an import.
     SetImport {
         volume: VolumeId,
         /// The import that must currently be recorded.
@@ -383,7 +383,7 @@ pub enum Command {
         /// The new value.
         import: Option<Import>,
     },
-    /// Prevents new volumes from getting a number up to `through`. Idempotent. Since format 16.
+    /// Prevents new volumes from getting a number up to `through`. Idempotent.
     ReserveVolumeIds {
         /// The highest reserved number.
         through: u32,
@@ -435,8 +435,7 @@ pub enum Command {
         /// The complete settings.
         settings: Settings,
     },
-    /// Sets whether mirrored volumes that are out of sync must still fit the other node's pool. Idempotent. Since format
-    /// 20.
+    /// Sets whether mirrored volumes that are out of sync must still fit the other node's pool. Idempotent.
     SetResyncReserve {
         /// False to let them outgrow it.
         is_on: bool,
@@ -501,51 +500,51 @@ pub enum Command {
         user: UserName,
         name: TokenName,
     },
-    /// Changes remotes or replications. Since format 19.
+    /// Changes remotes or replications.
     Replicate(ReplicationCommand),
-    /// Changes hosts or LUNs. Since format 21.
+    /// Changes hosts or LUNs.
     Hosts(HostCommand),
-    /// A step of the rollback or the cloning of a group. Since format 22.
+    /// A step of the rollback or the cloning of a group.
     Group(GroupCommand),
-    /// Changes what remotes have announced. Since format 22.
+    /// Changes what remotes have announced.
     Catalog(CatalogCommand),
-    /// A step of a migration. Since format 22.
+    /// A step of a migration.
     Migration(MigrationCommand),
-    /// Turns mirroring on or off. Since format 22.
+    /// Turns mirroring on or off.
     Redundancy(RedundancyCommand),
-    /// A step toward a generation of the certificate authority. Since format 22.
+    /// A step toward a generation of the certificate authority.
     Authority(u32, Box<AuthorityCommand>),
-    /// Pauses, resumes or limits a job. Since format 23.
+    /// Pauses, resumes or limits a job.
     SetPace(super::job::JobId, super::job::Pace),
-    /// Discards the key that remotes know, and the tokens that name it. Since format 23.
+    /// Discards the key that remotes know, and the tokens that name it.
     DiscardRemoteIdentity {},
-    /// Changes switches, objectives or the records of rehearsals. Since format 23.
+    /// Changes switches, objectives or the records of rehearsals.
     ThirdSite(Box<super::third_site::ThirdSiteCommand>),
-    /// Records the volumes of a group snapshot. Since format 23.
+    /// Records the volumes of a group snapshot.
     AddRoster(super::roster::Roster),
-    /// Changes protection policies. Since format 21.
+    /// Changes protection policies.
     Policies(PolicyCommand),
-    /// Changes the scopes of tokens. Since format 21.
+    /// Changes the scopes of tokens.
     Scopes(ScopeCommand),
-    /// Sets or clears a user's second factor. Idempotent. Since format 21.
+    /// Sets or clears a user's second factor. Idempotent.
     SetSecondFactor {
         user: UserName,
         /// The TOTP secret, in base32.
         secret: Option<Secret>,
     },
     /// Records that a user has used the one-time code of a period. The outcome is `Unchanged` if that or a later one was
-    /// used before. Since format 21.
+    /// used before.
     UseCode {
         user: UserName,
         /// The number of the period.
         step: u64,
     },
-    /// Sets whether volumes are rebalanced when a node is back. Idempotent. Since format 21.
+    /// Sets whether volumes are rebalanced when a node is back. Idempotent.
     SetRebalance {
         /// True to rebalance.
         is_on: bool,
     },
-    /// Turns compression on or off. Idempotent. Since format 21.
+    /// Turns compression on or off. Idempotent.
     SetCompression {
         /// The volume; `None` sets the default for new ones.
         volume: Option<VolumeName>,
@@ -553,6 +552,5 @@ pub enum Command {
         is_on: bool,
     },
     /// Applies all of these commands or none. They must be ones that the quorum does not examine: no epoch, format or batch.
-    /// Since format 21.
     Batch(Vec<Command>),
 }

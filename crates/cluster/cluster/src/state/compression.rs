@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::format::INTEGRITY_FORMAT;
+use super::legacy::Rule;
 use super::{Command, ControlState, Outcome, Rejection, VolumeKind};
 use crate::name::VolumeName;
 use gemel_base::units::VolumeId;
@@ -65,7 +65,7 @@ impl ControlState {
 
     /// Lists the clones of listed volumes as turned off. A detach or a rollback gives them copies of compressed blocks.
     pub(super) fn list_clones_of_compressed(&mut self) {
-        if self.format < INTEGRITY_FORMAT || self.compression.volumes.is_empty() {
+        if self.predates(Rule::CompressedClones) || self.compression.volumes.is_empty() {
             return;
         }
         let clones = self

@@ -1,5 +1,5 @@
-//! Deferred deletions: volumes and snapshots that are deleted, and are freed once no clone needs them. Since format 21.
-//! Since format 22 also deleted volumes that are retained for their snapshots.
+//! Deferred deletions: volumes and snapshots that are deleted, and are freed once no clone needs them.
+//! A deleted volume can also be retained for its snapshots.
 //!
 //! Invariant: no command purges a volume that is held for protected snapshots, or while such a volume or one that is not
 //! deleted descends from it.
@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::legacy::Rule;
 use super::volume::VolumeRecord;
 use super::{Command, ControlState, Outcome, Rejection, VolumeKind};
 use crate::name::VolumeName;
@@ -99,6 +100,9 @@ impl ControlState {
     /// Whether a volume is held, is an ancestor of one in use, or may turn out to be: the origin of a volume in recovery
     /// is not known.
     pub fn may_be_needed(&self, id: VolumeId) -> bool {
+        if self.predates(Rule::DeferredDeletion) {
+            return false;
+        }
         self.is_held(id) || self.last_in_recovery() > Some(id) || self.ancestors_in_use().contains_key(&id)
     }
 
@@ -117,8 +121,7 @@ impl ControlState {
     }
 
     fn last_in_recovery(&self) -> Option<VolumeId> {
-        let last = self.volumes_of(VolumeKind::InRecovery).next_back();
-        last.filter(|_| self.format >= super::format::SITE_FORMAT).map(|record| record.id)
+        self.volumes_of(VolumeKind::InRecovery).next_back().map(|record| record.id)
     }
 
     pub(super) fn defer_deletion(

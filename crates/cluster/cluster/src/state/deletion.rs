@@ -1,15 +1,13 @@
 //! Deleting volumes. A deleted volume can be kept for a while: it stays mirrored, but no host or name lookup finds it. A
 //! purged volume leaves only a [`Tombstone`], until every node has freed its space.
-//!
-//! Before format 21, the origin of a volume that is not deleted is not deleted either. For later ones, see
-//! [`super::deferred`].
+//! A deleted volume stays while its clones need it ([`super::deferred`]).
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::clone::Origin;
-use super::format::{RESERVE_FORMAT, SITE_FORMAT};
+use super::legacy::Rule;
 use super::naming::numbered_names;
 use super::volume::VolumeRecord;
 use super::{ControlState, Outcome, Rejection};
@@ -111,10 +109,6 @@ impl ControlState {
             return Err(Rejection::VolumeExists(name.clone()));
         }
         let record = self.deleted_volume(name).ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
-        let origin = record.origin.as_ref().and_then(|origin| self.volume_by_id(origin.volume));
-        if let Some(origin) = origin.filter(|origin| origin.is_deleted() && self.format < SITE_FORMAT) {
-            return Err(Rejection::OriginDeleted { volume: name.clone(), origin: origin.name.clone() });
-        }
         let id = record.id;
         self.volume_by_id_mut(id)?.deleted_unix_ms = None;
         self.work.purged.remove(&id);
@@ -126,7 +120,7 @@ impl ControlState {
     pub(super) fn purge_deleted_volume(&mut self, id: VolumeId, deleted_unix_ms: u64) -> Outcome {
         let is_meant =
             self.volume_by_id(id).is_some_and(|record| record.deleted_unix_ms == Some(deleted_unix_ms));
-        if !is_meant || (self.format >= SITE_FORMAT && self.may_be_needed(id)) {
+        if !is_meant || self.may_be_needed(id) {
             return Outcome::Unchanged;
         }
         self.purge(id, deleted_unix_ms);
@@ -134,10 +128,10 @@ impl ControlState {
     }
 
     /// Renames the deleted volume that has this name, if there is one. It also gives up its target name if that is
-    /// `target`. Older formats purge it instead.
+    /// `target`.
     pub(super) fn free_name(&mut self, name: &VolumeName, target: &VolumeName) {
         let Some(id) = self.deleted_volume(name).map(|record| record.id) else { return };
-        if self.format < RESERVE_FORMAT {
+        if self.predates(Rule::DeletedVolumesStay) {
             return self.purge(id, 0);
         }
         let is_free = |kept: &VolumeName| kept != target && self.volumes.called(kept).next().is_none();
@@ -192,9 +186,9 @@ impl ControlState {
 
     fn check_deletable(&self, name: &VolumeName, force: bool) -> Result<VolumeId, Rejection> {
         let id = self.check_unreserved(name, force)?;
-        let clone = match self.format {
-            ..SITE_FORMAT => self.clones(id).find(|clone| !clone.is_deleted()),
-            _ => self.descendant_in_use(id),
+        let clone = match self.predates(Rule::DeferredDeletion) {
+            true => self.live_clone(id),
+            false => self.descendant_in_use(id),
         };
         clone.map_or(Ok(id), |clone| {
             Err(Rejection::HasClones { volume: name.clone(), clone: clone.name.clone() })

@@ -101,7 +101,7 @@ impl ControlState {
         }
         let job = JobKind::Detach.of(record.id, 0);
         self.set_pace(job, Pace::default());
-        // The clone may be older than the format that lists it from the start.
+        // A clone that was made in an old format is not listed yet.
         self.list_clones_of_compressed();
         Ok(Outcome::Changed)
     }

@@ -1,6 +1,6 @@
 //! The stored form of a [`Command`]: an object whose one key is the command's name.
 //!
-//! Formats 21 and 22 put some commands inside a further object, under the key `defer`. Members of earlier releases read
+//! Formats 21 and 22 put some commands inside a further object, under the key `defer`. Members that run 1.1.0 read
 //! the same log, so those commands keep that form. A new command needs nothing here.
 
 use std::fmt;

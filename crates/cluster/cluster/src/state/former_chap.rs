@@ -1,5 +1,5 @@
 //! The credentials with which an initiator was connected when they were replaced. They stay valid until it uses the new ones
-//! on every node, so that it can restore a path in the meantime. Since format 22; backups omit them.
+//! on every node, so that it can restore a path in the meantime. Backups omit them.
 //!
 //! Invariant: only an initiator that has credentials has former ones.
 

@@ -1,4 +1,4 @@
-//! What a volume keeps of the policies that it has lost, until their recovery points have expired. Since format 22.
+//! What a volume keeps of the policies that it has lost, until their recovery points have expired.
 //! Their snapshots stay until an administrator deletes them.
 //!
 //! Guarantees: the command that takes a policy or its window from a volume also records that here. The state has no clock, so
@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::format::INTEGRITY_FORMAT;
 use super::policy::PolicyRules;
 use super::retention::RetentionSeconds;
 use super::volume::VolumeRecord;
@@ -71,9 +70,6 @@ impl ControlState {
         volumes: Vec<VolumeId>,
         change: impl FnOnce(&mut Self) -> Result<Outcome, Rejection>,
     ) -> Result<Outcome, Rejection> {
-        if self.format < INTEGRITY_FORMAT {
-            return change(self);
-        }
         let before: Vec<_> = volumes.into_iter().map(|id| (id, self.applied_policies(id))).collect();
         let outcome = change(self)?;
         for (id, before) in before {

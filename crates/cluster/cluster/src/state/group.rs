@@ -1,4 +1,4 @@
-//! Rolling back and cloning several volumes, all or none. Since format 22.
+//! Rolling back and cloning several volumes, all or none.
 //!
 //! A group rollback is a two-phase commit with the control state as its coordinator. While it is recorded, hosts can neither
 //! read nor write its volumes. Each primary first checks that it can roll back. The last such report commits the rollback;

@@ -18,7 +18,7 @@ use super::rejection::Category;
 use super::{Command, ControlState, Outcome, Rejection, is_zero};
 use crate::name::{HostGroupName, HostName, InitiatorName, NodeName, VolumeName};
 
-/// The part of the state that describes hosts. Since format 21.
+/// The part of the state that describes hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Hosts {
@@ -35,7 +35,6 @@ pub(super) struct Hosts {
     pub(super) targets: BTreeMap<AllowedInitiator, Arc<SharedTarget>>,
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) nvme: Nvme,
-    /// Since format 22.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) former_chap: BTreeMap<InitiatorName, FormerChap>,
 }
@@ -69,7 +68,7 @@ pub enum HostCommand {
         /// The credentials.
         chap: Option<InitiatorChap>,
     },
-    /// Keeps or revokes replaced CHAP credentials. Since format 22.
+    /// Keeps or revokes replaced CHAP credentials.
     FormerChap(FormerChapCommand),
     /// Gives a host or group access to a volume, and chooses the volume's LUN in its target.
     Map {

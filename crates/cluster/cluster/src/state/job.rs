@@ -1,4 +1,4 @@
-//! The kinds of long work, and the pauses and limits that administrators have set. Since format 23.
+//! The kinds of long work, and the pauses and limits that administrators have set.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Migrations: volumes that start as a view of a foreign disk. Since format 22.
+//! Migrations: volumes that start as a view of a foreign disk.
 //!
 //! Each node takes each [`Phase`] in its own pool, and the next begins when all of the volume's nodes have reported.
 //!
@@ -37,7 +37,7 @@ pub struct Migration {
     pub accepts_changes: bool,
     /// The blocks that the last complete pass could not read.
     pub unreadable_blocks: u64,
-    /// The unreadable area that stops a node. Since format 23, like the following fields.
+    /// The unreadable area that stops a node.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub bad_area: Option<(NodeName, Range<u64>)>,
     /// The areas in which the administrator has given up what is unreadable.
@@ -71,13 +71,13 @@ pub struct MigrationSettings {
     pub limit_bytes_per_second: u64,
     /// Whether a change of the source so far is accepted. Without `accepted_user`, any sign of another user is too.
     pub is_forced: bool,
-    /// The sign of another user that is accepted; empty for none. Since format 23.
+    /// The sign of another user that is accepted; empty for none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub accepted_user: Option<String>,
-    /// The CHAP user and secret that the source must prove. Since format 23.
+    /// The CHAP user and secret that the source must prove.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub mutual_chap: Option<(String, Secret)>,
-    /// Whether what an array reports as unallocated is not read. Since format 23.
+    /// Whether what an array reports as unallocated is not read.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub trusts_holes: bool,
 }
@@ -145,16 +145,16 @@ pub enum MigrationCommand {
         /// The first block that was found to differ.
         block: u64,
     },
-    /// Records the unreadable area that stops a node. Since format 23.
+    /// Records the unreadable area that stops a node.
     BadArea {
         volume: VolumeId,
         node: NodeName,
         /// The area.
         blocks: Range<u64>,
     },
-    /// An administrator's way out of one trouble. Since format 23.
+    /// An administrator's way out of one trouble.
     Decide(VolumeId, Decision),
-    /// Hosts have overwritten what the source could not read. Since format 23.
+    /// Hosts have overwritten what the source could not read.
     Repaired(VolumeId),
 }
 
@@ -194,8 +194,8 @@ impl ControlState {
 
     /// Whether a volume takes part in the cuts of its replication group. One that cannot be sent yet would hold up the others.
     pub fn joins_cuts(&self, record: &VolumeRecord) -> bool {
-        // Its remote regards it as deleted, and may prune its replica. Both nodes must agree on the members of a cut.
-        if self.format >= super::format::JOBS_FORMAT && record.is_retired() {
+        // Its remote regards it as deleted, and may prune its replica.
+        if record.is_retired() {
             return false;
         }
         let is_new_member = || {
@@ -215,8 +215,7 @@ impl ControlState {
             lineage.any(|own| own.origin.is_some() && Some(own.id) <= migration.last_unrepaired_clone)
         };
         let migration = self.migrations().get(&self.root_of(record).id);
-        self.format >= super::format::JOBS_FORMAT
-            && migration.is_some_and(|own| own.has_left_errors() || predates_repair(own))
+        migration.is_some_and(|own| own.has_left_errors() || predates_repair(own))
     }
 
     /// The origin that stands for the source, if a new replica must be linked to it.

@@ -30,6 +30,7 @@ pub mod host;
 pub mod host_group;
 pub mod import;
 pub mod job;
+mod legacy;
 pub mod limits;
 pub mod lun;
 pub mod migration;
@@ -100,7 +101,6 @@ pub struct ControlState {
     tombstones: BTreeMap<VolumeId, Tombstone>,
     chap: BTreeMap<InitiatorName, InitiatorChap>,
     settings: Settings,
-    /// Since format 20.
     #[serde(default, skip_serializing_if = "is_zero")]
     is_resync_reserve_off: bool,
     #[serde(default)]
@@ -110,62 +110,47 @@ pub struct ControlState {
     /// Revoked keys of machines that were removed or replaced.
     #[serde(default)]
     void_keys: BTreeSet<KeyFingerprint>,
-    /// Since format 9.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     host_groups: BTreeMap<HostGroupName, BTreeSet<InitiatorName>>,
-    /// Since format 9.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     revoked_administrators: BTreeSet<NodeName>,
-    /// Number of times that an unencrypted secret has been set since format 10.
+    /// Number of times that an unencrypted secret has been set.
     #[serde(default, skip_serializing_if = "is_zero")]
     clear_secrets_revision: u64,
-    /// Rooms of nodes and the witness, by member name, because a room may be set before its machine joins. Since format
-    /// 15.
+    /// Rooms of nodes and the witness, by member name, because a room may be set before its machine joins.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     rooms: BTreeMap<NodeName, RoomName>,
-    /// Since format 18.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     accepted_single_paths: BTreeSet<AllowedInitiator>,
-    /// Since format 19.
     #[serde(default, skip_serializing_if = "is_zero")]
     remotes: remote::Remotes,
-    /// Since format 19.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     replications: BTreeMap<VolumeId, replication::Replication>,
-    /// Since format 22.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "shared_records")]
     catalogs: BTreeMap<crate::name::RemoteName, std::sync::Arc<catalog::Catalog>>,
-    /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     hosts: host::Hosts,
-    /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero", rename = "deferred")]
     work: work::Work,
-    /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     policies: BTreeMap<PolicyName, policy::Policy>,
-    /// Since format 22.
     #[serde(default, skip_serializing_if = "is_zero")]
     former_policies: BTreeMap<VolumeId, former_policy::FormerPolicies>,
-    /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     scopes: scope::Scopes,
-    /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     second_factors: BTreeMap<UserName, secret::Secret>,
-    /// The period of each user's last one-time code. Since format 21.
+    /// The period of each user's last one-time code.
     #[serde(default, skip_serializing_if = "is_zero")]
     used_codes: BTreeMap<UserName, u64>,
-    /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     is_rebalancing: bool,
-    /// Counted while `is_rebalancing`. Since format 21.
+    /// Counted while `is_rebalancing`.
     #[serde(default, skip_serializing_if = "is_zero")]
     displacements: u64,
-    /// Volumes that were blank when a host began to format them, and that nothing else can have written since. Since format 21.
+    /// Volumes that were blank when a host began to format them, and that nothing else can have written since.
     #[serde(default, skip_serializing_if = "is_zero")]
     formatting: BTreeSet<VolumeId>,
-    /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     compression: compression::Compression,
 }
@@ -257,7 +242,6 @@ impl ControlState {
         if self.cluster.is_none() && !matches!(command, Command::CreateCluster { .. }) {
             return Err(Rejection::NoCluster);
         }
-        self.check_format(&command)?;
         self.apply_command(incarnation, command)
     }
 
@@ -305,7 +289,7 @@ impl ControlState {
             return Err(DecodeError::Newer { format });
         }
         let mut state: Self = serde_json::from_slice(bytes).map_err(DecodeError::malformed)?;
-        state.format = Self::kept_format(format);
+        state.format = format.max(legacy::OLDEST_FORMAT);
         match state.violated_invariant() {
             None => Ok(state),
             Some(flaw) => Err(DecodeError::Inconsistent { flaw }),
@@ -419,7 +403,7 @@ pub struct Settings {
     pub space_warning_percent: u8,
     /// Maximum resync rate. `None` means unlimited, which restores redundancy soonest.
     pub resync_limit_bytes_per_second: Option<u64>,
-    /// Pool usage, in percent, that counts as an error, if it differs from the default. Since format 9.
+    /// Pool usage, in percent, that counts as an error, if it differs from the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space_error_percent: Option<u8>,
 }

@@ -21,10 +21,10 @@ pub struct Node {
     /// Whether it is in maintenance mode, in which it hands its volumes to its peer.
     #[serde(default)]
     pub is_in_maintenance: bool,
-    /// Its iSCSI portals; empty until reported. Since format 14.
+    /// Its iSCSI portals; empty until reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub portals: Vec<NodePortal>,
-    /// The identity of its pool, once reported. Since format 16.
+    /// The identity of its pool, once reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<ClusterUuid>,
 }
@@ -183,7 +183,7 @@ impl ControlState {
         }
     }
 
-    /// The commands that revoke the same keys in a state that has no witness yet. Every release understands them.
+    /// The commands that revoke the same keys in a state that has no witness yet.
     pub fn revocation_commands(&self) -> impl Iterator<Item = super::Command> {
         self.void_keys.iter().flat_map(|key| {
             let description = Description { key: key.clone(), ..Description::default() };
@@ -279,12 +279,11 @@ impl ControlState {
         if let Some(record) = self.live_volumes().find(is_there) {
             return Err(Rejection::NodeInUse { node: name.clone(), volume: record.name.clone() });
         }
-        let mut deleted =
-            self.deleted_volumes().filter(is_there).filter(|_| self.format >= super::format::SITE_FORMAT);
-        if let Some(record) = deleted.find(|record| self.may_be_needed(record.id)) {
+        if let Some(record) =
+            self.deleted_volumes().filter(is_there).find(|record| self.may_be_needed(record.id))
+        {
             return Err(Rejection::NodeInUse { node: name.clone(), volume: record.name.clone() });
         }
-        drop(deleted);
         for id in self.deleted_volumes().filter(is_there).map(|record| record.id).collect::<Vec<_>>() {
             self.purge(id, 0);
         }
@@ -304,9 +303,6 @@ impl ControlState {
         Ok(Outcome::Changed)
     }
 }
-
-/// The first format with rooms.
-pub const ROOMS_FORMAT: u32 = 15;
 
 /// Rooms of removed machines are kept for their replacements.
 const MAX_ROOMS: usize = 16;

@@ -128,21 +128,3 @@ impl ControlState {
         Ok(())
     }
 }
-
-impl Command {
-    /// Whether it names an NVMe host, which older releases cannot read. Host commands are not checked.
-    pub(super) fn names_nvme_host(&self) -> bool {
-        match self {
-            Self::AllowInitiator { initiator: AllowedInitiator::Named(name), .. }
-            | Self::AllowReading { initiator: AllowedInitiator::Named(name), .. }
-            | Self::DenyInitiator { initiator: AllowedInitiator::Named(name), .. }
-            | Self::AcceptSinglePath { host: AllowedInitiator::Named(name), .. }
-            | Self::SetChap { initiator: name, .. }
-            | Self::ClearChap { initiator: name } => nqn::is_nqn(name.as_str()),
-            Self::ChangeHostGroup { added, removed, .. } => {
-                added.iter().chain(removed).any(|name| nqn::is_nqn(name.as_str()))
-            }
-            _ => false,
-        }
-    }
-}

@@ -1,5 +1,4 @@
-//! Protection policies: schedules, a retention window and replication for many volumes, attached by name or by label. Since
-//! format 21.
+//! Protection policies: schedules, a retention window and replication for many volumes, attached by name or by label.
 //!
 //! A policy adds to a volume's own settings. Times of day are evaluated by the nodes, because the state has no time zones.
 
@@ -8,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
-use super::format::{INTEGRITY_FORMAT, SITE_FORMAT};
 use super::former_policy::FormerPolicies;
 use super::naming::is_label;
 use super::rejection::Category;
@@ -47,7 +45,7 @@ pub struct PolicyRules {
     pub time_zone: String,
     /// Whether the volumes of one attachment are snapshotted and replicated as a group.
     pub is_consistent: bool,
-    /// The key of the label whose value forms the groups instead. Since format 22.
+    /// The key of the label whose value forms the groups instead.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub group_by: Option<String>,
     /// The retention window.
@@ -64,7 +62,7 @@ pub struct PolicySchedule {
     pub interval: SnapshotSchedule,
     /// A time of day at which a snapshot is due, in minutes. The others follow from the interval.
     pub at_minute: u16,
-    /// The later times of day of a daily schedule. Each keeps as many snapshots as the first. Since format 22.
+    /// The later times of day of a daily schedule. Each keeps as many snapshots as the first.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub later_minutes: BTreeSet<u16>,
     /// The days of the week, with Monday as bit 0. Zero for all.
@@ -107,7 +105,7 @@ pub enum PolicyCommand {
         /// False to detach.
         is_on: bool,
     },
-    /// Replaces what a volume keeps of its former policies, unless that has changed. Since format 22.
+    /// Replaces what a volume keeps of its former policies, unless that has changed.
     ReplaceFormer {
         volume: VolumeId,
         /// What the proposer has seen.
@@ -121,19 +119,6 @@ impl VolumeRecord {
     /// Whether its contents need no protection.
     pub fn is_scratch(&self) -> bool {
         is_scratch(&self.labels)
-    }
-}
-
-impl PolicyCommand {
-    pub(super) fn format(&self) -> u32 {
-        let is_new = match self {
-            Self::Set { rules, .. } => {
-                rules.group_by.is_some() || rules.schedules.iter().any(|own| !own.later_minutes.is_empty())
-            }
-            Self::ReplaceFormer { .. } => true,
-            Self::Remove { .. } | Self::Attach { .. } => false,
-        };
-        if is_new { INTEGRITY_FORMAT } else { SITE_FORMAT }
     }
 }
 

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::{ControlState, Outcome, Rejection};
 use crate::name::NodeName;
 
-/// The first format with node portals.
-pub const PORTALS_FORMAT: u32 = 14;
-
 /// An address at which hosts reach a node's targets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -14,15 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use super::clone::Origin;
 use super::detach::Detach;
-use super::format::RESERVE_FORMAT;
+use super::legacy::Rule;
 use super::reason;
 use super::volume::{NewVolume, Redundancy, SectorSize, Transition, VolumeRecord, Watermark};
 use super::{ClusterUuid, Command, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{Version, VolumeId};
-
-/// The first format with labels, pool identities and recovery.
-pub const IDENTITY_FORMAT: u32 = 16;
 
 /// What a pool stores about a volume, so that it can be recovered from the disks alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -191,7 +188,7 @@ impl ControlState {
         let known = self.nodes.get_mut(&node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
         let former = known.pool.replace(pool);
         let mut is_changed = former != Some(pool);
-        if is_changed && former.is_some() && self.format >= super::format::JOBS_FORMAT {
+        if is_changed && former.is_some() && !self.predates(Rule::MigrationOnNewPool) {
             // A resync brings the new pool only what the other node has copied.
             for migration in self.work.migrations.values_mut() {
                 migration.positions.remove(&node);
@@ -221,7 +218,7 @@ impl ControlState {
 
     /// Marks a change in a volume's label that an older state must not undo.
     pub(super) fn raise_revision(&mut self, id: VolumeId, by: u32) {
-        if self.format >= RESERVE_FORMAT
+        if !self.predates(Rule::RedoneChanges)
             && let Ok(record) = self.volume_by_id_mut(id)
         {
             record.revision = record.revision.saturating_add(by);
@@ -231,7 +228,7 @@ impl ControlState {
     /// Repeats the undeletion or the promotion that a newer label may stand for. Without that, the volume would be purged,
     /// or reset to a recovery point, with all that hosts have written since.
     fn redo_changes(&mut self, record: &mut VolumeRecord, copy: &StoredCopy) {
-        if self.format < RESERVE_FORMAT || copy.revision <= record.revision {
+        if copy.revision <= record.revision || self.predates(Rule::RedoneChanges) {
             return;
         }
         record.deleted_unix_ms = None;
@@ -249,7 +246,7 @@ impl ControlState {
     /// Whether a copy's label shows that the volume has been mirrored since its record. Either node may then have the newest data.
     fn was_converted(&self, record: &VolumeRecord, copy: &StoredCopy) -> bool {
         let changes = copy.revision.saturating_sub(record.revision) % PROMOTION_REVISIONS;
-        self.format >= super::format::INTEGRITY_FORMAT
+        !self.predates(Rule::RedoneMirroring)
             && self.nodes.len() == 2
             && changes >= super::redundancy::CONVERSION_REVISIONS
     }
@@ -295,7 +292,7 @@ impl ControlState {
         record.epoch_starts = BTreeMap::from([(epoch, 0)]);
         record.forks = BTreeMap::from([(epoch, Version::default().into())]);
         record.reason = reason::FORCED_RECOVERY.to_owned();
-        if self.format >= super::format::JOBS_FORMAT {
+        if !self.predates(Rule::ForcedRevision) {
             // A newer label would start another recovery.
             record.revision = copies.values().map(|copy| copy.revision).fold(record.revision, u32::max);
         }
@@ -321,7 +318,7 @@ impl ControlState {
             record.revision = record.revision.max(copy.revision);
         }
         let Some((node, copy)) = best else {
-            if self.format >= super::format::SITE_FORMAT {
+            if !self.predates(Rule::OriginOfEmptyClone) {
                 let origins = copies.values().filter_map(|copy| copy.origin.clone());
                 record.origin = origins
                     .chain(record.origin.take())

@@ -1,4 +1,4 @@
-//! Turns local volumes into mirrored ones, and back. Since format 22.
+//! Turns local volumes into mirrored ones, and back.
 //!
 //! A clone needs its origin in the same pool, so a *family* changes as a whole: a volume without an origin, and all that descend
 //! from it. The change begins an epoch in which the primary is the only in-sync node. That fences every earlier proposal.

@@ -70,12 +70,6 @@ pub enum Rejection {
     NoSuchVolumeId(VolumeId),
     /// No deleted volume with this name is kept.
     NoDeletedVolume(VolumeName),
-    /// A deleted clone cannot be restored before its origin.
-    OriginDeleted {
-        /// The clone.
-        volume: VolumeName,
-        origin: VolumeName,
-    },
     /// A volume's description is too long, or is not one line.
     BadVolumeDescription {
         /// The maximum number of characters.
@@ -286,7 +280,6 @@ impl ToMessage for Rejection {
             Self::NoSuchVolume(volume) => message!("volume-not-found", volume),
             Self::NoSuchVolumeId(id) => message!("volume-number-not-found", number = id.0),
             Self::NoDeletedVolume(volume) => message!("deleted-volume-not-found", volume),
-            Self::OriginDeleted { volume, origin } => message!("clone-origin-deleted", volume, origin),
             Self::BadVolumeDescription { limit } => message!("volume-description-invalid", limit),
             Self::BadLabel { key } => message!("volume-label-invalid", key = key.escape_debug()),
             Self::SnapshotIsReadOnly(volume) => message!("snapshot-export-read-only", volume),

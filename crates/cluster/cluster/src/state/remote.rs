@@ -69,9 +69,9 @@ pub(super) struct Remotes {
     pub(super) identity: Option<Secret>,
     known: BTreeMap<RemoteName, Remote>,
     invitations: Vec<RemoteInvitation>,
-    /// The generation of the certificate authority when the key was made. Since format 23.
+    /// The generation of the certificate authority when the key was made.
     #[serde(default, skip_serializing_if = "super::is_zero")]
-    identity_generation: u32,
+    pub(super) identity_generation: u32,
 }
 
 impl RemotePolicy {
@@ -137,9 +137,7 @@ impl ControlState {
             return Outcome::Unchanged;
         }
         self.remotes.identity = Some(key);
-        if self.format >= super::format::JOBS_FORMAT {
-            self.remotes.identity_generation = self.authority().generation;
-        }
+        self.remotes.identity_generation = self.authority().generation;
         Outcome::Changed
     }
 

@@ -8,9 +8,6 @@ use crate::name::VolumeName;
 /// The length of a retention window, in seconds.
 pub type RetentionSeconds = NonZeroU32;
 
-/// The first format with retention windows.
-pub(super) const RETENTION_FORMAT: u32 = 10;
-
 impl ControlState {
     pub(super) fn set_retention_window(
         &mut self,

@@ -1,5 +1,5 @@
 //! Which volumes took part in group snapshots, so that a restore can name one that was purged or relabelled since. A roster is
-//! recorded only when a group has changed. Since format 23.
+//! recorded only when a group has changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::{Command, ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
 
-/// The first format with several schedules per volume, and with protection by schedules.
-pub const SCHEDULES_FORMAT: u32 = 13;
-
 /// How often snapshots are taken automatically, how many are kept, and how long they are protected from deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -19,7 +16,7 @@ pub struct SnapshotSchedule {
     pub every_seconds: u64,
     /// The number of snapshots to keep.
     pub keep: u32,
-    /// How long each snapshot is protected, even if that exceeds `keep`; zero for no protection. Since format 13.
+    /// How long each snapshot is protected, even if that exceeds `keep`; zero for no protection.
     #[serde(default, skip_serializing_if = "super::is_zero")]
     pub protect_seconds: u64,
 }
@@ -183,31 +180,18 @@ pub enum ScheduleChange {
     EndAll,
 }
 
-impl ControlState {
-    /// The command for a change to a volume's schedules. While a member may run a release with one schedule per volume,
-    /// this returns that release's command whenever it is sufficient.
-    pub fn schedule_command(&self, volume: VolumeName, change: ScheduleChange) -> Command {
-        let is_alone = |every_seconds| {
-            let record = self.volume(&volume);
-            record.is_none_or(|record| record.snapshot_schedules.without(every_seconds).is_empty())
-        };
-        let is_old = |every_seconds| self.format() < SCHEDULES_FORMAT && is_alone(every_seconds);
-        match change {
-            ScheduleChange::Set(schedule)
-                if schedule.protect_seconds == 0 && is_old(schedule.every_seconds) =>
-            {
-                Command::SetSnapshotSchedule { volume, schedule: Some(schedule) }
-            }
-            ScheduleChange::Set(schedule) => Command::AddSnapshotSchedule { volume, schedule },
-            ScheduleChange::End(every_seconds) if !is_old(every_seconds) => {
-                Command::RemoveSnapshotSchedule { volume, every_seconds }
-            }
-            ScheduleChange::End(_) | ScheduleChange::EndAll => {
-                Command::SetSnapshotSchedule { volume, schedule: None }
-            }
+impl ScheduleChange {
+    /// The command that makes this change.
+    pub fn command(self, volume: VolumeName) -> Command {
+        match self {
+            Self::Set(schedule) => Command::AddSnapshotSchedule { volume, schedule },
+            Self::End(every_seconds) => Command::RemoveSnapshotSchedule { volume, every_seconds },
+            Self::EndAll => Command::SetSnapshotSchedule { volume, schedule: None },
         }
     }
+}
 
+impl ControlState {
     pub(super) fn change_snapshot_schedules(
         &mut self,
         volume: &VolumeName,

@@ -1,10 +1,10 @@
-//! Scopes, which restrict an API token to the volumes with one label. Since format 21.
+//! Scopes, which restrict an API token to the volumes with one label.
 //!
 //! A host or group that a token has created belongs to its scope; no other scope can change it, and so gain access to the
 //! volumes that it is given later.
 //!
 //! A call that adds to a scope's size first claims that size here. So calls on both nodes cannot exceed the quota together.
-//! Since format 22, the batch that creates a volume in a scope is refused beyond a limit that an administrator has set. The
+//! The batch that creates a volume in a scope is refused beyond a limit that an administrator has set. The
 //! default limit binds only the scope's tokens, and is checked before their calls.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
 use super::access::AllowedInitiator;
-use super::format::INTEGRITY_FORMAT;
+use super::legacy::Rule;
 use super::naming::is_label;
 use super::rejection::Category;
 use super::volume::{MAX_VOLUMES, VolumeRecord};
@@ -33,10 +33,10 @@ pub(super) struct Scopes {
     /// By a random number.
     #[serde(skip_serializing_if = "is_zero")]
     claims: BTreeMap<u64, Claim>,
-    /// By label, so that a limit outlasts the replacement of a token. Since format 22.
+    /// By label, so that a limit outlasts the replacement of a token.
     #[serde(skip_serializing_if = "is_zero")]
     volume_limits: BTreeMap<String, u32>,
-    /// The hosts of scopes whose CHAP credentials were last set from outside their scope. Since format 22.
+    /// The hosts of scopes whose CHAP credentials were last set from outside their scope.
     #[serde(skip_serializing_if = "is_zero")]
     foreign_chap: BTreeSet<AllowedInitiator>,
 }
@@ -88,14 +88,14 @@ pub enum ScopeCommand {
         /// What the scope stores beyond its sizes: [`ControlState::scope_extra_bytes`].
         snapshot_bytes: u64,
     },
-    /// Sets how many volumes a scope may have. Since format 22.
+    /// Sets how many volumes a scope may have.
     LimitVolumes {
         /// The scope's label, as `KEY=VALUE`.
         label: String,
         /// `None` for the default.
         limit: Option<u32>,
     },
-    /// Records who has set the CHAP credentials of a scope's host. Since format 22.
+    /// Records who has set the CHAP credentials of a scope's host.
     MarkChap {
         /// The host.
         entry: AllowedInitiator,
@@ -199,7 +199,7 @@ impl ControlState {
     /// [`Rejection`].
     pub fn check_scope_volumes(&self, scope: &Scope, added: usize) -> Result<(), Rejection> {
         let ((count, limit), (kept, bound)) = (self.scope_volumes(scope), self.scope_kept_volumes(scope));
-        if self.format < INTEGRITY_FORMAT || (count + added <= limit && kept + added <= bound) {
+        if count + added <= limit && kept + added <= bound {
             return Ok(());
         }
         let limit = if count + added > limit { limit } else { bound };
@@ -224,7 +224,7 @@ impl ControlState {
             .map(|(entry, label)| Command::Scopes(ScopeCommand::Own { entry, label }))
     }
 
-    /// The sum of the sizes in a scope, with its claims. Before format 22, deleted volumes that clones need count too.
+    /// The sum of the sizes in a scope, with its claims.
     pub fn scope_bytes(&self, scope: &Scope) -> u64 {
         let own = self.volumes_in_use().filter(|record| {
             scope.contains(record) && !self.is_replica(record.id) && self.counts_by_size(record)
@@ -302,7 +302,7 @@ impl ControlState {
     /// Whether a quota counts a volume's size, because its data can grow, and not only its data.
     fn counts_by_size(&self, record: &VolumeRecord) -> bool {
         let is_idle = record.is_retired() && record.detach.is_none() && record.limits.reserved_bytes == 0;
-        self.format < INTEGRITY_FORMAT || !(record.is_deleted() || is_idle)
+        !(record.is_deleted() || is_idle) || self.predates(Rule::IdleVolumesCountByData)
     }
 
     pub(super) fn change_scopes(&mut self, command: ScopeCommand) -> Result<Outcome, Rejection> {

@@ -1,10 +1,10 @@
 //! Secrets that the nodes need and the witness does not: CHAP secrets, mail server passwords, and webhook URLs and
 //! tokens.
 //!
-//! The state is the same on all members, so since format 10 (12 for URLs) a cluster stores secrets sealed with a key
+//! The state is the same on all members, so a cluster stores secrets sealed with a key
 //! that only its nodes have ([`crate::sealing`]). The proposer seals a secret first; sealed text is opaque here.
-//! [`Command::SealSecrets`] replaces unencrypted secrets from an older release. A single node has no such key and
-//! stores secrets unencrypted.
+//! [`Command::SealSecrets`] replaces unencrypted ones. A single node has no such key and stores secrets
+//! unencrypted.
 //!
 //! Invariant: sealing replaces only secrets that have not changed since they were read.
 
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use super::alert::{AlertTarget, Channel};
 use super::host::HostCommand;
+use super::legacy::Rule;
 use super::migration::MigrationCommand;
 use super::{Command, ControlState, Outcome, Rejection};
 use crate::name::{AlertName, InitiatorName, UserName};
@@ -27,7 +28,7 @@ use crate::name::{AlertName, InitiatorName, UserName};
 pub enum Secret {
     /// Unencrypted.
     Clear(String),
-    /// Sealed for one [`SecretContext`]. Since format 10.
+    /// Sealed for one [`SecretContext`].
     Sealed {
         /// The sealed secret as text.
         sealed: String,
@@ -123,15 +124,13 @@ impl InitiatorChap {
 }
 
 impl AlertTarget {
-    /// Seals or opens the secrets of the recipient called `name`. An unencrypted URL is skipped if `format` does not
-    /// support sealed URLs.
+    /// Seals or opens the secrets of the recipient called `name`.
     ///
     /// # Errors
     /// The first error of `change`.
     pub fn change_secrets<E>(
         &mut self,
         name: &AlertName,
-        format: u32,
         mut change: impl FnMut(SecretWithContext<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         // The context includes the destination and its encryption, because anyone who could change those could learn
@@ -153,7 +152,7 @@ impl AlertTarget {
                     let url = url.clear().unwrap_or_default();
                     change((SecretContext::new(&["webhook", name.as_str(), url]), token))?;
                 }
-                if !was_sealed && format >= URL_SEALING_FORMAT {
+                if !was_sealed {
                     change((place, url))?;
                 }
                 Ok(())
@@ -168,27 +167,15 @@ impl AlertTarget {
             Channel::Webhook { token, .. } => token.as_ref(),
         }
     }
-
-    pub(super) fn has_sealed_url(&self) -> bool {
-        matches!(&self.channel, Channel::Webhook { url: Secret::Sealed { .. }, .. })
-    }
-
-    /// Whether an unencrypted secret remains that this format could seal.
-    pub(super) fn is_clear(&self, format: u32) -> bool {
-        let has_clear_url = matches!(&self.channel, Channel::Webhook { url: Secret::Clear(_), .. });
-        self.secret().is_some_and(|secret| !secret.is_sealed())
-            || has_clear_url && format >= URL_SEALING_FORMAT
-    }
 }
 
 impl Command {
-    /// Seals the secrets that the command sets, as far as `format` supports that.
+    /// Seals the secrets that the command sets.
     ///
     /// # Errors
     /// The first error of `seal`.
     pub fn seal_secrets<E>(
         &mut self,
-        format: u32,
         seal: impl FnMut(SecretWithContext<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         match self {
@@ -204,7 +191,7 @@ impl Command {
             Self::Migration(MigrationCommand::Set { settings, .. }) => {
                 settings.secrets_mut().try_for_each(seal)
             }
-            Self::SetAlert { name, target } => target.change_secrets(name, format, seal),
+            Self::SetAlert { name, target } => target.change_secrets(name, seal),
             _ => Ok(()),
         }
     }
@@ -227,7 +214,7 @@ impl ControlState {
             .chain(self.work.migrations.values_mut().flat_map(|own| own.settings.secrets_mut()))
             .for_each(&mut change);
         for (name, target) in &mut self.alerts {
-            let Ok(()) = target.change_secrets(name, self.format, |placed| {
+            let Ok(()) = target.change_secrets(name, |placed| {
                 change(placed);
                 Ok::<(), Infallible>(())
             });
@@ -240,11 +227,16 @@ impl ControlState {
         }
     }
 
-    /// Whether unencrypted secrets remain that the state's format could seal.
+    /// Whether unencrypted secrets remain.
     pub fn has_secrets_to_seal(&self) -> bool {
-        self.format >= SEALING_FORMAT
-            && (self.chap.values().any(|chap| !chap.is_sealed())
-                || self.alerts.values().any(|target| target.is_clear(self.format)))
+        self.chap.values().any(|chap| !chap.is_sealed())
+            || self.alerts.values().any(|target| self.has_clear_secret(target))
+    }
+
+    pub(super) fn has_clear_secret(&self, target: &AlertTarget) -> bool {
+        let has_clear_url = matches!(&target.channel, Channel::Webhook { url: Secret::Clear(_), .. });
+        target.secret().is_some_and(|secret| !secret.is_sealed())
+            || has_clear_url && !self.predates(Rule::SecretUrls)
     }
 
     /// The command that replaces unencrypted secrets with sealed ones; one batch of them if there are many.
@@ -261,10 +253,10 @@ impl ControlState {
         for (initiator, chap) in &mut chap {
             chap.secrets_mut(initiator).into_iter().try_for_each(&mut seal)?;
         }
-        let clear = self.alerts.iter().filter(|(_, target)| target.is_clear(self.format));
+        let clear = self.alerts.iter().filter(|(_, target)| self.has_clear_secret(target));
         let mut alerts: BTreeMap<_, _> = clear.map(|(name, target)| (name.clone(), target.clone())).collect();
         for (name, target) in &mut alerts {
-            target.change_secrets(name, self.format, &mut seal)?;
+            target.change_secrets(name, &mut seal)?;
         }
         Ok(Command::SealSecrets { expected_revision: self.clear_secrets_revision, chap, alerts })
     }
@@ -287,19 +279,18 @@ impl ControlState {
             }
         }
         for (name, sealed) in alerts {
-            let present = self.alerts.get_mut(&name).filter(|present| present.is_clear(self.format));
-            if let Some(present) = present.filter(|_| !sealed.is_clear(self.format)) {
-                *present = sealed;
+            let is_clear = self.alerts.get(&name).is_some_and(|present| self.has_clear_secret(present));
+            if is_clear && !self.has_clear_secret(&sealed) {
+                self.alerts.insert(name, sealed);
                 outcome = Outcome::Changed;
             }
         }
         Ok(outcome)
     }
 
-    /// Records that a secret was set. An unencrypted one can still arrive after the format was raised, if it was
-    /// proposed earlier.
+    /// Records that a secret was set, so that a sealing that was prepared before does not undo it.
     pub(super) fn count_clear_secret(&mut self, is_clear: bool) {
-        if is_clear && self.format >= SEALING_FORMAT {
+        if is_clear {
             self.clear_secrets_revision += 1;
         }
     }
@@ -318,10 +309,6 @@ fn chap_secrets<'a>(
     [("incoming", incoming)].into_iter().chain(mutual).map(placed).collect()
 }
 
-/// The first format that keeps secrets sealed.
-pub const SEALING_FORMAT: u32 = 10;
-/// The first format that keeps webhook URLs sealed.
-pub const URL_SEALING_FORMAT: u32 = 12;
 /// The longest secret has 1024 bytes. Sealing and base64 add a third, plus a few bytes.
 const MAX_SEALED_BYTES: usize = 1536;
 /// Maximum initiators per sealing command, which must fit into one log entry.

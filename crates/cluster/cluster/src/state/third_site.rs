@@ -1,5 +1,5 @@
 //! What a cluster remembers about its work with remotes, besides each volume's role: switches, earlier roles, its own objectives,
-//! and the results of rehearsals. Since format 23.
+//! and the results of rehearsals.
 //!
 //! Invariant: an act that changes a role against a running switch cancels that switch in the same command.
 
@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::format::JOBS_FORMAT;
 use super::replication::{Cut, Replication, ReplicationRole};
 use super::volume::VolumeRecord;
 use super::{ClusterUuid, Command, ControlState, Outcome, Rejection, is_zero};
@@ -291,9 +290,7 @@ impl ControlState {
 
     /// Called before a volume's replication record is replaced.
     pub(super) fn note_role(&mut self, volume: VolumeId, new: Option<&Replication>) {
-        let Some((old, new)) =
-            self.replication(volume).cloned().zip(new).filter(|_| self.format >= JOBS_FORMAT)
-        else {
+        let Some((old, new)) = self.replication(volume).cloned().zip(new) else {
             return self.set_history(volume, RoleHistory::default());
         };
         let (was_replica, is_replica) = (old.replica().is_some(), new.replica().is_some());

@@ -13,13 +13,13 @@ use super::access::AllowedInitiator;
 use super::clone::Origin;
 pub use super::deletion::Tombstone;
 use super::detach::Detach;
-use super::format::{RESERVE_FORMAT, SITE_FORMAT};
 use super::history::KeptThrough;
 use super::import::Import;
+use super::legacy::Rule;
 use super::limits::VolumeLimits;
 use super::node::Node;
 use super::reason::FORCED_PRIMARY;
-use super::recovery::{IDENTITY_FORMAT, StoredCopy};
+use super::recovery::StoredCopy;
 use super::retention::{self, RetentionSeconds};
 use super::schedule::SnapshotSchedules;
 pub use super::sector::{BadSectorSize, SectorSize};
@@ -29,7 +29,7 @@ use crate::mutant::{self, Mutant};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
-/// Smallest volume before format 21: 1 MiB. Since then it is one block.
+/// The smallest volume of formats before 21, and of imports and migrations: 1 MiB. Others need only one block.
 pub const MIN_VOLUME_BYTES: u64 = 1 << 20;
 /// Largest volume: 64 TiB, the largest that every supported hypervisor can use.
 pub const MAX_VOLUME_BYTES: u64 = 64 << 40;
@@ -88,46 +88,46 @@ pub struct VolumeRecord {
     /// Its limits, quota and reserved space.
     #[serde(default)]
     pub limits: VolumeLimits,
-    /// The length of its retention window. Since format 10.
+    /// The length of its retention window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_seconds: Option<RetentionSeconds>,
-    /// Its identity, if it was adopted from another cluster. Since format 16.
+    /// Its identity, if it was adopted from another cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uuid: Option<ClusterUuid>,
-    /// The number of changes to its label. Since format 16.
+    /// The number of changes to its label.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revision: u32,
-    /// While it is in recovery: the copies that nodes have reported. Since format 16.
+    /// While it is in recovery: the copies that nodes have reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<BTreeMap<NodeName, StoredCopy>>,
-    /// The import in progress. Since format 16.
+    /// The import in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<Import>,
-    /// Its tier policy. Since format 17.
+    /// Its tier policy.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tier: Tier,
-    /// The last part of its target name, if that differs from its name. Since format 18.
+    /// The last part of its target name, if that differs from its name.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub target: Option<VolumeName>,
-    /// A description for administrators. Since format 18.
+    /// A description for administrators.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub description: String,
-    /// Keys and values that administrators filter by. Since format 18.
+    /// Keys and values that administrators filter by.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub labels: BTreeMap<String, String>,
-    /// The entries of the access list that may only read. Since format 18.
+    /// The entries of the access list that may only read.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub read_only: BTreeSet<AllowedInitiator>,
-    /// Whether it is a clone that exists only to give hosts read access to a snapshot. Since format 18.
+    /// Whether it is a clone that exists only to give hosts read access to a snapshot.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub is_snapshot_export: bool,
-    /// For a clone that is being made independent: the progress. Since format 18.
+    /// For a clone that is being made independent: the progress.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub detach: Option<Detach>,
-    /// When it was deleted, if it is only kept so that this can be undone. Since format 18.
+    /// When it was deleted, if it is only kept so that this can be undone.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted_unix_ms: Option<u64>,
-    /// Whether it has ever been shrunk. Only then may data beyond its end be freed unasked. Since format 23.
+    /// Whether it has ever been shrunk. Only then may data beyond its end be freed unasked.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub was_shrunk: bool,
 }
@@ -255,14 +255,11 @@ impl ControlState {
         Ok(self.add_volume(record))
     }
 
-    /// Adds a record from [`Self::new_record`]. A deleted volume gives up its name for it, and in older formats its
-    /// place.
+    /// Adds a record from [`Self::new_record`]. A deleted volume gives up its name for it.
     pub(super) fn add_volume(&mut self, mut record: VolumeRecord) -> Outcome {
         self.free_name(&record.name, record.target_suffix());
-        if self.volumes.len() >= MAX_VOLUMES
-            && let Some(oldest) = self.oldest_deleted_volume().map(|oldest| oldest.id)
-        {
-            self.purge(oldest, record.created_unix_ms);
+        if self.predates(Rule::DeletedVolumesStay) {
+            self.make_room_for(&record);
         }
         self.choose_target(&mut record);
         let id = record.id;
@@ -273,7 +270,7 @@ impl ControlState {
 
     pub(super) fn new_record(&self, id: VolumeId, new: NewVolume) -> Result<VolumeRecord, Rejection> {
         let NewVolume { name, size_bytes, sector, redundancy, primary, created_unix_ms } = new;
-        check_size(size_bytes, self.format)?;
+        check_size(size_bytes)?;
         if !self.nodes.contains_key(&primary) {
             return Err(Rejection::NoSuchNode(primary));
         }
@@ -283,7 +280,7 @@ impl ControlState {
         if self.volumes.len() - self.deleted_volumes().count() >= MAX_VOLUMES {
             return Err(Rejection::LimitReached { what: "volumes", limit: MAX_VOLUMES });
         }
-        if self.volumes.len() >= MAX_VOLUMES && self.format >= RESERVE_FORMAT {
+        if self.volumes.len() >= MAX_VOLUMES && !self.predates(Rule::DeletedVolumesStay) {
             return Err(Rejection::LimitReached { what: "kept-volumes", limit: MAX_VOLUMES });
         }
         let in_sync = match redundancy {
@@ -337,9 +334,8 @@ impl ControlState {
         size_bytes: u64,
         may_shrink: bool,
     ) -> Result<Outcome, Rejection> {
-        let (has_labels, format) = (self.format >= IDENTITY_FORMAT, self.format);
         let record = self.volume_mut(name)?;
-        check_size(size_bytes, format)?;
+        check_size(size_bytes)?;
         if size_bytes == record.size_bytes {
             return Ok(Outcome::Unchanged);
         }
@@ -350,9 +346,9 @@ impl ControlState {
                 to_bytes: size_bytes,
             });
         }
-        record.was_shrunk |= size_bytes < record.size_bytes && format >= super::format::JOBS_FORMAT;
+        record.was_shrunk |= size_bytes < record.size_bytes;
         record.size_bytes = size_bytes;
-        record.revision = record.revision.saturating_add(u32::from(has_labels));
+        record.revision = record.revision.saturating_add(1);
         Ok(Outcome::Changed)
     }
 
@@ -494,7 +490,7 @@ impl VolumeRecord {
     /// The keyword of the invariant that the record violates, if any, given the existing nodes.
     pub(super) fn violated_invariant(&self, nodes: &BTreeMap<NodeName, Node>) -> Option<&'static str> {
         let last_epoch = self.epoch_starts.keys().next_back().copied().unwrap_or(0);
-        if check_size(self.size_bytes, SITE_FORMAT).is_err() {
+        if check_size(self.size_bytes).is_err() {
             Some("volume-size")
         } else if self.limits.check().is_err() {
             Some("volume-limits")
@@ -641,11 +637,9 @@ impl VolumeRecord {
 /// Maximum stored length of an epoch's reason, in characters.
 pub const MAX_REASON: usize = 400;
 
-fn check_size(size_bytes: u64, format: u32) -> Result<(), Rejection> {
+fn check_size(size_bytes: u64) -> Result<(), Rejection> {
     if !(1..=MAX_VOLUME_BYTES).contains(&size_bytes) || !size_bytes.is_multiple_of(BLOCK_SIZE as u64) {
         Err(Rejection::BadSize { size_bytes })
-    } else if size_bytes < MIN_VOLUME_BYTES && format < SITE_FORMAT {
-        Err(Rejection::NewerFormat { needed: SITE_FORMAT, present: format })
     } else {
         Ok(())
     }

@@ -88,7 +88,7 @@ impl VolumeSettings {
                 labels,
             }),
         ];
-        let schedule = |schedule| state.schedule_command(volume(), ScheduleChange::Set(schedule));
+        let schedule = |schedule| ScheduleChange::Set(schedule).command(volume());
         commands.into_iter().flatten().chain(schedules.into_iter().map(schedule)).collect()
     }
 

@@ -19,7 +19,6 @@ use gemel_base::units::VolumeId;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Work {
-    /// Since format 22.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) groups: Groups,
     /// Deleted volumes that are not kept for a day.
@@ -34,22 +33,18 @@ pub(super) struct Work {
     /// Deleted volumes whose snapshots can still be listed and cloned.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) retained: BTreeMap<VolumeId, Retained>,
-    /// Since format 22.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) migrations: BTreeMap<VolumeId, Migration>,
-    /// Since format 22.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) former_replicas: BTreeMap<VolumeId, (NodeName, u32)>,
-    /// Since format 22.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) authority: AuthorityState,
-    /// At most one for each kind and subject. Since format 23.
+    /// At most one for each kind and subject.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) paces: Vec<(JobId, Pace)>,
-    /// Since format 23.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) third_site: super::third_site::ThirdSite,
-    /// By a rising number. Since format 23.
+    /// By a rising number.
     #[serde(skip_serializing_if = "is_zero", with = "super::shared_records")]
     pub(super) rosters: BTreeMap<u64, std::sync::Arc<super::roster::Roster>>,
 }

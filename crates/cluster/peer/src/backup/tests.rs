@@ -1,9 +1,12 @@
 //! What a restore keeps, from a new backup and from one of each format.
 
 use super::*;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::access::ChapCredentials;
+use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::secret::Secret;
-use gemel_cluster::state::volume::SectorSize;
+use gemel_cluster::state::volume::{Redundancy, SectorSize};
 
 const HOST: &str = "iqn.2026-01.org:host";
 
@@ -45,10 +48,11 @@ fn state(format: u32) -> ControlState {
 
 #[test]
 fn a_restore_keeps_targets_and_logical_units() {
-    for format in [15, IDENTITY_FORMAT, TIERING_FORMAT, LIFECYCLE_FORMAT] {
+    for format in [15, NEWEST_FORMAT] {
         let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
         let backup = Backup::new(&state(format), Vec::new(), &authority).unwrap().encode().unwrap();
         let backup = Backup::decode(&backup).unwrap();
+        assert_eq!(backup.format, FORMAT);
         assert_eq!(backup.authority().unwrap().public_key().unwrap(), authority.public_key().unwrap());
         check_restored(&backup);
     }
@@ -69,7 +73,7 @@ fn formats_3_and_4_are_still_read() {
 fn a_restore_keeps_schedules_and_retention_windows() {
     use gemel_cluster::state::retention::RetentionSeconds;
     use gemel_cluster::state::schedule::SnapshotSchedule;
-    let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(REPLICATION_FORMAT));
+    let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(NEWEST_FORMAT));
     let schedule = |every_seconds| Command::AddSnapshotSchedule {
         volume: volume.clone(),
         schedule: SnapshotSchedule { every_seconds, keep: 14, protect_seconds: every_seconds },
@@ -87,7 +91,7 @@ fn a_restore_keeps_schedules_and_retention_windows() {
 
 #[test]
 fn a_restore_keeps_tier_policies() {
-    let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(TIERING_FORMAT));
+    let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(NEWEST_FORMAT));
     state.apply(2, Command::SetVolumeTier { volume: volume.clone(), tier: Tier::Fast }).unwrap();
     let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
     let new = Backup::new(&state, Vec::new(), &authority).unwrap();
@@ -99,7 +103,6 @@ fn a_restore_keeps_tier_policies() {
     };
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
         check_restored(&backup);
-        assert_eq!(backup.format, 5);
         assert_eq!(backup.state().unwrap().volume(&volume).unwrap().tier, Tier::Fast);
     }
 }
@@ -118,7 +121,7 @@ fn a_restore_keeps_the_resync_reserve_off_and_a_renamed_deleted_volume() {
     };
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
         let after = backup.state().unwrap();
-        assert_eq!((after.has_resync_reserve(), backup.format), (false, 8));
+        assert!(!after.has_resync_reserve());
         assert!(after.deleted_volume(&"db.deleted-1".parse().unwrap()).is_some());
     }
 }
@@ -145,7 +148,7 @@ fn a_restore_keeps_luns_policies_scopes_and_deferred_deletions() {
     };
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
         let after = backup.state().unwrap();
-        assert_eq!((kept(&after), backup.format), (kept(&before), 9));
+        assert_eq!(kept(&after), kept(&before));
         // Hosts must not reach restored LUNs through disks that they have mapped since the backup or an earlier restore.
         let [first, second, original] =
             [&after, &backup.state().unwrap(), &before].map(|state| state.shared_target_name(&group));
@@ -170,7 +173,7 @@ fn a_restore_keeps_holds_former_policies_and_the_settings_of_scopes() {
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
         let after = backup.state().unwrap();
         assert!(after.is_held(VolumeId(2)) && after.has_foreign_chap(&"host:h".parse().unwrap()));
-        assert_eq!((after.volume_limit_of("app=epr"), backup.format), (Some(1), 10));
+        assert_eq!(after.volume_limit_of("app=epr"), Some(1));
         assert_eq!(
             (after.policies(), after.former_policies()),
             (before.policies(), before.former_policies())
@@ -213,7 +216,7 @@ fn a_restore_keeps_remotes_and_replicas_and_pauses_sources() {
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
         let after = backup.state().unwrap();
         assert!(after.remotes().eq(before.remotes()) && after.remote_identity() == before.remote_identity());
-        assert_eq!((shown(&after), backup.format), (shown(&before), 7));
+        assert_eq!(shown(&after), shown(&before));
         let source = after.replication(VolumeId(1)).unwrap().source().unwrap();
         assert!(source.is_paused && source.pending.is_none());
     }
@@ -226,10 +229,6 @@ fn a_restore_keeps_catalogues() {
     let update = r#"{"defer":{"catalog":{"update":{"remote":"campus","expected":0,"digest":7,"unix_ms":1,"changes":
             {"01010101010101010101010101010101":{"name":"db","labels":{"app":"epr"},"machine":"app=epr"}}}}}}"#;
     let update: Command = serde_json::from_str(update).unwrap();
-    assert!(
-        before.apply(before.applied_index() + 1, update.clone()).is_err(),
-        "an older member could not read it"
-    );
     for command in [Command::RaiseFormat { format: 22 }, update] {
         before.apply(before.applied_index() + 1, command).unwrap();
     }
@@ -241,7 +240,7 @@ fn a_restore_keeps_catalogues() {
 
 #[test]
 fn a_restore_keeps_target_names_labels_read_only_access_and_deletions() {
-    let (volume, mut state) = ("five".parse::<VolumeName>().unwrap(), state(LIFECYCLE_FORMAT));
+    let (volume, mut state) = ("five".parse::<VolumeName>().unwrap(), state(NEWEST_FORMAT));
     let labels = [("owner".to_owned(), "radiology".to_owned())].into();
     let commands = [
         Command::RenameVolume { name: "four".parse().unwrap(), new_name: volume.clone() },
@@ -268,7 +267,7 @@ fn a_restore_keeps_target_names_labels_read_only_access_and_deletions() {
         (state.target_of(record), described, hosts, state.deleted_volumes().count())
     };
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
-        assert_eq!((backup.format, facts(&backup.state().unwrap())), (6, facts(&state)));
+        assert_eq!(facts(&backup.state().unwrap()), facts(&state));
     }
 }
 
@@ -285,7 +284,7 @@ fn members() -> Vec<PeerAddress> {
 #[test]
 fn a_backup_without_a_removed_node_is_restored_and_waits_for_both_nodes() {
     let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
-    let mut backup = Backup::new(&state(LIFECYCLE_FORMAT), members(), &authority).unwrap();
+    let mut backup = Backup::new(&state(NEWEST_FORMAT), members(), &authority).unwrap();
     let removed: NodeName = "a".parse().unwrap();
     backup.commands.retain(|command| !matches!(command, Command::AddNode { name } if *name == removed));
     check_restored(&backup);
@@ -313,7 +312,7 @@ fn a_restore_keeps_the_portal_groups() {
 #[test]
 fn a_restore_keeps_the_keys_of_replaced_machines_revoked() {
     let (b, key) = ("b".parse::<NodeName>().unwrap(), |byte| KeyFingerprint(vec![byte; 32]));
-    let mut before = state(LIFECYCLE_FORMAT);
+    let mut before = state(NEWEST_FORMAT);
     for byte in 1..=3 {
         let command = Command::SetKey { node: Some(b.clone()), key: key(byte), is_first: false };
         before.apply(before.applied_index() + 1, command).unwrap();
@@ -325,7 +324,7 @@ fn a_restore_keeps_the_keys_of_replaced_machines_revoked() {
 }
 
 fn check_restored(backup: &Backup) {
-    let (before, authority) = (state(IDENTITY_FORMAT), backup.authority().unwrap());
+    let (before, authority) = (state(NEWEST_FORMAT), backup.authority().unwrap());
     let after = backup.state().unwrap();
     let known = |state: &ControlState| -> Vec<_> {
         let facts = state.volumes().map(|record| {

@@ -96,9 +96,6 @@ pub async fn join_with_protection(
             let reason = format!("{} ({})", token.addresses.join(" or "), status.message());
             JoinError::Unreachable(reason)
         }
-        tonic::Code::Unimplemented => JoinError::Refused(
-            "the node does not support joining: use the same version of gemel on all machines".to_owned(),
-        ),
         _ => JoinError::Refused(status.message().to_owned()),
     })?;
     let protection = PoolProtection::read(answer.metadata());

@@ -2,7 +2,7 @@
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-/// The protection of a pool. An older release reports none.
+/// The protection of a pool.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PoolProtection {
     /// Whether it has a key file.

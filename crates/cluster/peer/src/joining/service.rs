@@ -146,6 +146,10 @@ impl JoinService {
                 ),
             ));
         }
+        // Before the token is redeemed. The links would refuse such a machine only after it had taken the member's place.
+        if is_too_old(&request.build) {
+            return Err(status::new(Code::FailedPrecondition, message!("join-release-too-old")));
+        }
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut guard = self.guard.lock();
         if !guard.may_try(from, now_ms) {
@@ -310,9 +314,20 @@ fn invalid(error: &dyn std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
+/// Whether a version of gemel is older than 1.1.0.
+fn is_too_old(build: &str) -> bool {
+    build.starts_with("0.") || build.starts_with("1.0.")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_releases_before_1_1_0_are_too_old_to_join() {
+        let builds = ["0.2.0", "1.0.0", "1.1.0", "10.0.0", env!("CARGO_PKG_VERSION")];
+        assert_eq!(builds.map(is_too_old), [true, true, false, false, false]);
+    }
 
     #[test]
     fn a_wildcard_is_backed_up_as_the_address_that_leads_to_the_peers() {

@@ -9,7 +9,6 @@ use super::*;
 use crate::tls::{CA_KEY_NAME, CERTIFICATE_NAME, Keys};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::access::ChapCredentials;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 
 const CLUSTER: ClusterUuid = ClusterUuid([5; 16]);
 const SECRET: &str = "open-sesame-0123";
@@ -39,7 +38,7 @@ fn cluster(folder: &Path) -> ([Member; 3], ControlState) {
         incoming,
         mutual: None,
     });
-    let state = ControlState::in_format(INTEGRITY_FORMAT).beginning_with(commands).unwrap();
+    let state = ControlState::founded(commands).unwrap();
     (members, state.with_secrets(|secret| sealing::seal(&authority.sealing_key().unwrap(), secret).unwrap()))
 }
 

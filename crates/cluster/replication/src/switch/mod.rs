@@ -195,17 +195,14 @@ impl<S: Site> Replicator<S> {
         own: &Switch,
         is_final: bool,
     ) -> Result<Option<SwitchStatus>, Failure> {
-        let is_answer = |answer: &Control| match answer {
-            Control::Refused(failure) => failure.message.id() == frame::invalid().message.id(),
-            other => matches!(other, Control::Switching(_)),
-        };
+        let is_answer = |answer: &Control| matches!(answer, Control::Switching(_));
         let (question, mut route) =
             (Control::Switch { label: label.to_owned(), is_final }, self.switching.route.get());
         let answer = self.open(&own.remote, &mut route, question, is_answer).await?.1;
         self.switching.route.set(route);
         match answer {
             Control::Switching(status) => Ok(status),
-            _ => Err(refused(message!("switch-needs-upgrade", remote = own.remote))),
+            _ => Err(frame::invalid()),
         }
     }
 

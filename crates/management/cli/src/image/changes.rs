@@ -9,7 +9,7 @@
 //! which follows. A long range of zeros takes several records. The last record has the offset 2^64 - 1, and its length
 //! is the CRC-32 of everything before it. The SHA-256 of everything up to here ends the stream.
 //!
-//! Format 2 lacks the hash and the SHA-256. Format 1 also lacks the CRC sum.
+//! Format 1 lacks the CRC sum, the hash and the SHA-256; `--no-base-check` writes it. Format 2, which is only read, has the CRC sum.
 
 use std::io::{self, Read, Write};
 
@@ -24,21 +24,22 @@ pub struct ChangeWriter<W> {
 }
 
 impl<W: Write> ChangeWriter<W> {
-    /// Writes the header for a volume of this size. The format is the oldest that can hold `base`.
+    /// Writes the header for a volume of this size. Without the hash of a base it has format 1, and otherwise 3.
     ///
     /// # Errors
     /// If writing fails.
     pub fn new(output: W, size_bytes: u64, base: Option<BaseDigest>) -> io::Result<Self> {
-        let (mut writer, hash) = (Self { output, checks: Checks::new() }, base.and_then(|base| base.hash));
+        let base = base.and_then(|base| Some((base.crc_sum, base.hash?)));
+        let mut writer = Self { output, checks: Checks::new() };
         writer.put(MAGIC)?;
-        writer.put(&(1 + u32::from(base.is_some()) + u32::from(hash.is_some())).to_le_bytes())?;
+        writer.put(&u32::to_le_bytes(if base.is_some() { 3 } else { 1 }))?;
         writer.put(&0u32.to_le_bytes())?;
         writer.put(&size_bytes.to_le_bytes())?;
-        if let Some(base) = base {
-            writer.put(&base.crc_sum.to_le_bytes())?;
-        }
-        match hash {
-            Some(hash) => writer.put(&hash)?,
+        match base {
+            Some((crc_sum, hash)) => {
+                writer.put(&crc_sum.to_le_bytes())?;
+                writer.put(&hash)?;
+            }
             None => writer.checks.sha256 = None,
         }
         Ok(writer)
@@ -271,6 +272,9 @@ mod tests {
         ] {
             assert_eq!(ChangeReader::new(fixture).unwrap().base(), base);
             assert_eq!(read(fixture).unwrap(), [Change::Zeros(0, 4096), Change::Data(8192, vec![7; 4096])]);
+            if base.is_some_and(|base| base.hash.is_none()) {
+                continue;
+            }
             let mut written = Vec::new();
             let mut writer = ChangeWriter::new(&mut written, 8 << 30, base).unwrap();
             writer.zeros(0, 4096).and_then(|()| writer.data(8192, &[7; 4096])).unwrap();

@@ -47,7 +47,7 @@ impl PoolInventory {
             let is_awaited = state
                 .volumes_of(VolumeKind::InRecovery)
                 .any(|record| record.awaits_report_of(&self.core.node));
-            is_first || is_awaited
+            state.takes_pool_reports() && (is_first || is_awaited)
         });
         if is_due && let Some(mut inventory) = self.data_plane.ask(Request::Inventory).await? {
             self.measure_unlabelled(&mut inventory).await;

@@ -145,12 +145,16 @@ pub fn check_cluster(state: &ControlState, cluster: &ClusterName) -> Result<(), 
     ))))
 }
 
+/// The state after `commands`, with the refusals that their proposal would get.
 pub(super) fn applied(
     state: &ControlState,
     commands: Vec<Command>,
 ) -> Result<(ControlState, Vec<Outcome>), Refusal> {
     let mut next = state.clone();
-    let outcomes = commands.into_iter().map(|command| next.apply(next.applied_index() + 1, command));
+    let outcomes = commands.into_iter().map(|command| {
+        next.check_format(&command)?;
+        next.apply(next.applied_index() + 1, command)
+    });
     let outcomes = outcomes.collect::<Result<Vec<_>, _>>()?;
     Ok((next, outcomes))
 }
@@ -207,6 +211,16 @@ mod tests {
         let removed = Command::DeleteVolume { name: "v".parse().unwrap(), force: false, deleted_unix_ms: 1 };
         assert!(matches!(machine.apply(vec![node("b"), removed]), Err(Refusal::NotFound(_))));
         assert_eq!(machine.state().encode(), before);
+    }
+
+    #[test]
+    fn a_dry_run_waits_for_the_format_like_the_change() {
+        let place = tempfile::tempdir().unwrap();
+        let cluster = open(place.path(), "demo", "a").unwrap().state().cluster().unwrap().clone();
+        let create = Command::CreateCluster { name: cluster.name, uuid: cluster.uuid, created_unix_ms: 1 };
+        let old = ControlState::in_format(22).beginning_with([create]).unwrap();
+        let refusal = applied(&old, vec![Command::SetRebalance { is_on: true }]).unwrap_err();
+        assert!(refusal.to_string().contains("raised from format 22 to 23"), "{refusal}");
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl Recipients {
         let targets = state.alerts().map(|(name, target)| {
             let mut target = target.clone();
             // The delivery reports a secret that is still sealed.
-            let _ = target.change_secrets(name, state.format(), |placed| self.secrets.open(placed));
+            let _ = target.change_secrets(name, |placed| self.secrets.open(placed));
             (name.clone(), target)
         });
         targets.collect()

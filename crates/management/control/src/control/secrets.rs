@@ -97,7 +97,7 @@ impl Secrets {
             if opened.apply(opened.applied_index() + 1, batch(command.clone()))? == Outcome::Unchanged {
                 return Ok(vec![Outcome::Unchanged]);
             }
-            command.seal_secrets(self.core.state().format(), |placed| self.seal(placed))?;
+            command.seal_secrets(|placed| self.seal(placed))?;
         }
         self.core.apply(vec![batch(command)]).await
     }

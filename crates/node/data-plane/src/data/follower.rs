@@ -19,7 +19,6 @@ use super::volumes::Volumes;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::{INTEGRITY_FORMAT, SITE_FORMAT};
 use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::volume_settings::VolumeSettings;
@@ -144,18 +143,14 @@ impl Follower {
         self.newest.borrow().clone()
     }
 
-    /// Tells a volume which snapshot names are free, and what the members' releases allow.
+    /// Tells a volume which snapshot names are free, and how often a rollback saves its progress.
     pub(super) fn prepare_snapshot(&self, volume: &Volume<impl SnapshotStore + 'static>) {
         let Some(state) = self.newest.borrow().clone() else { return };
         VolumeControl(volume).set_deleted_snapshots(state.deleted_snapshots(volume.id()));
-        if state.format() >= SITE_FORMAT {
-            VolumeControl(volume).allow_snapshots_during_rollback();
-        }
-        if state.format() >= INTEGRITY_FORMAT {
-            // After each sixty-fourth of the volume, but between 2 MiB and 1 GiB.
-            VolumeControl(volume)
-                .allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);
-        }
+        VolumeControl(volume).allow_snapshots_during_rollback();
+        // After each sixty-fourth of the volume, but between 2 MiB and 1 GiB.
+        VolumeControl(volume)
+            .allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);
     }
 
     /// Stores the labels of these volumes, if they are pending.

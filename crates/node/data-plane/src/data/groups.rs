@@ -9,7 +9,6 @@ use super::snapshots::with_snapshot_timeout;
 use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::Phase;
 use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::{GroupRequest, NewCut, PhaseResults};
@@ -52,9 +51,7 @@ impl DataThread {
     /// A volume that is ready to take a recovery point.
     pub(super) fn with_window(&self, id: VolumeId) -> Result<Volume<ServedStore<Store>>, EngineError> {
         let volume = self.unsuspended(id)?;
-        if self.follower.state().is_some_and(|state| state.format() >= INTEGRITY_FORMAT) {
-            VolumeControl(&volume).join_cuts(&self.cut_clock);
-        }
+        VolumeControl(&volume).join_cuts(&self.cut_clock);
         Ok(volume)
     }
 

@@ -1,17 +1,17 @@
 //! The newest pool format that all members of a cluster read. New pools get it, and no pool is written in a newer one.
 
 use gemel_array::superblock as pool;
-use gemel_cluster::state::{ControlState, format as control};
+use gemel_cluster::state::ControlState;
 use gemel_node::config::Config;
 use gemel_peer::quorum::{NODE_DIRECTORY, saved_state};
 
 /// For members that all read this format of the control state.
 pub(super) fn of_control_format(format: u32) -> u32 {
     match format {
-        _ if format >= control::INTEGRITY_FORMAT => pool::KEYED_FORMAT,
-        _ if format >= control::SITE_FORMAT => pool::LARGE_FORMAT,
-        _ if format >= control::TIERING_FORMAT => pool::EXPANSION_FORMAT,
-        _ if format >= control::SHARING_FORMAT => pool::SHARING_FORMAT,
+        22.. => pool::KEYED_FORMAT,
+        21 => pool::LARGE_FORMAT,
+        17.. => pool::EXPANSION_FORMAT,
+        11.. => pool::SHARING_FORMAT,
         _ => pool::MIN_FORMAT,
     }
 }
@@ -36,10 +36,7 @@ mod tests {
 
     #[test]
     fn each_release_gets_the_newest_pool_that_it_reads() {
-        assert_eq!(
-            [15, 19, 21, control::NEWEST_FORMAT].map(of_control_format),
-            [4, 5, 7, pool::FORMAT_VERSION]
-        );
+        assert_eq!([15, 19, 21, 23].map(of_control_format), [4, 5, 7, pool::FORMAT_VERSION]);
     }
 
     #[test]

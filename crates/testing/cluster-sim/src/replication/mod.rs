@@ -92,7 +92,6 @@ struct Sites {
 
 fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
     with_sites(seed, false, async |sites| {
-        sites.verification.has_earlier_release.set(sites.cluster.random.below(5) == 0);
         if seed.is_multiple_of(3) { Box::pin(platform::live(sites)).await } else { live(sites).await }
     })
 }

@@ -11,8 +11,8 @@ use gemel_replication::FailureKind;
 
 #[derive(Default)]
 pub(super) struct Faults {
-    /// Each site sees the other as a release that knows only CRC sums.
-    pub has_earlier_release: Cell<bool>,
+    /// The destination answers like a release that knows only CRC sums.
+    has_earlier_release: Cell<bool>,
     /// The next write of replication stores other pages with the same CRC-32.
     is_next_write_wrong: Cell<bool>,
     /// A snapshot that cannot be read, and whether it is at the third site.
@@ -29,7 +29,6 @@ impl Faults {
             Ok(Frame::Control(Control::Start { base, from, .. })) if self.has_earlier_release.get() => {
                 return Frame::Control(Control::Start { base, from, accepts_hash: false }).encode();
             }
-            Ok(Frame::Control(Control::CommitHash(_))) => assert!(!self.has_earlier_release.get()),
             Ok(Frame::Control(Control::Sent)) => self.has_sent.set(true),
             _ => {}
         }
@@ -61,18 +60,32 @@ impl Sites {
 }
 
 #[test]
-fn only_the_hash_finds_a_wrong_page_with_the_right_crc() {
-    for has_earlier_release in [false, true] {
-        scenario(async |sites| {
-            sites.is_hostile.set(true);
-            sites.verification.has_earlier_release.set(has_earlier_release);
-            sites.verification.is_next_write_wrong.set(true);
-            write(&sites, false, 0, 3..5, 2).await;
-            let undetected =
-                has_earlier_release.then_some("a volume shows a state that its source never had");
-            assert_eq!(sites.synchronize(false).await.err().as_deref(), undetected);
-        });
-    }
+fn the_hash_finds_a_wrong_page_with_the_right_crc() {
+    scenario(async |sites| {
+        sites.is_hostile.set(true);
+        sites.verification.is_next_write_wrong.set(true);
+        write(&sites, false, 0, 3..5, 2).await;
+        sites.synchronize(false).await.unwrap();
+        assert!(!sites.verification.is_next_write_wrong.get());
+    });
+}
+
+#[test]
+fn a_destination_that_knows_only_crc_sums_is_refused_with_the_step_to_take() {
+    scenario(async |sites| {
+        sites.verification.has_earlier_release.set(true);
+        write(&sites, false, 0, 3..5, 2).await;
+        sites.request(false).await;
+        let is_shown = || {
+            let nodes = (0..2).filter_map(|node| sites.replicator(node));
+            let mut problems =
+                nodes.flat_map(|node| VOLUMES.map(|id| node.activities().of(id).problem)).flatten();
+            problems.any(|problem| problem.message.id() == "remote-release-too-old")
+        };
+        sites.cluster.until("the refusal is shown", 2000, is_shown).await.unwrap();
+        sites.verification.has_earlier_release.set(false);
+        sites.synchronize(false).await.unwrap();
+    });
 }
 
 #[test]

@@ -13,7 +13,6 @@ use crate::room::DataPlane;
 use crate::{Cluster, Feature, VOLUMES, command, micros};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
-use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_pair::ServedStore;
 use gemel_store::Store;
 use gemel_volume::VolumeControl;
@@ -143,7 +142,7 @@ impl DataPlane {
     fn take_cut(&self) -> Cut<ServedStore<Store>> {
         let (incarnation, now_ms) = (self.incarnation(), self.cluster.clock.now().0 / 1000);
         let mut members = Vec::new();
-        for id in VOLUMES.into_iter().filter(|_| incarnation.member.state().format() >= INTEGRITY_FORMAT) {
+        for id in VOLUMES {
             if let Some(device) =
                 self.unit(id).filter(|unit| !unit.is_suspended()).and_then(|unit| unit.device())
             {

@@ -54,8 +54,7 @@ impl Cluster {
         else {
             return;
         };
-        let state = self.newest_state.borrow().clone();
-        drop(incarnation.member.propose(state.schedule_command(record.name, ScheduleChange::Set(schedule))));
+        drop(incarnation.member.propose(ScheduleChange::Set(schedule).command(record.name)));
     }
 
     /// Runs one round of a volume's schedules. Returns the number of scheduled snapshots left.

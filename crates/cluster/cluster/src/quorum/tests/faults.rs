@@ -7,7 +7,9 @@ use super::*;
 fn run_with_faults(seed: u64) -> (u32, usize) {
     // Every second run starts in an older format, and members are upgraded as they restart.
     let mut world = World::of_format(seed, NEWEST_FORMAT - (seed % 2) as u32);
-    world.decide(0, &create("v", "a")).unwrap();
+    if world.state(0).volumes().next().is_none() {
+        world.decide(0, &create("v", "a")).unwrap();
+    }
     world.lossy = true;
     for _ in 0..1200 {
         world.step();

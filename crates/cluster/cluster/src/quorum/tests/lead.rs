@@ -86,36 +86,3 @@ fn nodes_that_do_not_see_each_other_are_led_by_the_witness() {
         world.wait("a node leads", |world| world.leader().is_some_and(|leader| leader < 2));
     }
 }
-
-/// During a rolling upgrade a node keeps the leadership, because an older witness would return it immediately.
-#[test]
-fn an_older_witness_is_not_given_the_lead() {
-    let mut world = World::new(10);
-    world.say[2] = false;
-    let until_ms = world.now_ms + 3000;
-    world.wait("time passes", |world| {
-        world.now_ms >= until_ms && world.leader().is_some_and(|leader| leader < 2)
-    });
-    world.unlink(0, 1);
-    let (leader, until_ms) = (world.leader(), world.now_ms + 10_000);
-    world.wait("time passes", |world| {
-        assert_eq!(world.leader(), leader);
-        world.now_ms >= until_ms
-    });
-}
-
-/// An older node led by the witness would repeatedly consider its peer lost.
-#[test]
-fn the_witness_does_not_lead_an_older_node() {
-    for older in 0..2 {
-        let mut world = led_by_the_witness(&[0, 1]);
-        world.say[older] = false;
-        world.unlink(0, 1);
-        world.wait("a node leads", |world| world.leader().is_some_and(|leader| leader < 2));
-        let (leader, until_ms) = (world.leader(), world.now_ms + 10_000);
-        world.wait("time passes", |world| {
-            assert_eq!(world.leader(), leader);
-            world.now_ms >= until_ms
-        });
-    }
-}

@@ -213,7 +213,6 @@ fn format_22_is_still_read() {
     let log: Vec<Command> =
         serde_json::from_str(include_str!("../fixtures/commands-22-upgraded.json")).unwrap();
     for command in log {
-        assert_eq!(command.format(), 22, "{command:?}");
         state.apply(state.applied_index() + 1, command).unwrap();
     }
     check_read(include_bytes!("../fixtures/state-22-upgraded.json"), &state);
@@ -225,7 +224,7 @@ fn format_23_is_still_read() {
     check_read(include_bytes!("../fixtures/state-23.json"), &state);
 }
 
-/// Members of earlier releases read the log that this one writes.
+/// Members that run 1.1.0 read the log that this one writes.
 #[test]
 fn commands_are_written_as_the_releases_wrote_them() {
     let commands = [
@@ -278,21 +277,18 @@ fn in_format_19_a_new_volume_replaces_the_deleted_one_of_its_name() {
 #[test]
 fn a_format_is_raised_once_and_never_lowered() {
     let mut machine = Machine::with_nodes(&["a"]);
-    machine.state.format = 8;
-    let newest = Settings { space_error_percent: Some(95), ..Settings::default() };
-    let change = Command::ChangeSettings { settings: newest };
-    let refused = Rejection::NewerFormat { needed: 9, present: 8 };
-    assert_eq!(machine.apply(change.clone()), Err(refused));
-    let before = machine.state.encode();
-    assert!(!String::from_utf8(before).unwrap().contains("space_error"));
+    machine.state.format = 21;
+    let change = Command::SetRebalance { is_on: true };
     for (format, outcome, present) in [
-        (8, Outcome::Unchanged, 8),
-        (9, Outcome::Changed, 9),
-        (9, Outcome::Unchanged, 9),
-        (8, Outcome::Unchanged, 9),
+        (21, Outcome::Unchanged, 21),
+        (22, Outcome::Changed, 22),
+        (23, Outcome::Changed, 23),
+        (23, Outcome::Unchanged, 23),
+        (22, Outcome::Unchanged, 23),
     ] {
         assert_eq!(machine.apply(Command::RaiseFormat { format }), Ok(outcome));
         assert_eq!(machine.state.format(), present);
+        let waits = Rejection::NewerFormat { needed: 23, present };
+        assert_eq!(machine.state.check_format(&change).err(), (present < 23).then_some(waits));
     }
-    assert_eq!(machine.apply(change), Ok(Outcome::Changed));
 }

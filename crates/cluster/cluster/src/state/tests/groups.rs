@@ -53,7 +53,6 @@ fn a_rollback_is_stored_excludes_another_and_outlives_a_member() {
     let mut machine = begun();
     assert_eq!(ControlState::decode(&machine.state.encode()).unwrap(), machine.state);
     let second = GroupCommand::Begin(8, machine.state.group_rollbacks()[&7].plan.clone()).into_command();
-    assert_eq!(second.format(), 22);
     assert!(machine.apply(second).is_err());
     machine.must(
         GroupCommand::Report(7, Phase::Preparing, [(VolumeId(1), 1), (VolumeId(2), 1)].into()).into_command(),

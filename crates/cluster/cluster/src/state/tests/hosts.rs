@@ -164,8 +164,6 @@ fn a_bad_mapping_grants_no_access() {
     ] {
         assert_eq!(machine.refused(command), code);
     }
-    machine.state.format = 20;
-    assert_eq!(machine.refused(deny("x", "host:h")), "cluster-upgrade-required");
 }
 
 #[test]
@@ -260,7 +258,6 @@ fn former_credentials_are_bounded_and_last_until_every_node_has_seen_the_last_ch
     };
     machine.must(host("h", &[ONE], &[]));
     machine.must(chap("host:h", "long secret 0"));
-    assert_eq!(replace(1).format(), 22);
     (1..=5).for_each(|number| _ = machine.must(replace(number)));
     let index = machine.state.applied_index();
     machine.must(confirm("a", index));

@@ -39,7 +39,7 @@ fn in_format_20_deleted_volumes_return_origin_first_and_are_purged_with_their_cl
     machine.must(trash("data", 6));
     assert_eq!((machine.state.live_volumes().count(), machine.state.tombstones().count()), (0, 0));
     assert!(matches!(machine.apply(rename("data", "x")), Err(Rejection::NoSuchVolume(_))));
-    assert!(matches!(machine.apply(undelete("copy")), Err(Rejection::OriginDeleted { .. })));
+    assert!(matches!(machine.apply(undelete("copy")), Err(Rejection::NewerFormat { .. })));
     machine.must(undelete("data"));
     machine.must(undelete("copy"));
     let revision = before.revision + 1;

@@ -1,7 +1,6 @@
 //! What rollbacks, detaching and adoption need from the state.
 
 use super::*;
-use crate::state::format::SITE_FORMAT;
 use crate::state::history::KeptThrough;
 use crate::state::migration::{MigrationCommand, MigrationSettings, Position, SourceIdentity};
 use crate::state::volume::Watermark;
@@ -17,10 +16,7 @@ fn a_rollback_cursor_does_not_outlive_acknowledged_writes() {
     machine.must(save.clone());
     let stored = String::from_utf8(machine.state.encode()).unwrap();
     assert!(stored.contains(r#""rollbacks":{"1":[{"epoch":1,"sequence":5},640]}"#), "{stored}");
-    assert_eq!(
-        (ControlState::decode(stored.as_bytes()).unwrap(), save.format()),
-        (machine.state.clone(), 22)
-    );
+    assert_eq!(ControlState::decode(stored.as_bytes()).unwrap(), machine.state);
     machine.must(Command::ForcePrimary {
         volume: VolumeId(1),
         expected_epoch: 2,
@@ -33,11 +29,11 @@ fn a_rollback_cursor_does_not_outlive_acknowledged_writes() {
 }
 
 #[test]
-fn a_clone_of_compressed_data_is_listed_once_all_members_would() {
+fn a_clone_of_compressed_data_is_listed_from_format_22() {
     for (is_upgraded, position) in [(true, 0), (true, 2), (false, 0)] {
         let mut machine = served();
         if !is_upgraded {
-            machine.state.format = SITE_FORMAT;
+            machine.state.format = 21;
         }
         let set = |is_on| Command::SetCompression { volume: Some("x".parse().unwrap()), is_on };
         let clone = Command::CloneVolume {
@@ -133,15 +129,13 @@ fn a_clone_from_before_the_repair_of_a_migration_keeps_its_errors() {
 }
 
 #[test]
-fn a_deleted_claim_leaves_its_cuts_only_once_both_nodes_are_upgraded() {
+fn a_deleted_claim_leaves_its_cuts() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
+    assert!(machine.state.joins_cuts(machine.record("x")));
     let labels = [(crate::state::deletion::RETIRED_LABEL.to_owned(), "true".to_owned())].into();
     machine.must(Command::DescribeVolume { volume: "x".parse().unwrap(), description: None, labels });
-    for (format, joins) in [(22, true), (23, false)] {
-        machine.state.format = format;
-        assert_eq!(machine.state.joins_cuts(machine.state.volume_by_id(VolumeId(1)).unwrap()), joins);
-    }
+    assert!(!machine.state.joins_cuts(machine.record("x")));
 }
 
 fn served() -> Machine {

@@ -6,6 +6,7 @@ mod epochs;
 mod formats;
 mod groups;
 mod hosts;
+mod legacy;
 mod lifecycle;
 mod long_work;
 mod policies;
@@ -20,8 +21,8 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{AllowedInitiator, ChapCredentials};
-use super::node::{KeyRefused, ROOMS_FORMAT};
-use super::portals::{MAX_PORTALS, NodePortal, PORTALS_FORMAT};
+use super::node::KeyRefused;
+use super::portals::{MAX_PORTALS, NodePortal};
 use super::secret::Secret;
 use super::volume::{MAX_VOLUME_BYTES, MIN_VOLUME_BYTES, Redundancy, SectorSize, Transition, Watermark};
 use super::*;
@@ -214,12 +215,6 @@ fn a_node_says_where_hosts_reach_it() {
     let portal = |address: &str, prefix| NodePortal { address: address.to_owned(), prefix };
     let set = |node: &str, portals| Command::SetPortals { node: node.parse().unwrap(), portals };
     let good = vec![portal("192.0.2.1:3260", Some(24)), portal("[2001:db8::1]:3260", None)];
-    // The field is not written while a member may run a release that cannot read it.
-    machine.state.format = PORTALS_FORMAT - 1;
-    let refused = Rejection::NewerFormat { needed: PORTALS_FORMAT, present: PORTALS_FORMAT - 1 };
-    assert_eq!(machine.apply(set("a", good.clone())), Err(refused));
-    assert!(!String::from_utf8(machine.state.encode()).unwrap().contains("portals"));
-    machine.must(Command::RaiseFormat { format: PORTALS_FORMAT });
     assert_eq!(machine.apply(set("a", good.clone())), Ok(Outcome::Changed));
     assert_eq!(machine.apply(set("a", good.clone())), Ok(Outcome::Unchanged));
     let known: Vec<usize> = machine.state.nodes().map(|(_, node)| node.portals.len()).collect();
@@ -245,12 +240,6 @@ fn rooms_are_known_by_the_names_of_members() {
         member: member.parse().unwrap(),
         room: room.map(|room| room.parse().unwrap()),
     };
-    // The field is not written while a member may run a release that cannot read it.
-    machine.state.format = ROOMS_FORMAT - 1;
-    let refused = Rejection::NewerFormat { needed: ROOMS_FORMAT, present: ROOMS_FORMAT - 1 };
-    assert_eq!(machine.apply(set("a", Some("Building A"))), Err(refused));
-    assert!(!String::from_utf8(machine.state.encode()).unwrap().contains("rooms"));
-    machine.must(Command::RaiseFormat { format: ROOMS_FORMAT });
     for (member, room, outcome) in [
         ("a", Some("Building A"), Outcome::Changed),
         ("a", Some("Building A"), Outcome::Unchanged),

@@ -78,6 +78,5 @@ fn a_former_window_can_be_turned_off_and_needs_format_22() {
         assert!(!machine.state.is_protected(machine.record("x")));
         machine.must(command(json!({"set_retention_window": {"volume": "x", "seconds": null}})));
         assert_eq!(machine.state.window_in_effect(machine.record("x")), None);
-        assert_eq!(machine.apply(set("p", None, &[720])).is_ok(), format == 22);
     }
 }

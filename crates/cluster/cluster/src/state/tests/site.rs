@@ -269,9 +269,6 @@ fn a_scope_has_a_limited_number_of_volumes() {
     machine.must(new("z", "k8s"));
     machine.must(trash("z"));
     machine.must(new("z", "k8s"));
-    // A member of the previous release would accept it.
-    machine.state.format = 21;
-    machine.must(new("more", "k8s"));
 }
 
 #[test]

@@ -1,9 +1,8 @@
 //! Volumes: sizes, numbers and deletion.
 
 use super::*;
-use crate::state::format::TIERING_FORMAT;
 use crate::state::limits::VolumeLimits;
-use crate::state::schedule::{SCHEDULES_FORMAT, ScheduleChange, SnapshotSchedule};
+use crate::state::schedule::{ScheduleChange, SnapshotSchedule};
 use crate::state::tier::Tier;
 
 #[test]
@@ -51,16 +50,12 @@ fn limits_that_would_time_out_hosts_are_refused() {
 }
 
 #[test]
-fn a_tier_policy_needs_its_format_and_is_stored_only_if_set() {
+fn a_tier_policy_is_stored_only_if_set() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
     let set = |name: &str, tier| Command::SetVolumeTier { volume: name.parse().unwrap(), tier };
     let is_stored = |machine: &Machine| String::from_utf8(machine.state.encode()).unwrap().contains("tier");
-    machine.state.format = TIERING_FORMAT - 1;
-    let refused = Rejection::NewerFormat { needed: TIERING_FORMAT, present: TIERING_FORMAT - 1 };
-    assert_eq!(machine.apply(set("x", Tier::Fast)), Err(refused));
     assert!(!is_stored(&machine));
-    machine.must(Command::RaiseFormat { format: TIERING_FORMAT });
     assert_eq!(machine.apply(set("x", Tier::Fast)), Ok(Outcome::Changed));
     assert_eq!(machine.apply(set("x", Tier::Fast)), Ok(Outcome::Unchanged));
     assert_eq!((machine.record("x").tier, is_stored(&machine)), (Tier::Fast, true));
@@ -200,8 +195,8 @@ fn schedules_are_identified_by_their_intervals() {
     let schedule =
         |hours: u64, keep| SnapshotSchedule { every_seconds: hours * 3600, keep, protect_seconds: 0 };
     let set = |hours, keep| ScheduleChange::Set(schedule(hours, keep));
-    let mut change = |change, outcome| {
-        let command = machine.state.schedule_command(volume.clone(), change);
+    let mut change = |change: ScheduleChange, outcome| {
+        let command = change.command(volume.clone());
         assert_eq!(machine.apply(command), Ok(outcome), "{change:?}");
         let schedules = machine.record("x").snapshot_schedules.iter();
         schedules.map(|schedule| (schedule.every_seconds / 3600, schedule.keep)).collect::<Vec<_>>()
@@ -213,30 +208,6 @@ fn schedules_are_identified_by_their_intervals() {
     change(ScheduleChange::End(7200), Outcome::Unchanged);
     assert_eq!(change(ScheduleChange::End(3600), Outcome::Changed), [(24, 30)]);
     assert!(change(ScheduleChange::EndAll, Outcome::Changed).is_empty());
-}
-
-/// One member runs an older release that supports one schedule per volume.
-#[test]
-fn a_single_schedule_uses_the_old_command_until_all_members_support_several() {
-    let mut machine = Machine::with_nodes(&["a"]);
-    machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
-    machine.state.format = SCHEDULES_FORMAT - 1;
-    let volume: VolumeName = "x".parse().unwrap();
-    let schedule = |hours: u64, protect_seconds| {
-        ScheduleChange::Set(SnapshotSchedule { every_seconds: hours * 3600, keep: 24, protect_seconds })
-    };
-    let refused = Err(Rejection::NewerFormat { needed: SCHEDULES_FORMAT, present: SCHEDULES_FORMAT - 1 });
-    for (change, outcome) in [
-        (schedule(1, 0), Ok(Outcome::Changed)),
-        (schedule(24, 0), refused.clone()),
-        (schedule(1, 86_400), refused),
-        (ScheduleChange::End(3600), Ok(Outcome::Changed)),
-        (schedule(24, 0), Ok(Outcome::Changed)),
-        (ScheduleChange::EndAll, Ok(Outcome::Changed)),
-    ] {
-        let command = machine.state.schedule_command(volume.clone(), change);
-        assert_eq!(machine.apply(command), outcome, "{change:?}");
-    }
 }
 
 #[test]

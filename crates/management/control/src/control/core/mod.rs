@@ -194,7 +194,9 @@ impl Core {
 
     /// Waits until this node's copy has every change that the cluster has acknowledged so far.
     pub async fn refresh(&self) -> Result<(), Refusal> {
-        self.machine.apply(Vec::from_iter(self.quorum().map(|_| Command::Batch(Vec::new())))).await.map(drop)
+        // It changes nothing, and never waits for the format to be raised.
+        let nothing = Command::RecordWatermarks { watermarks: Default::default() };
+        self.machine.apply(Vec::from_iter(self.quorum().map(|_| nothing))).await.map(drop)
     }
 
     /// Checks whether `command` would be accepted, without applying it.

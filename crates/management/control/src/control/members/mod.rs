@@ -179,7 +179,10 @@ impl Members {
             SeatKind::Witness => vec![Command::RemoveWitness {}],
         };
         self.core.check_all(commands.clone())?;
-        self.core.apply_together(commands).await?;
+        // An old format may have no batches, and cannot be raised while this member is missing.
+        let batch = Command::Batch(commands.clone());
+        let has_batches = self.core.state().check_format(&batch).is_ok();
+        self.core.apply(if has_batches { vec![batch] } else { commands }).await?;
         let is_gone = |status: &QuorumStatus| {
             status.view.voters.values().all(|seat| seat != name.as_str()) && !status.view.is_changing_voters
         };

@@ -72,7 +72,7 @@ impl Retention {
         if let ScheduleChange::Set(_) = change {
             self.core.check_not_replica(&volume)?;
         }
-        let command = self.core.state().schedule_command(volume.clone(), change);
+        let command = change.command(volume.clone());
         if self.core.change(command).await? {
             let message = describe_change(&volume, change);
             self.core.events.log_info("snapshot-schedule", message, &[("volume", volume.to_string())]);

@@ -1,0 +1,183 @@
+//! What formats before [`BASE_FORMAT`] did differently. A stored Raft log must replay to the state that its release had, and
+//! a member that runs 1.1.0 may still append to such a log.
+//!
+//! There are three kinds of difference: a command that an old format refused, a field that it did not record, and a [`Rule`]
+//! that it did not have. The first two are applied around each command, so today's rules do not mention them.
+//!
+//! A command that its format could not express never entered a log, because every release checks that before it proposes.
+
+use super::format::BASE_FORMAT;
+use super::recovery::VolumeLabel;
+use super::replication::ReplicationCommand;
+use super::volume::{MAX_VOLUMES, MIN_VOLUME_BYTES, VolumeRecord};
+use super::{Command, ControlState, Rejection};
+use gemel_base::units::VolumeId;
+
+/// A state of an even older format is read as this one. Its missing fields have defaults.
+pub(super) const OLDEST_FORMAT: u32 = 8;
+
+/// A rule of today that older formats did not have.
+#[derive(Clone, Copy)]
+pub(super) enum Rule {
+    /// A webhook's URL is a secret.
+    SecretUrls,
+    /// A new volume does not purge a deleted one to get its name or its place.
+    DeletedVolumesStay,
+    /// A label's revision shows an undeletion or a promotion, and a recovery repeats these.
+    RedoneChanges,
+    /// A deleted volume stays while a descendant needs it.
+    DeferredDeletion,
+    /// A clone that was never written keeps its origin through a recovery.
+    OriginOfEmptyClone,
+    /// A label's revision shows that a volume has been mirrored.
+    RedoneMirroring,
+    /// The clones of compressed volumes are listed.
+    CompressedClones,
+    /// A scope's quota counts only the data of deleted and retired volumes.
+    IdleVolumesCountByData,
+    /// A migration starts over on a node with a new pool.
+    MigrationOnNewPool,
+    /// A forced recovery takes the revision of the newest label.
+    ForcedRevision,
+    /// A volume's catalogue entry follows it to another remote.
+    MovedEntries,
+}
+
+impl Rule {
+    fn first_format(self) -> u32 {
+        match self {
+            Self::SecretUrls => 12,
+            Self::DeletedVolumesStay | Self::RedoneChanges => 20,
+            Self::DeferredDeletion | Self::OriginOfEmptyClone => 21,
+            Self::RedoneMirroring | Self::CompressedClones | Self::IdleVolumesCountByData => 22,
+            Self::MigrationOnNewPool | Self::ForcedRevision | Self::MovedEntries => 23,
+        }
+    }
+}
+
+/// The first format of a command that cannot wait for the format to be raised, which takes every voter. `None` for all others.
+pub(super) fn format_of_essential(command: &Command) -> Option<u32> {
+    match command {
+        // Serving and failover.
+        Command::BeginEpoch { .. }
+        | Command::ForcePrimary { .. }
+        | Command::RecordWatermarks { .. }
+        | Command::SaveReservations { .. }
+        | Command::VolumePurged { .. }
+        | Command::SetMaintenance { .. } => Some(OLDEST_FORMAT),
+        // A node reports its pool before it opens local volumes, and corrects the records that contradict it.
+        Command::ReportPool { .. } | Command::ForceRecovery { .. } => Some(POOL_REPORTS_FORMAT),
+        Command::RenameVolume { .. } => Some(18),
+        Command::SetCompression { volume: Some(_), .. } => Some(21),
+        // A rollback in progress holds up its volumes.
+        Command::Group(_) => Some(22),
+        // Adding, replacing and removing members. A lost node takes its local volumes and their replication with it.
+        Command::AddNode { .. }
+        | Command::SetWitness { .. }
+        | Command::SetKey { .. }
+        | Command::RemoveNode { .. }
+        | Command::RemoveWitness {}
+        | Command::DeleteVolume { .. } => Some(OLDEST_FORMAT),
+        Command::Replicate(ReplicationCommand::Swap(changes)) => {
+            changes.values().all(|(_, new)| new.is_none()).then_some(19)
+        }
+        // The administrator who does that must be able to sign in.
+        Command::UseCode { .. } => Some(21),
+        Command::Batch(commands) => {
+            commands.iter().try_fold(21, |format, command| Some(format_of_essential(command)?.max(format)))
+        }
+        _ => None,
+    }
+}
+
+impl ControlState {
+    /// False while the format is too old for [`Command::ReportPool`]. A node then serves without a report.
+    pub fn takes_pool_reports(&self) -> bool {
+        self.format >= POOL_REPORTS_FORMAT
+    }
+
+    /// Whether the state's format is older than a rule.
+    pub(super) fn predates(&self, rule: Rule) -> bool {
+        self.format < rule.first_format()
+    }
+
+    /// Refuses a command that only the state's old format does not allow.
+    pub(super) fn check_legacy_limits(&self, command: &Command) -> Result<(), Rejection> {
+        let too_new = |needed| Err(Rejection::NewerFormat { needed, present: self.format });
+        // 1.1.0 rejects these too, should one reach the log.
+        if let Some(needed) = format_of_essential(command).filter(|needed| *needed > self.format) {
+            return too_new(needed);
+        }
+        if self.format >= 21 {
+            return Ok(());
+        }
+        match command {
+            Command::CreateVolume { size_bytes, .. }
+            | Command::ResizeVolume { size_bytes, .. }
+            | Command::AdoptVolume { label: VolumeLabel { size_bytes, .. }, .. }
+            | Command::Replicate(ReplicationCommand::CreateReplica { size_bytes, .. })
+                if *size_bytes < MIN_VOLUME_BYTES =>
+            {
+                too_new(21)
+            }
+            Command::CloneVolume { origin, .. } => match self.volume_by_id(*origin) {
+                Some(origin) if self.ancestor_count(origin) >= MAX_ANCESTORS => {
+                    Err(Rejection::LineageTooLong { volume: origin.name.clone(), limit: MAX_ANCESTORS })
+                }
+                _ => Ok(()),
+            },
+            Command::UndeleteVolume { name } => {
+                let origin = self.deleted_volume(name).and_then(|record| record.origin.as_ref());
+                match origin.and_then(|origin| self.volume_by_id(origin.volume)) {
+                    Some(origin) if origin.is_deleted() => too_new(21),
+                    _ => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Clears what today's rules have recorded in fields that the state's old format does not have.
+    pub(super) fn clear_newer_fields(&mut self) {
+        let format = self.format;
+        if format >= BASE_FORMAT {
+            return;
+        }
+        self.work.third_site.histories.clear();
+        self.remotes.identity_generation = 0;
+        if format < 22 {
+            self.former_policies.clear();
+            self.catalogs.clear();
+        }
+        if format < 10 {
+            self.clear_secrets_revision = 0;
+        }
+        let has_labels = format >= POOL_REPORTS_FORMAT;
+        let resized = self.volumes().filter(|record| record.was_shrunk || !has_labels && record.revision > 0);
+        for id in Vec::from_iter(resized.map(|record| record.id)) {
+            if let Ok(record) = self.volume_by_id_mut(id) {
+                record.was_shrunk = false;
+                record.revision = if has_labels { record.revision } else { 0 };
+            }
+        }
+    }
+
+    /// Before [`Rule::DeletedVolumesStay`], a new volume took the place of the oldest deleted one in a full table.
+    pub(super) fn make_room_for(&mut self, new: &VolumeRecord) {
+        if self.volumes.len() >= MAX_VOLUMES
+            && let Some(oldest) = self.oldest_deleted_volume().map(|oldest| oldest.id)
+        {
+            self.purge(oldest, new.created_unix_ms);
+        }
+    }
+
+    /// Before [`Rule::DeferredDeletion`], only such a clone kept a volume from being deleted.
+    pub(super) fn live_clone(&self, volume: VolumeId) -> Option<&VolumeRecord> {
+        self.clones(volume).find(|clone| !clone.is_deleted())
+    }
+}
+
+/// The first format with labels in the pools, and with reports of them.
+const POOL_REPORTS_FORMAT: u32 = 16;
+/// The maximum number of a clone's ancestors before format 21.
+const MAX_ANCESTORS: usize = 8;
