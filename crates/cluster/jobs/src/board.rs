@@ -33,7 +33,7 @@ impl Board {
             });
             let mut own = same.map_or(
                 History { furthest: position, advanced_at: now, samples: [sample; 3] },
-                |(_, own)| *own,
+                |(_, entry)| *entry,
             );
             let furthest = [0, 1].map(|index| own.furthest[index].max(position[index]));
             // A low limit explains a long pause after one step.
@@ -62,7 +62,8 @@ impl Board {
 
     /// A job's recent rate, in bytes per second.
     pub fn rate(&self, id: JobId) -> u64 {
-        let [(began, from), _, (ended, to)] = self.0.get(&id).map(|(_, own)| own.samples).unwrap_or_default();
+        let [(began, from), _, (ended, to)] =
+            self.0.get(&id).map(|(_, entry)| entry.samples).unwrap_or_default();
         (to.saturating_sub(from) as f64 / ended.since(began).as_secs_f64().max(1.0)) as u64
     }
 

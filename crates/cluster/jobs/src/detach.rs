@@ -80,8 +80,8 @@ pub fn job(record: &VolumeRecord, (node, progress): (&NodeName, &Progress)) -> O
     // A resync or a migration that it waits for has its own alerts.
     let timeout = wait
         .clone()
-        .filter(|own| matches!(own.remedy, Remedy::Repair | Remedy::FreeSpace))
-        .map(|own| (STALL, own));
+        .filter(|wait| matches!(wait.remedy, Remedy::Repair | Remedy::FreeSpace))
+        .map(|wait| (STALL, wait));
     let job = Job::new(id, &record.name, if is_committed { "finishing" } else { "copying" });
     Some(Job { wait, timeout, is_committed, ..job.at(block.saturating_mul(BLOCK_BYTES), record.size_bytes) })
 }

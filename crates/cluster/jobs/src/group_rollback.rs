@@ -30,7 +30,7 @@ impl<N: GroupMember> Steps for GroupRollbacks<'_, N> {
     const AT_ONCE: usize = 16;
 
     fn due(&self, state: &ControlState) -> Vec<Due<Self::Pass>> {
-        let rollbacks = state.group_rollbacks().iter().map(|(id, own)| (*id, Some(own.phase)));
+        let rollbacks = state.group_rollbacks().iter().map(|(id, rollback)| (*id, Some(rollback.phase)));
         let holds = state.holds().filter(|id| !state.group_rollbacks().contains_key(id)).map(|id| (id, None));
         rollbacks
             .chain(holds)
@@ -96,13 +96,13 @@ impl<N: GroupMember> GroupRollbacks<'_, N> {
 
 /// The rollbacks for which hosts wait, each known by its first volume.
 pub fn jobs<'a>(state: &'a ControlState, progress: &'a Progress) -> impl Iterator<Item = Job> {
-    state.group_rollbacks().iter().map(|(id, own)| {
-        let (id, is_committed) = (job_id(*id), own.phase == Phase::Committed);
-        let awaited = || message!("group-members-awaited", volumes = names(state, &own.waiting));
+    state.group_rollbacks().iter().map(|(id, rollback)| {
+        let (id, is_committed) = (job_id(*id), rollback.phase == Phase::Committed);
+        let awaited = || message!("group-members-awaited", volumes = names(state, &rollback.waiting));
         let wait =
             Some(Remedy::Abandon.because(progress.failure(id).map_or_else(awaited, |wait| wait.reason)));
         let phase = if is_committed { "finishing" } else { "preparing" };
-        Job { wait, is_committed, ..Job::new(id, names(state, own.plan.targets.keys().next()), phase) }
+        Job { wait, is_committed, ..Job::new(id, names(state, rollback.plan.targets.keys().next()), phase) }
     })
 }
 

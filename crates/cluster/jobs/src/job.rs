@@ -199,7 +199,7 @@ pub fn name_of(kind: JobKind, subject: &str) -> String {
 /// The kind and the subject in a job's name.
 pub fn parse_name(name: &str) -> Option<(JobKind, &str)> {
     let (word, subject) = name.trim().split_once(':').unwrap_or((name.trim(), ""));
-    KINDS.iter().find(|(_, own)| own.eq_ignore_ascii_case(word)).map(|(kind, _)| (*kind, subject))
+    KINDS.iter().find(|(_, name)| name.eq_ignore_ascii_case(word)).map(|(kind, _)| (*kind, subject))
 }
 
 /// In the order of the kinds.

@@ -35,9 +35,9 @@ impl<N: Migrator> Steps for Migrations<'_, N> {
     const MAX_RETRY_SECONDS: f64 = 2.0;
 
     fn due(&self, state: &ControlState) -> Vec<Due<Self::Pass>> {
-        let due = |(record, own): (&VolumeRecord, &Migration)| {
+        let due = |(record, migration): (&VolumeRecord, &Migration)| {
             let (phase, from) = state.migration_step(record.id, self.0.name())?;
-            let pass = (phase, from.epoch, own.settings.identity.clone());
+            let pass = (phase, from.epoch, migration.settings.identity.clone());
             Some(Due { id: JobKind::Migration.of(record.id, 0), pass, from, rank: 0 })
         };
         running(state).filter_map(due).collect()
@@ -46,7 +46,7 @@ impl<N: Migrator> Steps for Migrations<'_, N> {
     async fn step(&self, pass @ (phase, ..): &Self::Pass, turn: Turn) -> Result<Stepped, Wait> {
         let (node, state, volume, from) = (self.0, self.0.state(), turn.id.volume(), turn.from);
         let known = state.volume_by_id(volume).zip(state.migrations().get(&volume));
-        let Some((record, own)) = known.filter(|(_, own)| own.phase == *phase) else {
+        let Some((record, own)) = known.filter(|(_, migration)| migration.phase == *phase) else {
             return Ok(Stepped::Idle);
         };
         if *phase == Phase::Unlinking || from.block >= own.blocks() {
@@ -153,11 +153,11 @@ impl<N: Migrator> Migrations<'_, N> {
 
 /// The migrations that have not ended. That of a deleted volume rests, unless clones or protected snapshots need it.
 pub fn running(state: &ControlState) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
-    let active = state.migrations().iter().filter(|(_, own)| own.is_active());
-    active.filter_map(|(id, own)| {
+    let active = state.migrations().iter().filter(|(_, migration)| migration.is_active());
+    active.filter_map(|(id, migration)| {
         Some((
             state.volume_by_id(*id).filter(|record| !record.is_deleted() || state.may_be_needed(*id))?,
-            own,
+            migration,
         ))
     })
 }

@@ -36,8 +36,9 @@ pub async fn follow<V: ScheduledVolume>(
         true => Ok(()),
         false => volume.take(&due, now_ms).await.map(|new| taken.extend(new)),
     };
-    let expired =
-        rotation::expired_snapshots(schedules, &taken, (past, volume.clocks()?), |own| volume.time_for(own));
+    let expired = rotation::expired_snapshots(schedules, &taken, (past, volume.clocks()?), |schedule| {
+        volume.time_for(schedule)
+    });
     outcome.and(volume.expire(expired).await)
 }
 

@@ -35,11 +35,11 @@ impl<N: Verifier> Steps for Verifications<'_, N> {
 
     fn due(&self, state: &ControlState) -> Vec<Due<bool>> {
         let mut places = 0..MAX_IN_BACKGROUND;
-        let due = |(id, own): (&VolumeId, &Verification)| {
-            let (pass, _) = (own.done.next.is_some(), own.first_block()?);
-            let is_queued = pass && own.is_background;
+        let due = |(id, verification): (&VolumeId, &Verification)| {
+            let (pass, _) = (verification.done.next.is_some(), verification.first_block()?);
+            let is_queued = pass && verification.is_background;
             let record = state.volume_by_id(*id).filter(|_| !is_queued || !places.is_empty())?;
-            let id = JobKind::Verification.of(*id, if pass { own.started_unix_ms } else { 0 });
+            let id = JobKind::Verification.of(*id, if pass { verification.started_unix_ms } else { 0 });
             let can_run = obstacle(state, record).is_none() && !state.pace(id).is_paused;
             (can_run && (!is_queued || places.next().is_some())).then(|| Due {
                 id,
@@ -59,7 +59,9 @@ impl<N: Verifier> Steps for Verifications<'_, N> {
         let (blocks, is_complete) = (part.compared_blocks, after.add(part, node.now_ms()));
         // It may have been cancelled or restarted meanwhile.
         let saved = node.records(|all| {
-            all.get_mut(&volume).filter(|own| **own == before).map(|own| own.clone_from(&after))
+            all.get_mut(&volume)
+                .filter(|verification| **verification == before)
+                .map(|verification| verification.clone_from(&after))
         });
         if saved.is_some() && is_complete? {
             node.report_finished(volume, &after).await;

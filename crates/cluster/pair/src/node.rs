@@ -157,13 +157,13 @@ impl<S: LocalStore + 'static> Node<S> {
     pub fn handle_changes(&self, state: &ControlState, changed: &BTreeSet<VolumeId>) {
         let services = &self.shared.services;
         let is_in_maintenance =
-            |own: &NodeName| state.nodes().any(|(name, node)| name == own && node.is_in_maintenance);
+            |wanted: &NodeName| state.nodes().any(|(name, node)| name == wanted && node.is_in_maintenance);
         self.shared.in_maintenance.set((is_in_maintenance(&services.own), is_in_maintenance(&services.peer)));
         let is_any_migrating = state.migrations().values().any(Migration::is_active);
         let migrating = state
             .volumes()
             .take_while(|_| is_any_migrating)
-            .filter(|own| waits_for_migration(state, own).is_some());
+            .filter(|volume| waits_for_migration(state, volume).is_some());
         self.shared.migrating.replace(migrating.map(|record| record.id).collect());
         self.shared.resync_pace.limit(state.settings().resync_limit_bytes_per_second);
         let records = changed.iter().filter_map(|id| state.shared_volume(*id));
@@ -275,7 +275,7 @@ impl<S: LocalStore + 'static> Node<S> {
 
     /// Starts or advances the resync that repairs this node's map of a volume. Returns false unless the other node serves it.
     pub fn resync_damaged_map(&self, volume: VolumeId) -> bool {
-        match self.report(volume).map(|own| own.state) {
+        match self.report(volume).map(|report| report.state) {
             Some(ReplicaState::InSync) => self.shared.replicas.resync_damaged_map(volume),
             Some(ReplicaState::Behind) => {
                 self.shared.replicas.discard_damaged_map(volume);
@@ -337,8 +337,11 @@ impl<S: LocalStore + 'static> Node<S> {
         let replica = |id: VolumeId| self.shared.local_replicas.borrow().get(&id).cloned();
         let epochs_in_sync = || {
             let record = |id| replica(id).map(|replica| replica.record.borrow().clone());
-            let lineage = std::iter::successors(record(volume), |own| record(own.inherited_origin()?.volume));
-            lineage.map(|own| (own.in_sync.len() == 2).then_some(own.epoch)).collect::<Option<Vec<_>>>()
+            let lineage =
+                std::iter::successors(record(volume), |clone| record(clone.inherited_origin()?.volume));
+            lineage
+                .map(|record| (record.in_sync.len() == 2).then_some(record.epoch))
+                .collect::<Option<Vec<_>>>()
         };
         let (before, mirror) = (epochs_in_sync()?, replica(volume)?.mirror()?);
         let verified = mirror.verify(from).await?;

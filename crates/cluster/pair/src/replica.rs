@@ -365,7 +365,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let state = match &*serving {
             Some(_) if self.may_serve() => ReplicaState::Serving,
             Some(_) => ReplicaState::Waiting,
-            None if own.is_some_and(|own| record.in_sync.contains(&own)) => ReplicaState::InSync,
+            None if own.is_some_and(|node| record.in_sync.contains(&node)) => ReplicaState::InSync,
             None => ReplicaState::Behind,
         };
         let resync = serving.as_ref().filter(|serving| serving.is_resyncing.get());

@@ -136,7 +136,7 @@ impl Authority {
     /// [`AuthorityError::Read`], also if this machine does not have the CA key; [`AuthorityError::OtherKey`];
     /// [`AuthorityError::Make`].
     pub fn load(directory: &Path, cluster: ClusterUuid) -> Result<Self, AuthorityError> {
-        crate::key_files::load(directory, |[own, ..]| Self::load_from(&own, cluster))
+        crate::key_files::load(directory, |[current, ..]| Self::load_from(&current, cluster))
     }
 
     pub(crate) fn load_from(directory: &Path, cluster: ClusterUuid) -> Result<Self, AuthorityError> {

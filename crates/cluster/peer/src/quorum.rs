@@ -279,7 +279,7 @@ impl QuorumHandle {
     /// Why a volume's epoch began. The control state has only the English text, so only the proposer can translate it.
     pub fn epoch_reason(&self, record: &VolumeRecord) -> Message {
         let reasons = self.epoch_reasons.lock();
-        let own = reasons.get(&record.id).filter(|own| own.as_str() == record.reason);
+        let own = reasons.get(&record.id).filter(|reason| reason.as_str() == record.reason);
         own.cloned().unwrap_or_else(|| record.reason_message())
     }
 

@@ -74,7 +74,7 @@ impl Member {
 
 impl KeyDirectory for Member {
     fn generation(&self) -> Result<u32> {
-        Ok(generation_of(&key_files::load(&self.directory, |[own, ..]| read(&own.join(CA_NAME)))?))
+        Ok(generation_of(&key_files::load(&self.directory, |[current, ..]| read(&current.join(CA_NAME)))?))
     }
 
     fn offer(&self) -> Result<Offer> {

@@ -438,7 +438,9 @@ pub fn check_own_certificate(
     let der = CertificateDer::from_pem_slice(text.as_bytes()).ok();
     let certificate = der.as_ref().and_then(|der| webpki::EndEntityCert::try_from(der).ok());
     let wanted = server_name(member, cluster);
-    if certificate.is_some_and(|own| own.valid_dns_names().any(|name| name.eq_ignore_ascii_case(&wanted))) {
+    if certificate
+        .is_some_and(|parsed| parsed.valid_dns_names().any(|name| name.eq_ignore_ascii_case(&wanted)))
+    {
         return Ok(());
     }
     let reason = format!(

@@ -111,28 +111,30 @@ pub(super) fn find(
 ) -> Result<Option<VolumeId>, Failure> {
     let (known, is_reversal) =
         (paired(state, remote)?, matches!(offer.intent, Intent::CheckReverse | Intent::Reverse));
-    let is_own = |(record, own): &(&VolumeRecord, &Replication)| {
-        own.remote == *remote && origin_of(state, record.id).is_none()
+    let is_own = |(record, replication): &(&VolumeRecord, &Replication)| {
+        replication.remote == *remote && origin_of(state, record.id).is_none()
     };
     let of_remote = || state.all_replications().filter(is_own);
     let is_same = |record: &VolumeRecord| state.volume_uuid(record) == offer.id;
-    let by_id = of_remote().filter(|(_, own)| own.id == Some(offer.id));
-    let by_id = by_id.min_by_key(|(record, own)| (record.is_deleted(), own.replica().is_none()));
-    let accepted = || of_remote().filter(|(_, own)| is_accepted(own));
+    let by_id = of_remote().filter(|(_, replication)| replication.id == Some(offer.id));
+    let by_id =
+        by_id.min_by_key(|(record, replication)| (record.is_deleted(), replication.replica().is_none()));
+    let accepted = || of_remote().filter(|(_, replication)| is_accepted(replication));
     let found = by_id.or_else(|| accepted().find(|(record, _)| is_same(record)));
     let retired =
         |message| if is_reversal { FailureKind::Retired.because(message) } else { refused(message) };
     // A replica that was accepted again may have been renamed before.
     let is_free = state.volumes().all(|record| record.name != offer.name);
-    let is_named = |(record, own): &(&VolumeRecord, &Replication)| {
-        let has_received = own.shown().is_some_and(|shown| shown.cut.is_some());
+    let is_named = |(record, replication): &(&VolumeRecord, &Replication)| {
+        let has_received = replication.shown().is_some_and(|shown| shown.cut.is_some());
         // Platforms reuse names. What was accepted by label is open only to its own counterpart, even before any announcement.
-        let is_by_label = own.id.is_some() && grouping::is_automatic(own.group);
-        let is_identified = state.catalog_entry(own).is_some() || own.id == Some(state.volume_uuid(record));
+        let is_by_label = replication.id.is_some() && grouping::is_automatic(replication.group);
+        let is_identified =
+            state.catalog_entry(replication).is_some() || replication.id == Some(state.volume_uuid(record));
         let is_another = is_by_label || is_identified && is_automatic(state, remote, offer);
         !is_another
             && (record.name == offer.name
-                || is_free && has_received && own.remote_volume == offer.source_name)
+                || is_free && has_received && replication.remote_volume == offer.source_name)
     };
     match found.or_else(|| accepted().find(is_named)) {
         Some((record, _)) if record.is_deleted() => {
@@ -167,11 +169,11 @@ pub(super) fn find(
         // A cluster that only sends to a remote has not agreed to store its volumes.
         None if !known.addresses.is_empty()
             && known.policy.quota_bytes == 0
-            && !state
-                .switches()
-                .values()
-                .any(|own| own.is_running() && own.remote == *remote && own.disks.contains(&offer.id))
-            && of_remote().any(|(record, own)| own.source().is_some() && !record.is_deleted()) =>
+            && !state.switches().values().any(|switch| {
+                switch.is_running() && switch.remote == *remote && switch.disks.contains(&offer.id)
+            })
+            && of_remote()
+                .any(|(record, replication)| replication.source().is_some() && !record.is_deleted()) =>
         {
             Err(refused(message!("replica-needs-quota", remote)))
         }
@@ -186,9 +188,9 @@ fn outlived_by<'a>(state: &'a ControlState, remote: &RemoteName, offer: &Offer) 
         .catalog(remote)
         .departures
         .iter()
-        .find(|own| **own == (offer.id, gemel_cluster::state::catalog::Departure::Deleted))?;
-    let mut others = state.replications().filter(|(_, own)| own.remote == *remote);
-    Some(others.find(|(_, own)| own.role == ReplicationRole::Promoted)?.0)
+        .find(|departure| **departure == (offer.id, gemel_cluster::state::catalog::Departure::Deleted))?;
+    let mut others = state.replications().filter(|(_, replication)| replication.remote == *remote);
+    Some(others.find(|(_, replication)| replication.role == ReplicationRole::Promoted)?.0)
 }
 
 /// The name of a new replica, if another volume has the offered one.

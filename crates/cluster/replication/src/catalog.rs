@@ -33,7 +33,8 @@ impl Announcement {
         let mut others: BTreeMap<u64, Vec<&VolumeRecord>> = BTreeMap::new();
         let groups = || groups.iter().filter(|group| group.remote == *remote);
         let governed: BTreeSet<_> = groups().flat_map(|group| &group.volumes).collect();
-        for (record, own) in state.all_replications().filter(|(_, own)| own.remote == *remote) {
+        for (record, own) in state.all_replications().filter(|(_, replication)| replication.remote == *remote)
+        {
             if own.is_read_only() || is_restored(own) || governed.contains(&record.id) {
                 continue;
             }
@@ -43,8 +44,9 @@ impl Announcement {
                 others.entry(own.group).or_default().push(record);
             }
         }
-        let is_sent =
-            |own: &Replication| own.remote == *remote && own.source().is_some() && !is_restored(own);
+        let is_sent = |replication: &Replication| {
+            replication.remote == *remote && replication.source().is_some() && !is_restored(replication)
+        };
         let by_policy = groups().map(|group| {
             let sent = group.volumes.iter().filter(|id| state.replication(**id).is_none_or(is_sent));
             let records = Vec::from_iter(sent.filter_map(|id| state.volume_by_id(*id)));
@@ -68,7 +70,8 @@ impl Announcement {
             for record in records {
                 let id = super::records::identity(state, record);
                 // A disk that has arrived without its settings must not erase them on its way back.
-                let received = state.replication(record.id).and_then(|own| state.catalog_entry(own));
+                let received =
+                    state.replication(record.id).and_then(|replication| state.catalog_entry(replication));
                 let has_settings = id == state.volume_uuid(record)
                     || received.is_some_and(|entry| entry.settings.is_some())
                         && state.role_history(record.id).arrived_after.is_some();
@@ -155,7 +158,7 @@ impl Announcement {
 /// The promoted volumes whose originals the remote has deleted. It refuses their reversal, and would not miss them in a failback.
 fn left_behind(state: &ControlState, remote: &RemoteName) -> Vec<(ClusterUuid, Entry)> {
     let mut found = Vec::new();
-    for (record, own) in state.replications().filter(|(_, own)| own.remote == *remote) {
+    for (record, own) in state.replications().filter(|(_, replication)| replication.remote == *remote) {
         let is_in_use = own.role == ReplicationRole::Promoted && !record.is_retired();
         if is_in_use && state.catalog_entry(own).is_some_and(|entry| entry.is_deleted()) {
             let machine = former_machine(state, record).unwrap_or_else(|| record.name.to_string());

@@ -234,7 +234,7 @@ impl Frame {
                 runs.iter().for_each(|(blocks, data)| put_run(&mut bytes, blocks, data.is_some()));
                 let data = runs.iter().filter_map(|(_, data)| data.as_deref()).collect::<Vec<_>>().concat();
                 let compressed =
-                    lz4::block::compress(&data, None, false).ok().filter(|own| own.len() < data.len());
+                    lz4::block::compress(&data, None, false).ok().filter(|block| block.len() < data.len());
                 bytes.push(compressed.is_some().into());
                 bytes.put(&compressed.unwrap_or(data));
                 bytes

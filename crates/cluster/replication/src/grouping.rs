@@ -56,10 +56,10 @@ impl<S: Site> Replicator<S> {
             groups
         });
         let mut failed = self.failed_groups.take();
-        failed.retain(|own| self.runtime.now() < own.retry_at && due.contains(&own.group));
+        failed.retain(|failure| self.runtime.now() < failure.retry_at && due.contains(&failure.group));
         let mut reached: BTreeMap<RemoteName, Result<(), Failure>> = BTreeMap::new();
         for group in due {
-            if failed.iter().any(|own| own.group == group) {
+            if failed.iter().any(|failure| failure.group == group) {
                 continue;
             }
             let outcome = match self.site.state(|state| left_alone(state, &group)) {
@@ -85,7 +85,11 @@ impl<S: Site> Replicator<S> {
                 failed.push(FailedGroup { group, retry_at, reason: failure.message });
             }
         }
-        let reasons = failed.iter().rev().map(|own| (own.group.policy.clone(), own.reason.clone())).collect();
+        let reasons = failed
+            .iter()
+            .rev()
+            .map(|failure| (failure.group.policy.clone(), failure.reason.clone()))
+            .collect();
         self.failed_groups.replace(failed);
         reasons
     }
@@ -159,27 +163,34 @@ impl<S: Site> Replicator<S> {
         let (mut records, mut names) = (Vec::new(), Vec::new());
         for id in members.iter().copied() {
             let (record, known) = self.find_by_id(id)?;
-            let known = known.filter(|own| is_sent_to(own, remote)).map(|own| (Some(own.revision), own));
+            let known = known
+                .filter(|replication| is_sent_to(replication, remote))
+                .map(|replication| (Some(replication.revision), replication));
             let (expected, own) = newcomers.get(&id).cloned().or(known).ok_or_else(superseded)?;
             records.push((id, expected, own));
             names.push(record.name);
         }
-        let known = records.iter().min_by_key(|(_, expected, own)| (expected.is_none(), own.every_seconds));
+        let known = records
+            .iter()
+            .min_by_key(|(_, expected, replication)| (expected.is_none(), replication.every_seconds));
         let (first, _, schedule) = known.cloned().ok_or_else(superseded)?;
         let (every_seconds, objective_seconds) = settings.usable_schedule(Some(&schedule));
         let group = self.group_number(members, is_automatic);
-        let swap = records.into_iter().map(|(id, expected, own)| {
-            let source =
-                SourceState { pending: None, is_sent: false, ..own.source().cloned().unwrap_or_default() };
-            let mut own = Replication {
+        let swap = records.into_iter().map(|(id, expected, replication)| {
+            let source = SourceState {
+                pending: None,
+                is_sent: false,
+                ..replication.source().cloned().unwrap_or_default()
+            };
+            let mut replication = Replication {
                 role: ReplicationRole::Source(source),
                 group,
                 every_seconds,
                 objective_seconds,
-                ..own
+                ..replication
             };
-            request(&mut own, false);
-            (id, (expected, Some(own)))
+            request(&mut replication, false);
+            (id, (expected, Some(replication)))
         });
         self.site.apply(ReplicationCommand::Swap(swap.collect())).await?;
         self.site.log(first, Event::GroupFormed(remote.clone(), names));
@@ -190,17 +201,17 @@ impl<S: Site> Replicator<S> {
     pub(super) fn group_number(&self, members: &BTreeSet<VolumeId>, is_to_be_automatic: bool) -> u64 {
         let whole = self.site.state(|state| {
             let is_kept = |group: &Group| {
-                group.iter().all(|(id, own)| {
+                group.iter().all(|(id, replication)| {
                     members.contains(id)
-                        && own.source().is_some()
-                        && is_automatic(own.group) == is_to_be_automatic
+                        && replication.source().is_some()
+                        && is_automatic(replication.group) == is_to_be_automatic
                 })
             };
             let mut seen = BTreeSet::new();
             let is_new = |id: &&VolumeId| {
-                state
-                    .replication(**id)
-                    .is_some_and(|own| seen.insert((&own.remote, own.group, own.source().is_some())))
+                state.replication(**id).is_some_and(|replication| {
+                    seen.insert((&replication.remote, replication.group, replication.source().is_some()))
+                })
             };
             let groups = members.iter().filter(is_new).filter_map(|id| group_of(state, *id).ok());
             Some(groups.filter(is_kept).max_by_key(Group::len)?.pop_first()?.1.group)
@@ -222,8 +233,9 @@ impl<S: Site> Replicator<S> {
 /// The outcome for a group with a volume that is paused, promoted or sent elsewhere.
 pub(super) fn left_alone(state: &ControlState, group: &PolicyGroup) -> Option<Result<(), Failure>> {
     let records = || group.volumes.iter().filter_map(|id| state.volume_by_id(*id));
-    let other = records()
-        .find(|record| state.replication(record.id).is_some_and(|own| !is_sent_to(own, &group.remote)))?;
+    let other = records().find(|record| {
+        state.replication(record.id).is_some_and(|replication| !is_sent_to(replication, &group.remote))
+    })?;
     Some(records().find(|record| state.replication(record.id).is_none()).map_or(Ok(()), |record| {
         Err(refused(message!("policy-group-not-replicated", volume = record.name, other = other.name)))
     }))
@@ -233,33 +245,42 @@ pub(super) fn left_alone(state: &ControlState, group: &PolicyGroup) -> Option<Re
 pub(super) fn is_formed(state: &ControlState, members: &BTreeSet<VolumeId>, settings: Settings) -> bool {
     let is_cut = |id: &VolumeId| state.volume_by_id(*id).is_none_or(|record| state.joins_cuts(record));
     let Some(first) = members.iter().find(|id| is_cut(id)).or(members.first()) else { return true };
-    let Some((first, source)) = state.replication(*first).and_then(|own| Some((own, own.source()?))) else {
+    let Some((first, source)) =
+        state.replication(*first).and_then(|replication| Some((replication, replication.source()?)))
+    else {
         return false;
     };
     let records = || members.iter().map(|id| state.replication(*id));
     let last = |source: &SourceState| source.last.map(|cut| cut.id);
     // An undeleted volume has missed cuts.
-    let is_in_step = |id, own: &Replication| {
-        own.is_in_group_with(first)
-            && own.source().is_some_and(|own| {
-                !is_cut(id) || last(own) == last(source) || own.is_requested && source.is_requested
+    let is_in_step = |id, replication: &Replication| {
+        replication.is_in_group_with(first)
+            && replication.source().is_some_and(|theirs| {
+                !is_cut(id) || last(theirs) == last(source) || theirs.is_requested && source.is_requested
             })
     };
-    let has_schedule = |own: &Replication| {
-        let (every, objective) = settings.usable_schedule(Some(own));
-        (settings.every_seconds.is_none() || every == own.every_seconds)
-            && (settings.objective_seconds.is_none() || objective == own.objective_seconds)
+    let has_schedule = |replication: &Replication| {
+        let (every, objective) = settings.usable_schedule(Some(replication));
+        (settings.every_seconds.is_none() || every == replication.every_seconds)
+            && (settings.objective_seconds.is_none() || objective == replication.objective_seconds)
     };
     let is_larger = || state.replication_group(first).count() > members.len();
-    members.iter().zip(records()).all(|(id, own)| own.is_some_and(|own| is_in_step(id, own)))
+    members
+        .iter()
+        .zip(records())
+        .all(|(id, known)| known.is_some_and(|replication| is_in_step(id, replication)))
         && if is_larger() { !is_automatic(first.group) } else { records().flatten().all(has_schedule) }
 }
 
 /// The other volumes that an administrator has grouped with any of these.
 pub(super) fn companions(state: &ControlState, members: &BTreeSet<VolumeId>) -> BTreeSet<VolumeId> {
-    let chosen =
-        members.iter().filter_map(|id| state.replication(*id)).filter(|own| !is_automatic(own.group));
-    let all = chosen.flat_map(|own| state.replication_group(own)).filter(|(_, own)| !own.is_read_only());
+    let chosen = members
+        .iter()
+        .filter_map(|id| state.replication(*id))
+        .filter(|replication| !is_automatic(replication.group));
+    let all = chosen
+        .flat_map(|replication| state.replication_group(replication))
+        .filter(|(_, replication)| !replication.is_read_only());
     all.map(|(record, _)| record.id).filter(|id| !members.contains(id)).collect()
 }
 

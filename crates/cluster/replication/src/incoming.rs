@@ -174,10 +174,12 @@ impl<S: Site> Replicator<S> {
         let group = self.runtime.random();
         let finish = |state: &ControlState, records: &mut Group| {
             check(state)?;
-            records.entry(id).and_modify(|own| own.role = ReplicationRole::Promoted);
+            records.entry(id).and_modify(|replication| replication.role = ReplicationRole::Promoted);
             // If a clone keeps the copy from being deleted, it has nothing more to offer.
             let role = ReplicationRole::Replica(ReplicaState::default());
-            records.entry(copy).and_modify(|own| (own.role, own.group) = (role, group));
+            records
+                .entry(copy)
+                .and_modify(|replication| (replication.role, replication.group) = (role, group));
             Ok(())
         };
         self.modify_all(|_| Ok(vec![id, copy]), finish).await?;
@@ -188,7 +190,9 @@ impl<S: Site> Replicator<S> {
 
     /// Opens a volume, after moving it to this node if necessary.
     async fn fetch(&self, id: VolumeId) -> Result<S::Volume, Failure> {
-        if self.site.state(|state| state.volume_by_id(id).is_some_and(|own| own.primary != *self.site.node()))
+        if self
+            .site
+            .state(|state| state.volume_by_id(id).is_some_and(|record| record.primary != *self.site.node()))
         {
             self.site.move_here(id).await?;
         }

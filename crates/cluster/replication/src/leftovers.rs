@@ -88,7 +88,7 @@ impl<S: Site> Replicator<S> {
         point: Option<ReceivedPoint>,
     ) -> Result<(), Failure> {
         let Some(version) = point.map(|point| Version::from(point.version)) else { return Ok(()) };
-        for snapshot in volume.snapshots().await?.iter().filter(|(own, _)| *own == version) {
+        for snapshot in volume.snapshots().await?.iter().filter(|(at, _)| *at == version) {
             volume.drop_snapshot(snapshot).await?;
         }
         self.recounts.due_at.take();

@@ -24,7 +24,7 @@ impl<S: Site> Replicator<S> {
             self.site.state(|state| {
                 for (record, name) in renamings(state, remote) {
                     let own = state.replication(record.id);
-                    guard.insert(record.id, (own.map(|own| own.revision), own.cloned()));
+                    guard.insert(record.id, (own.map(|replication| replication.revision), own.cloned()));
                     commands.push(Command::from(CatalogCommand::Name(record.id, name)));
                     former.push((record.id, record.name.clone()));
                 }
@@ -47,21 +47,25 @@ pub(super) fn renamings<'a>(
 ) -> Vec<(&'a VolumeRecord, VolumeName)> {
     let (local, entries) = (by_identity(state, remote), &state.catalog(remote).entries);
     let is_movable = |record: &VolumeRecord| {
-        let is_own =
-            state.replication(record.id).is_some_and(|own| own.remote == *remote && own.replica().is_some());
+        let is_own = state
+            .replication(record.id)
+            .is_some_and(|replication| replication.remote == *remote && replication.replica().is_some());
         is_own && !record.is_deleted() && !is_taking_copy(state, record.id)
     };
     let mut wanted = BTreeMap::new();
     for (id, entry) in entries.iter().filter(|(_, entry)| entry.is_automatic && entry.departure.is_none()) {
         let replica = local.get(id).map(|(record, _)| *record);
-        if replica.is_none_or(|own| own.name != entry.name && has_spare_name(state, own) && is_movable(own)) {
+        if replica.is_none_or(|record| {
+            record.name != entry.name && has_spare_name(state, record) && is_movable(record)
+        }) {
             wanted.insert(&entry.name, replica);
         }
     }
     let mut renamed = Vec::new();
     for (name, replica) in wanted.into_iter().filter(|(name, _)| state.deleted_volume(name).is_none()) {
         if let Some(holder) = state.volume(name) {
-            let theirs = state.replication(holder.id).and_then(|own| state.catalog_entry(own));
+            let theirs =
+                state.replication(holder.id).and_then(|replication| state.catalog_entry(replication));
             if !is_movable(holder)
                 || !theirs.is_some_and(|entry| entry.departure.is_some() || entry.name != *name)
             {
@@ -76,7 +80,10 @@ pub(super) fn renamings<'a>(
 
 /// A free spare name for a replicated volume that is now called `name`.
 pub(super) fn aside(state: &ControlState, volume: VolumeId, name: &VolumeName) -> VolumeName {
-    let id = state.replication(volume).and_then(|own| own.id).unwrap_or_else(|| state.derived_uuid(volume));
+    let id = state
+        .replication(volume)
+        .and_then(|replication| replication.id)
+        .unwrap_or_else(|| state.derived_uuid(volume));
     free_spare(state, name, id)
 }
 
@@ -96,7 +103,7 @@ pub(super) fn spare(name: &VolumeName, id: ClusterUuid) -> VolumeName {
 pub(super) fn has_spare_name(state: &ControlState, record: &VolumeRecord) -> bool {
     state
         .replication(record.id)
-        .and_then(|own| own.id)
+        .and_then(|replication| replication.id)
         .is_some_and(|id| record.name.as_str().ends_with(&suffix(id)))
 }
 

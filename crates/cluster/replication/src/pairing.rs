@@ -23,7 +23,8 @@ impl FormerLimits {
     pub fn of(state: &ControlState) -> Self {
         // An earlier release forgot the limits of a removed remote.
         let unknown = RemotePolicy { keep_seconds: MAX_KEEP_SECONDS, ..RemotePolicy::default() };
-        let orphaned = state.all_replications().map(|(_, own)| (own.remote.clone(), unknown.clone()));
+        let orphaned =
+            state.all_replications().map(|(_, replication)| (replication.remote.clone(), unknown.clone()));
         let known = state.remotes().map(|(name, remote)| (name.clone(), remote.policy.clone()));
         Self(orphaned.chain(known).collect())
     }
@@ -80,7 +81,8 @@ pub fn removal(state: &ControlState, name: &RemoteName) -> Result<Vec<Replicatio
     if !state.is_third_site_of(name) {
         state.clone().apply(state.applied_index() + 1, Command::Replicate(remove(name)))?;
     }
-    let has_volumes = |name: &RemoteName| state.all_replications().any(|(_, own)| own.remote == *name);
+    let has_volumes =
+        |name: &RemoteName| state.all_replications().any(|(_, replication)| replication.remote == *name);
     let void = Remote { key: void_key(name), addresses: Vec::new(), policy };
     let first =
         if has_volumes(name) { ReplicationCommand::SetRemote(name.clone(), void) } else { remove(name) };
@@ -115,7 +117,9 @@ impl<S: Site> Replicator<S> {
         let before = remote.policy.clone();
         remote.policy.keep_seconds = before.keep_seconds.max(former.keep_seconds);
         // The quota was not meant for other volumes.
-        let is_new = self.site.state(|state| state.all_replications().all(|(_, own)| own.remote != *to));
+        let is_new = self
+            .site
+            .state(|state| state.all_replications().all(|(_, replication)| replication.remote != *to));
         if is_new && before.quota_bytes == 0 {
             remote.policy.quota_bytes = former.quota_bytes;
         }
@@ -212,7 +216,8 @@ mod tests {
     #[test]
     fn a_source_is_cut_off_although_volumes_are_sent_back_to_it() {
         let mut state = third_site();
-        let (record, own) = state.replications().find(|(_, own)| own.source().is_some()).unwrap();
+        let (record, own) =
+            state.replications().find(|(_, replication)| replication.source().is_some()).unwrap();
         let swap = [(record.id, (Some(own.revision), Some(Replication { remote: campus(), ..own.clone() })))];
         apply(&mut state, ReplicationCommand::Swap(swap.into()));
         remove(&mut state);

@@ -25,11 +25,12 @@ impl<S: Site> Replicator<S> {
         let history = self.site.state(|state| state.role_history(id));
         Box::pin(self.show_unrecorded_cut(id)).await?;
         let snapshots = volume.snapshots().await?;
-        if history.unsent.is_some_and(|(name, _)| snapshots.iter().all(|(_, own)| own.name != name)) {
+        if history.unsent.is_some_and(|(name, _)| snapshots.iter().all(|(_, snapshot)| snapshot.name != name))
+        {
             self.site.apply_batch(vec![ThirdSiteCommand::Unsent(id, None).into()]).await?;
         }
         if history.allowance_bytes > 0
-            && !snapshots.iter().any(|(_, own)| is_recovery_point(own) || is_own(SAVED, own))
+            && !snapshots.iter().any(|(_, snapshot)| is_recovery_point(snapshot) || is_own(SAVED, snapshot))
         {
             self.site.apply_batch(vec![ThirdSiteCommand::Allowance(id, 0).into()]).await?;
         }
@@ -81,10 +82,13 @@ impl<S: Site> Replicator<S> {
     /// data.
     pub(super) async fn relieve(&self, id: VolumeId) -> Result<(), Failure> {
         let is_failing = self.activities.of(id).problem.is_some();
-        let is_stuck = |own: &Replication| {
-            let source = own.source()?;
-            let age = age_ms(source.last.map_or(own.since_unix_ms, |cut| cut.unix_ms), self.now_ms());
-            Some((is_failing || source.is_paused) && age.is_none_or(|ms| ms / 1000 > own.objective_seconds))
+        let is_stuck = |replication: &Replication| {
+            let source = replication.source()?;
+            let age = age_ms(source.last.map_or(replication.since_unix_ms, |cut| cut.unix_ms), self.now_ms());
+            Some(
+                (is_failing || source.is_paused)
+                    && age.is_none_or(|ms| ms / 1000 > replication.objective_seconds),
+            )
         };
         let is_stuck = self.site.state(|state| state.replication(id).and_then(is_stuck)) == Some(true);
         let threshold = if is_stuck { Pressure::Short } else { Pressure::Critical };
@@ -346,8 +350,8 @@ mod tests {
         let (snapshots, now_ms) = (Vec::from_iter((0..960).map(point)), START_MS + 11 * DAY_MS);
         let tiers = [(1, now_ms - DAY_MS), (HOUR_MS, now_ms - 7 * DAY_MS), (DAY_MS, now_ms - 30 * DAY_MS)];
         let expired = expired_points(&snapshots, tiers, None, now_ms);
-        let kept = snapshots.iter().filter(|own| expired.iter().all(|other| other.0 != own.0));
-        kept.filter_map(|own| as_received(own)?.cut).collect()
+        let kept = snapshots.iter().filter(|snapshot| expired.iter().all(|other| other.0 != snapshot.0));
+        kept.filter_map(|snapshot| as_received(snapshot)?.cut).collect()
     }
 
     #[test]

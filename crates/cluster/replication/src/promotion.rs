@@ -56,8 +56,8 @@ impl<S: Site> Replicator<S> {
             (state.role_history(id), state.switch_of(id).is_some(), state.is_third_site_of(&own.remote))
         });
         let theirs = match history.last_sent {
-            Some(cut) => snapshots.iter().find(|(_, own)| own.name == points::cut_name(cut)),
-            None => snapshots.iter().rfind(|(_, own)| points::is_recovery_point(own)),
+            Some(cut) => snapshots.iter().find(|(_, snapshot)| snapshot.name == points::cut_name(cut)),
+            None => snapshots.iter().rfind(|(_, snapshot)| points::is_recovery_point(snapshot)),
         };
         // A damaged map must not keep a volume from being replaced.
         let is_unchanged = match points::is_unchanged(&volume, &record, theirs).await {
@@ -74,7 +74,7 @@ impl<S: Site> Replicator<S> {
             Some(cut) => points::point_of_own_cut(cut, self.runtime.random(), self.now_ms()),
             None => points::new_record(SAVED, self.runtime.random(), self.now_ms()),
         };
-        snapshots.retain(|(_, own)| own.name == saved.name || mutant::is(Mutant::ContentsNotSaved));
+        snapshots.retain(|(_, snapshot)| snapshot.name == saved.name || mutant::is(Mutant::ContentsNotSaved));
         let (version, name) = match snapshots.pop() {
             Some((version, known)) => (version, known.name),
             None => (volume.take_snapshot(saved.clone()).await?, saved.name),

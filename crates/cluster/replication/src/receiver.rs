@@ -207,7 +207,9 @@ impl<S: Site> Session<'_, S> {
     /// Records the source's settings and the snapshot that is being received. Returns the block at which to resume, and
     /// whether all data must be compared.
     fn begin(&self, offer: &Offer, group: &mut Group) -> Result<(u64, bool), Failure> {
-        let own = group.get_mut(&self.record.id).filter(|own| own.id == Some(offer.id) || is_accepted(own));
+        let own = group
+            .get_mut(&self.record.id)
+            .filter(|replication| replication.id == Some(offer.id) || is_accepted(replication));
         let own = own.ok_or_else(superseded)?;
         (own.id, own.group, own.remote_volume) = (Some(offer.id), offer.group, offer.source_name.clone());
         (own.every_seconds, own.objective_seconds) =
@@ -369,7 +371,9 @@ impl<S: Site> Session<'_, S> {
         let digest = verifications.resume((&self.record, &self.volume), self.point.snapshot, difference);
         let digest = if_readable(digest.await)?;
         match incoming.next().await?.0 {
-            Frame::Control(Control::CommitHash(theirs)) => Ok(digest.is_some_and(|own| own.hash() == theirs)),
+            Frame::Control(Control::CommitHash(theirs)) => {
+                Ok(digest.is_some_and(|digest| digest.hash() == theirs))
+            }
             // Only a release before 1.0 sends the true CRC sum.
             Frame::Control(Control::Commit(theirs))
                 if digest.is_some_and(|digest| digest.crc_sum() == theirs) =>
@@ -435,11 +439,17 @@ impl<S: Site> Session<'_, S> {
 
 /// Shows a cut once all of its volumes have arrived. Replicas that the source has left out move to the group `retired`.
 fn show_if_complete(group: &mut Group, point: &Point, retired: u64) {
-    let is_of_cut = |own: &Option<ReceivedPoint>| own.as_ref().is_some_and(|own| own.cut == Some(point.cut));
-    let has_cut = |own: &Replication| {
-        own.replica().is_some_and(|own| is_of_cut(&own.received) || is_of_cut(&own.shown))
+    let is_of_cut = |received: &Option<ReceivedPoint>| {
+        received.as_ref().is_some_and(|arrived| arrived.cut == Some(point.cut))
     };
-    let arrived: Vec<_> = group.values().filter(|own| has_cut(own)).filter_map(|own| own.id).collect();
+    let has_cut = |replication: &Replication| {
+        replication.replica().is_some_and(|replica| is_of_cut(&replica.received) || is_of_cut(&replica.shown))
+    };
+    let arrived: Vec<_> = group
+        .values()
+        .filter(|replication| has_cut(replication))
+        .filter_map(|replication| replication.id)
+        .collect();
     let is_complete = arrived.len() >= point.volumes && point.members.iter().all(|id| arrived.contains(id));
     for own in group.values_mut().filter(|_| is_complete || mutant::is(Mutant::GroupNotAwaited)) {
         let is_listed = point.members.is_empty() || own.id.is_some_and(|id| point.members.contains(&id));
@@ -455,7 +465,7 @@ fn show_if_complete(group: &mut Group, point: &Point, retired: u64) {
 }
 
 pub(super) fn replica_in(group: &mut Group, volume: VolumeId) -> Result<&mut ReplicaState, Failure> {
-    match group.get_mut(&volume).map(|own| &mut own.role) {
+    match group.get_mut(&volume).map(|replication| &mut replication.role) {
         Some(ReplicationRole::Replica(replica)) => Ok(replica),
         _ => Err(superseded()),
     }

@@ -32,12 +32,14 @@ impl<S: Site> Replicator<S> {
             self.runtime.sleep(self.second / 50).await;
             let mut queued = self.queued_swaps.take();
             self.site.state(|state| {
-                queued.retain(|(id, own, _)| {
-                    state.replication(*id).is_some_and(|now| now.revision == own.revision)
+                queued.retain(|(id, replication, _)| {
+                    state.replication(*id).is_some_and(|now| now.revision == replication.revision)
                 })
             });
-            let swap =
-                queued.iter().map(|(id, own, _)| (*id, (Some(own.revision), Some(own.clone())))).collect();
+            let swap = queued
+                .iter()
+                .map(|(id, replication, _)| (*id, (Some(replication.revision), Some(replication.clone()))))
+                .collect();
             let is_applied = Box::pin(self.site.apply(ReplicationCommand::Swap(swap))).await.is_ok();
             queued.into_iter().for_each(|(.., done)| _ = done.send(is_applied));
         }
@@ -119,7 +121,7 @@ impl<S: Site> Replicator<S> {
                 false => {
                     // A switch enters its phase first, or the new roles would cancel it.
                     let (first, rest) =
-                        others.into_iter().partition(|own| matches!(own, Command::ThirdSite(_)));
+                        others.into_iter().partition(|command| matches!(command, Command::ThirdSite(_)));
                     Box::pin(self.site.apply_batch([first, vec![Command::Replicate(swap)], rest].concat()))
                         .await
                 }
@@ -134,7 +136,9 @@ impl<S: Site> Replicator<S> {
     }
 
     pub(super) fn record(&self, volume: VolumeId) -> Result<(VolumeRecord, Replication), Failure> {
-        self.site.state(|state| record_in(state, volume).map(|(record, own)| (record.clone(), own.clone())))
+        self.site.state(|state| {
+            record_in(state, volume).map(|(record, replication)| (record.clone(), replication.clone()))
+        })
     }
 
     /// Fails unless this node is the primary of the volume, in the same epoch as in `record`.
@@ -180,7 +184,7 @@ pub(super) fn by_identity<'a>(
     remote: &RemoteName,
 ) -> BTreeMap<ClusterUuid, (&'a VolumeRecord, &'a Replication)> {
     let mut found = BTreeMap::new();
-    for (record, own) in state.all_replications().filter(|(_, own)| own.remote == *remote) {
+    for (record, own) in state.all_replications().filter(|(_, replication)| replication.remote == *remote) {
         if let Some(id) = own.id.filter(|id| !record.is_deleted() || !found.contains_key(id))
             && (record.origin.is_none() || origin_of(state, record.id).is_none())
         {
@@ -192,7 +196,10 @@ pub(super) fn by_identity<'a>(
 
 /// What identifies a volume at both sites.
 pub(super) fn identity(state: &ControlState, record: &VolumeRecord) -> ClusterUuid {
-    state.replication(record.id).and_then(|own| own.id).unwrap_or_else(|| state.volume_uuid(record))
+    state
+        .replication(record.id)
+        .and_then(|replication| replication.id)
+        .unwrap_or_else(|| state.volume_uuid(record))
 }
 
 /// The failure of a step whose record no longer asks for it.

@@ -39,18 +39,21 @@ impl<S: Site> Replicator<S> {
     async fn unrecorded_cut(&self, group: &Group) -> Option<BTreeMap<VolumeId, ReceivedPoint>> {
         let (mut newer, mut is_any_unrecorded) = (BTreeMap::new(), false);
         for (id, own) in group {
-            let replica = own.replica().filter(|own| own.progress.is_none() && !own.has_unsaved_contents)?;
+            let replica = own
+                .replica()
+                .filter(|replica| replica.progress.is_none() && !replica.has_unsaved_contents)?;
             let snapshots = self.site.volume(*id).ok()?.snapshots().await.ok()?;
             let shown = replica.shown.as_ref().map(|shown| shown.version);
             let received = replica.received.as_ref().map(|received| received.version);
             let points =
-                snapshots.iter().filter_map(points::as_received).filter(|own| Some(own.version) > shown);
+                snapshots.iter().filter_map(points::as_received).filter(|point| Some(point.version) > shown);
             let points: Vec<_> = points.collect();
             is_any_unrecorded |= points.last()?.version > received.unwrap_or_default();
             newer.insert(*id, points);
         }
         let in_all = |wanted: &ReceivedPoint| {
-            let find = |points: &[ReceivedPoint]| points.iter().rfind(|own| own.cut == wanted.cut).cloned();
+            let find =
+                |points: &[ReceivedPoint]| points.iter().rfind(|point| point.cut == wanted.cut).cloned();
             newer.iter().map(|(id, points)| Some((*id, find(points)?))).collect()
         };
         newer.values().next().filter(|_| is_any_unrecorded)?.iter().rev().find_map(in_all)

@@ -113,7 +113,7 @@ impl<S: Site> Replicator<S> {
     /// # Errors
     /// Nothing has changed.
     pub async fn set(&self, volume: &VolumeName, settings: Settings) -> Result<(), Failure> {
-        self.modify_sources(volume, |own| settings.apply(own)).await
+        self.modify_sources(volume, |replication| settings.apply(replication)).await
     }
 
     /// Requests a transfer now, which compares all data if `verifies`. Returns the request's number.
@@ -169,8 +169,9 @@ impl<S: Site> Replicator<S> {
         let volume = renamed.as_ref().unwrap_or(volume);
         let (id, now_ms) = (self.find_ordinary(volume)?.0.id, self.now_ms());
         let select = |state: &ControlState| {
-            let copy = awaited_copy(state, id)
-                .filter(|copy| state.replication(*copy).is_some_and(|own| own.shown().is_some()));
+            let copy = awaited_copy(state, id).filter(|copy| {
+                state.replication(*copy).is_some_and(|replication| replication.shown().is_some())
+            });
             let group = group_of(state, copy.unwrap_or(id))?;
             let origins = group.keys().filter_map(|member| Some(origin_of(state, *member)?.0.id));
             Ok(group.keys().copied().chain(origins).collect::<Vec<_>>())
@@ -222,7 +223,7 @@ impl<S: Site> Replicator<S> {
         if self.site.state(|state| promoted.keys().any(|member| is_promoting(state, *member))) {
             return Err(FailureKind::Stale.because(message!("replica-promoting", volume)));
         }
-        promoted.retain(|_, own| own.role == ReplicationRole::Promoted);
+        promoted.retain(|_, replication| replication.role == ReplicationRole::Promoted);
         if !promoted.contains_key(&id) {
             return Err(refused(message!("replication-not-promoted", volume)));
         }
@@ -255,7 +256,7 @@ impl<S: Site> Replicator<S> {
         self.modify(id, |_, now| {
             now.iter_mut()
                 .filter(|(id, _)| promoted.contains_key(id))
-                .for_each(|(_, own)| own.group = retired);
+                .for_each(|(_, replication)| replication.group = retired);
             for (id, own) in &group {
                 let now = now
                     .get_mut(id)
@@ -377,7 +378,7 @@ impl Settings {
     /// The interval and the objective that a policy with these settings gives to `own`, or to a new replication. Values out of
     /// range are replaced, because they must not leave a volume without a replica.
     pub fn usable_schedule(self, own: Option<&Replication>) -> (u64, u64) {
-        let present = own.map_or(DEFAULT_EVERY_SECONDS, |own| own.every_seconds);
+        let present = own.map_or(DEFAULT_EVERY_SECONDS, |replication| replication.every_seconds);
         let every = self.every_seconds.unwrap_or(present).clamp(MIN_EVERY_SECONDS, MAX_SECONDS);
         let objective =
             self.objective_seconds.or(own.and_then(chosen_objective)).filter(|seconds| *seconds > every);
@@ -471,7 +472,9 @@ pub(super) fn begin_promotion(state: &ControlState, records: &mut Group, id: Vol
 }
 
 pub(super) fn is_promoting(state: &ControlState, id: VolumeId) -> bool {
-    let is_reset = state.replication(id).is_some_and(|own| matches!(own.role, ReplicationRole::Promoting(_)));
+    let is_reset = state
+        .replication(id)
+        .is_some_and(|replication| matches!(replication.role, ReplicationRole::Promoting(_)));
     is_reset || is_taking_copy(state, id)
 }
 

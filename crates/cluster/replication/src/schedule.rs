@@ -89,7 +89,9 @@ impl<S: Site> Replicator<S> {
     /// Asks the remote about the volumes that have another name there, because an announcement may have changed it.
     pub(super) fn check_names_soon(&self) {
         self.site.state(|state| {
-            for (record, _) in state.replications().filter(|(record, own)| record.name != own.remote_volume) {
+            for (record, _) in
+                state.replications().filter(|(record, replication)| record.name != replication.remote_volume)
+            {
                 self.workers
                     .borrow_mut()
                     .entry(record.id)
@@ -271,7 +273,8 @@ impl<S: Site> Replicator<S> {
                 let mark_sent = |_: &ControlState, group: &mut Group| {
                     // The remote waits for the volumes that were offered.
                     let is_same = group.keys().eq(offered.keys());
-                    let is_own = |source: &SourceState| source.pending.is_some_and(|own| own.id == cut.id);
+                    let is_own =
+                        |source: &SourceState| source.pending.is_some_and(|pending| pending.id == cut.id);
                     let own =
                         sources(group).find(|(member, source)| *member == id && is_own(source) && is_same);
                     own.ok_or_else(superseded)?.1.is_sent = true;
@@ -344,8 +347,8 @@ impl<S: Site> Replicator<S> {
     /// Abandons a group's cut, if it is still pending.
     async fn abandon(&self, id: VolumeId, cut: Cut) -> Result<(), Failure> {
         self.modify_cut(id, |_, group| {
-            let pending =
-                sources(group).filter(|(_, source)| source.pending.is_some_and(|own| own.id == cut.id));
+            let pending = sources(group)
+                .filter(|(_, source)| source.pending.is_some_and(|pending| pending.id == cut.id));
             pending.for_each(|(_, source)| (source.pending, source.is_sent) = (None, false));
             settle(group);
             Ok(())
@@ -356,7 +359,10 @@ impl<S: Site> Replicator<S> {
     async fn relieve_all(&self) {
         let sources: Vec<VolumeId> = self.site.state(|state| {
             let served = state.replications().filter(|(record, _)| record.primary == *self.site.node());
-            served.filter(|(_, own)| own.source().is_some()).map(|(record, _)| record.id).collect()
+            served
+                .filter(|(_, replication)| replication.source().is_some())
+                .map(|(record, _)| record.id)
+                .collect()
         });
         for id in sources {
             // Failures are retried on the next pass.
@@ -368,11 +374,14 @@ impl<S: Site> Replicator<S> {
         let served: Vec<(VolumeId, u64, bool)> = self.site.state(|state| {
             let served = state.replications().filter(|(record, _)| record.primary == *self.site.node());
             // An incoming copy is no longer needed once its origin has changed.
-            let revision = |id, own: &Replication| {
-                origin_of(state, id).map_or(own.revision, |(_, origin)| origin.revision.max(own.revision))
+            let revision = |id, replication: &Replication| {
+                origin_of(state, id)
+                    .map_or(replication.revision, |(_, origin)| origin.revision.max(replication.revision))
             };
             served
-                .map(|(record, own)| (record.id, revision(record.id, own), own.source().is_some()))
+                .map(|(record, replication)| {
+                    (record.id, revision(record.id, replication), replication.source().is_some())
+                })
                 .collect()
         });
         for (id, revision, is_source) in served {
@@ -404,19 +413,20 @@ type GroupKey<'s> = (&'s RemoteName, u64);
 
 /// The groups in which any volume needs a cut or has one pending. A volume that has just joined the cuts may be the only one.
 fn wanted_groups(state: &ControlState, now_ms: u64) -> BTreeSet<GroupKey<'_>> {
-    let is_wanted = |record: &VolumeRecord, own: &Replication| {
+    let is_wanted = |record: &VolumeRecord, replication: &Replication| {
         let is_due = |last: Cut| {
             !state.is_closed_by_switch(record.id)
-                && !(last.unix_ms..last.unix_ms + own.every_seconds * 1000).contains(&now_ms)
+                && !(last.unix_ms..last.unix_ms + replication.every_seconds * 1000).contains(&now_ms)
         };
-        own.source().is_some_and(|source| {
+        replication.source().is_some_and(|source| {
             source.is_requested
                 || !source.is_paused && (source.pending.is_some() || source.last.is_none_or(is_due))
         })
     };
-    let wanted =
-        state.replications().filter(|(record, own)| is_wanted(record, own) && state.joins_cuts(record));
-    wanted.map(|(_, own)| (&own.remote, own.group)).collect()
+    let wanted = state
+        .replications()
+        .filter(|(record, replication)| is_wanted(record, replication) && state.joins_cuts(record));
+    wanted.map(|(_, replication)| (&replication.remote, replication.group)).collect()
 }
 
 /// The first volume of each group of sources, and whether its cut has to be settled. Computed once for all its volumes.
@@ -478,7 +488,7 @@ fn settle(group: &mut Group) {
 }
 
 fn sources(group: &mut Group) -> impl Iterator<Item = (VolumeId, &mut SourceState)> {
-    group.iter_mut().filter_map(|(id, own)| match &mut own.role {
+    group.iter_mut().filter_map(|(id, replication)| match &mut replication.role {
         ReplicationRole::Source(source) => Some((*id, source)),
         _ => None,
     })

@@ -257,11 +257,11 @@ impl<S: Site> Replicator<S> {
             let policy = &state.remote(remote).ok()?.policy;
             let limit = (!policy.bandwidth.is_empty())
                 .then(|| policy.bytes_per_second_at(self.site.minute_of_day()))??;
-            let is_sending = |own: &Replication| {
-                own.remote == *remote
-                    && own.source().is_some_and(|source| source.pending.is_some() && !source.is_sent)
+            let is_sending = |replication: &Replication| {
+                replication.remote == *remote
+                    && replication.source().is_some_and(|source| source.pending.is_some() && !source.is_sent)
             };
-            let mut sending = state.replications().filter(|(_, own)| is_sending(own));
+            let mut sending = state.replications().filter(|(_, replication)| is_sending(replication));
             Some(limit / (1 + u64::from(sending.any(|(record, _)| record.primary != *self.site.node()))))
         });
         let Some(rate) = rate else { return };

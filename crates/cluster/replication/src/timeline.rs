@@ -75,7 +75,7 @@ impl<S: Site> Replicator<S> {
         let (record, own) = self.record(id)?;
         self.site.state(|state| self.check_served(state, &record))?;
         let is_complete = |point: &ReceivedPoint| {
-            own.replica().is_none() || Some(point.version) <= own.shown().map(|own| own.version)
+            own.replica().is_none() || Some(point.version) <= own.shown().map(|shown| shown.version)
         };
         let arrival = |snapshot: &crate::Snapshot| {
             Some(Arrival {
@@ -123,7 +123,7 @@ fn correct_times(arrivals: &mut [Arrival], now_ms: u64) {
 }
 
 fn intervals(arrivals: &[Arrival]) -> Vec<Interval> {
-    let versions = || arrivals.iter().map(|own| Version::from(own.point.version));
+    let versions = || arrivals.iter().map(|arrival| Version::from(arrival.point.version));
     versions().zip([None].into_iter().chain(versions().map(Some))).collect()
 }
 
@@ -139,11 +139,14 @@ mod tests {
         let corrected = |minutes: &[u64]| {
             let point =
                 ReceivedPoint { name: String::new(), version: Default::default(), cut: None, unix_ms: 0 };
-            let arrival =
-                |own: &u64| Arrival { point: point.clone(), unix_ms: own * 60_000, changed_bytes: None };
+            let arrival = |minute: &u64| Arrival {
+                point: point.clone(),
+                unix_ms: minute * 60_000,
+                changed_bytes: None,
+            };
             let mut all = Vec::from_iter(minutes.iter().map(arrival));
             correct_times(&mut all, 30 * 60_000);
-            Vec::from_iter(all.iter().map(|own| own.unix_ms / 60_000))
+            Vec::from_iter(all.iter().map(|arrival| arrival.unix_ms / 60_000))
         };
         assert_eq!(corrected(&[10, 900, 901, 20, 902]), [10, 20, 20, 20, 902]);
         assert_eq!(corrected(&[10, 1, 2, 20, 3]), [10, 20, 20, 20, 30]);

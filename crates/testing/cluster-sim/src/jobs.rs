@@ -51,16 +51,13 @@ impl DataPlane {
     pub(super) fn jobs(&self) -> Vec<Job> {
         let (state, worker) = (self.state(), (&self.name, &self.progress));
         let migrations = migration::running(&state)
-            .map(|(record, own)| migration::job(record, own, worker, &self.source(record.id)));
+            .map(|(record, running)| migration::job(record, running, worker, &self.source(record.id)));
         let detaches = state.live_volumes().filter_map(|record| detach::job(record, worker));
         migrations
             .chain(detaches)
-            .chain(
-                self.verifications
-                    .borrow()
-                    .iter()
-                    .filter_map(|(id, own)| own.job(&state, state.volume_by_id(*id)?, &self.progress)),
-            )
+            .chain(self.verifications.borrow().iter().filter_map(|(id, verification)| {
+                verification.job(&state, state.volume_by_id(*id)?, &self.progress)
+            }))
             .chain(gemel_jobs::rotation::job(&state))
             .chain(unmirror::jobs(&state, worker))
             .chain(group_rollback::jobs(&state, &self.progress))

@@ -33,8 +33,9 @@ async fn damage(cluster: &Cluster, node: usize) {
         data.write_filler(0..8).await.unwrap();
     }
     data.store.renew_checkpoint().await.unwrap();
-    let tables =
-        Vec::from_iter(data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table));
+    let tables = Vec::from_iter(
+        data.store.segments().into_iter().filter(|(_, segment)| segment.state == SegmentState::Table),
+    );
     let start = pool::first_byte(&cluster.features)
         + data.store.array().offset(tables[cluster.random.index(tables.len())].0, 0);
     cluster.trace(|| format!("{} loses a table", NAMES[node]));
@@ -53,7 +54,7 @@ async fn repair(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
             continue;
         };
         for (index, _) in
-            data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table)
+            data.store.segments().into_iter().filter(|(_, segment)| segment.state == SegmentState::Table)
         {
             let _ = data.store.scrub_segment(index).await;
         }

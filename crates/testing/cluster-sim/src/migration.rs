@@ -89,7 +89,8 @@ pub(super) async fn finish(cluster: &Rc<Cluster>) -> Result<(), String> {
     let volume = source.volume.get().expect("it has begun");
     source.pause_us.set(100);
     let migration = || cluster.newest_state.borrow().migrations().get(&volume).cloned();
-    let has_ended = || migration().is_none_or(|own| !own.is_active()) && cluster.in_sync(volume) == 2;
+    let has_ended =
+        || migration().is_none_or(|migration| !migration.is_active()) && cluster.in_sync(volume) == 2;
     cluster
         .until("the migration ends", 4000, has_ended)
         .await
@@ -144,7 +145,7 @@ impl Source {
         &self,
         answer: impl FnOnce(&SourceContents) -> Result<T, SourceError> + 'static,
     ) -> SourceFuture<T> {
-        let cluster = self.0.upgrade().map(|own| own.cluster.clone());
+        let cluster = self.0.upgrade().map(|incarnation| incarnation.cluster.clone());
         Box::pin(async move {
             let away = || SourceError::Unavailable(Message::plain("the source is away"));
             let cluster = cluster.ok_or_else(away)?;
@@ -158,8 +159,13 @@ impl Source {
 
 impl ForeignDisk for Source {
     fn read(&self, blocks: Range<u64>) -> SourceFuture<Bytes> {
-        let (wanted, own) =
-            (blocks.clone(), self.0.upgrade().filter(|_| self.1).map(|own| (own.cluster.clone(), own.index)));
+        let (wanted, own) = (
+            blocks.clone(),
+            self.0
+                .upgrade()
+                .filter(|_| self.1)
+                .map(|incarnation| (incarnation.cluster.clone(), incarnation.index)),
+        );
         let read = self.answer(|source| source.read(wanted));
         Box::pin(async move {
             let read = read.await;
@@ -181,7 +187,7 @@ impl ForeignDisk for Source {
     fn zeros_until(&self, block: u64) -> SourceFuture<u64> {
         self.answer(move |source| {
             Ok((block..SIZE_BLOCKS)
-                .find(|own| source.numbers.borrow()[*own as usize] > 0)
+                .find(|block| source.numbers.borrow()[*block as usize] > 0)
                 .unwrap_or(SIZE_BLOCKS))
         })
     }
@@ -234,7 +240,7 @@ impl DataPlane {
             .state()
             .migrations()
             .get(&volume)
-            .is_none_or(|own| source.held_from.get().is_some_and(|held| own.phase >= held));
+            .is_none_or(|migration| source.held_from.get().is_some_and(|held| migration.phase >= held));
         let Some(unit) = self.unit(volume).filter(|_| !is_held && self.is_whole(volume)) else {
             return false;
         };

@@ -171,10 +171,13 @@ fn request(namespace: u32, command: &Command) -> Request {
 /// A Reservation Report as the data of READ KEYS or READ RESERVATION.
 fn keys(report: &[u8], command: &Command) -> Bytes {
     let wants_holder = command.cdb.bytes()[1] == 1;
-    let registrants =
-        report.chunks(64).skip(1).take(report[5].into()).filter(|own| !wants_holder || own[2] == 1);
-    let entry = |own: &[u8]| {
-        let key = own[8..16].iter().rev().copied();
+    let registrants = report
+        .chunks(64)
+        .skip(1)
+        .take(report[5].into())
+        .filter(|registrant| !wants_holder || registrant[2] == 1);
+    let entry = |registrant: &[u8]| {
+        let key = registrant[8..16].iter().rev().copied();
         Vec::from_iter(key.chain([0; 8].into_iter().filter(|_| wants_holder)))
     };
     [0; 8].into_iter().chain(registrants.flat_map(entry)).collect()

@@ -30,13 +30,13 @@ pub(super) async fn set(cluster: &Rc<Cluster>, redundancy: Redundancy) -> Result
             return Ok(());
         }
         let data = |node| cluster.incarnation(node)?.data();
-        for elsewhere in family.iter().filter(|own| own.primary != family[0].primary) {
+        for elsewhere in family.iter().filter(|record| record.primary != family[0].primary) {
             data(1 - primary).map(|other| other.node.hand_over(elsewhere.id, Default::default()));
         }
         // The daemon requires that it serves the volumes in the old way.
-        let is_ready = |own: &Rc<DataPlane>| match redundancy {
-            Redundancy::Local => family.iter().all(|record| own.node.may_serve(record.id)),
-            Redundancy::Mirrored => family.iter().all(|record| own.serves_locally(record.id)),
+        let is_ready = |plane: &Rc<DataPlane>| match redundancy {
+            Redundancy::Local => family.iter().all(|record| plane.node.may_serve(record.id)),
+            Redundancy::Mirrored => family.iter().all(|record| plane.serves_locally(record.id)),
         };
         if let Some(own) = data(primary).filter(is_ready) {
             let epochs = family.iter().map(|record| (record.id, record.epoch)).collect();

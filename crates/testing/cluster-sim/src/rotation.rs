@@ -118,8 +118,9 @@ impl Incarnation {
 
 /// Sometimes begins a rotation, forces one, or brings a member back.
 pub(super) fn maybe_rotate(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
-    if let Some(own) =
-        cluster.incarnation(node).filter(|own| !own.world.is_paused() && cluster.random.below(3) == 0)
+    if let Some(own) = cluster
+        .incarnation(node)
+        .filter(|incarnation| !incarnation.world.is_paused() && cluster.random.below(3) == 0)
     {
         drop(own.member.propose(own.rotation_command()));
     }
@@ -180,7 +181,7 @@ fn rejoin(cluster: &Rc<Cluster>) -> Result<(), String> {
 fn check_members_accept_each_other(cluster: &Cluster) {
     let members = authority(cluster)
         .rotation
-        .map_or(vec![0, 1, 2], |own| own.members.keys().map(member_named).collect());
+        .map_or(vec![0, 1, 2], |rotation| rotation.members.keys().map(member_named).collect());
     let current = members.into_iter().filter(|member| !is_left_out(cluster, *member));
     let running = Vec::from_iter(current.filter_map(|member| cluster.incarnation(member)));
     for one in &running {

@@ -119,10 +119,10 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
 async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     cluster.trace(|| "heal".to_owned());
     let progress = VOLUMES.map(Progress::new);
-    let healed = heal_watching(&cluster, || progress.iter().for_each(|own| own.update(&cluster))).await;
+    let healed = heal_watching(&cluster, || progress.iter().for_each(|resync| resync.update(&cluster))).await;
     // The timeouts are a hundred times shorter here, and the disks are not faster, so wide hosts and their rollbacks can overload
     // them. Resyncs must still advance while there is space, and end once the load does.
-    let advances = |own: &Progress| cluster.clock.now().since(own.advanced_at.get()) < MAX_STANDSTILL;
+    let advances = |resync: &Progress| cluster.clock.now().since(resync.advanced_at.get()) < MAX_STANDSTILL;
     let is_overloaded = cluster.has(Feature::WideHosts)
         && healed.as_ref().is_err_and(|problem| problem.contains(RECOVERY))
         && (progress.iter().all(advances) || snapshots::fill_both_pools(&cluster));
@@ -160,7 +160,7 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
         until_caught_up(&cluster, volume).await?;
         if [Feature::Rollbacks, Feature::FinalRollbacks, Feature::GroupRollbacks]
             .iter()
-            .any(|own| cluster.has(*own))
+            .any(|feature| cluster.has(*feature))
         {
             cluster.until_restored(volume).await?;
             read_all_blocks(&cluster, &Host::new(&cluster, 2 * HOSTS, volume)).await?;
@@ -237,7 +237,7 @@ impl Progress {
             || cluster.incarnation(cluster.server(self.volume)?)?.data()?.node.report(self.volume)?.resync;
         let reached = match cluster.in_sync(self.volume) {
             2 => Some(0),
-            _ => resync().map(|own| own.cursor.0).filter(|cursor| *cursor > self.furthest.get()),
+            _ => resync().map(|report| report.cursor.0).filter(|cursor| *cursor > self.furthest.get()),
         };
         if let Some(reached) = reached {
             self.furthest.set(reached);

@@ -157,7 +157,7 @@ impl Session {
             let Some(volume) = slot(None).filter(|_| !session.is_left.get()) else { return };
             let open = session.open.borrow().clone().into_values();
             let arrived: Vec<_> =
-                open.filter(|(own, operation)| *own == lun && operation.has_arrived.get()).collect();
+                open.filter(|(of, operation)| *of == lun && operation.has_arrived.get()).collect();
             session.removed.borrow_mut().extend(arrived.iter().map(|(_, operation)| operation.number));
             for drain in session.units.drop_stale_paths(|_| true) {
                 drain.wait().await;

@@ -266,7 +266,7 @@ impl World {
                 let Some(quorum) = &self.seats[seat].quorum else { continue };
                 let known = quorum.state().applied_index();
                 let does_not_know =
-                    quorum.state().volume_by_id(record.id).is_some_and(|own| own.epoch < record.epoch);
+                    quorum.state().volume_by_id(record.id).is_some_and(|known| known.epoch < record.epoch);
                 let lease = self.seats[seat].lease;
                 assert!(
                     !(does_not_know && lease.is_held(self.now_ms, known)),

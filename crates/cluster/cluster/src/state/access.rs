@@ -256,7 +256,7 @@ impl ControlState {
         let answers = |target: &InitiatorChap, initiator: &InitiatorChap| {
             target.mutual.as_ref().is_some_and(|mutual| mutual.secret == initiator.incoming.secret)
         };
-        let former = self.former_chap().values().flat_map(|own| &own.credentials).map(|(_, chap)| chap);
+        let former = self.former_chap().values().flat_map(|change| &change.credentials).map(|(_, chap)| chap);
         Ok(others.chain(former).chain([new]).any(|other| answers(new, other) || answers(other, new)))
     }
 

@@ -183,7 +183,7 @@ impl ControlState {
         let (mut next, mut is_changed) = (self.clone(), false);
         let is_creation = commands
             .iter()
-            .any(|own| matches!(own, Command::CreateVolume { .. } | Command::CloneVolume { .. }));
+            .any(|command| matches!(command, Command::CreateVolume { .. } | Command::CloneVolume { .. }));
         for command in commands {
             if let Command::BeginEpoch { .. }
             | Command::ForcePrimary { .. }

@@ -135,7 +135,7 @@ impl AuthorityState {
 impl Rotation {
     /// The step that is due.
     pub fn step(&self) -> Step {
-        self.members.values().map(|own| own.step).min().unwrap_or_default()
+        self.members.values().map(|member| member.step).min().unwrap_or_default()
     }
 }
 

@@ -111,7 +111,8 @@ impl DiskSettings {
         if let Some(is_on) = self.compress.filter(|is_on| *is_on != own.compress.unwrap_or(false)) {
             commands.push(Command::SetCompression { volume: Some(name.clone()), is_on });
         }
-        let schedules = self.schedules.iter().fold(SnapshotSchedules::default(), |all, own| all.with(*own));
+        let schedules =
+            self.schedules.iter().fold(SnapshotSchedules::default(), |all, schedule| all.with(*schedule));
         if self.schedules != own.schedules && schedules.check(name).is_ok() {
             commands.push(Command::SetSnapshotSchedule { volume: name.clone(), schedule: None });
             commands.extend(
@@ -201,7 +202,10 @@ impl Entry {
             && self.labels.iter().all(|(key, value)| !value.is_empty() && is_label(key, value))
             && is_line(&self.description, MAX_DESCRIPTION_CHARS)
             && is_line(&self.machine, MAX_MACHINE_CHARS)
-            && self.settings.as_ref().is_none_or(|own| own.schedules.len() <= MAX_ANNOUNCED_SCHEDULES)
+            && self
+                .settings
+                .as_ref()
+                .is_none_or(|settings| settings.schedules.len() <= MAX_ANNOUNCED_SCHEDULES)
     }
 
     fn text_bytes(&self) -> usize {
@@ -239,7 +243,7 @@ impl Entry {
         let is_platforms = |entry: &&AllowedInitiator| {
             let scope = state.owner_of(entry).and_then(|label| label.split_once('='));
             scope.is_some_and(|(key, value)| {
-                self.labels.get(key).or(record.labels.get(key)).is_some_and(|own| own == value)
+                self.labels.get(key).or(record.labels.get(key)).is_some_and(|label| label == value)
             })
         };
         let deny = |entry: &AllowedInitiator| Command::DenyInitiator {
@@ -249,7 +253,7 @@ impl Entry {
         described
             .into_iter()
             .chain(record.access.iter().filter(is_platforms).map(deny))
-            .chain(self.settings.iter().flat_map(|own| own.commands(state, record, name)))
+            .chain(self.settings.iter().flat_map(|settings| settings.commands(state, record, name)))
             .collect()
     }
 }
@@ -271,7 +275,7 @@ impl ControlState {
     pub fn catalog_commands(&self) -> impl Iterator<Item = Command> {
         self.catalogs
             .iter()
-            .map(|(remote, own)| CatalogCommand::Restore(remote.clone(), Catalog::clone(own)).into())
+            .map(|(remote, catalog)| CatalogCommand::Restore(remote.clone(), Catalog::clone(catalog)).into())
     }
 
     pub(super) fn change_catalog(&mut self, command: CatalogCommand) -> Result<Outcome, Rejection> {
@@ -292,9 +296,11 @@ impl ControlState {
                 if std::mem::replace(&mut catalog.digest, digest) != expected {
                     return Ok(Outcome::Unchanged);
                 }
-                let replicas =
-                    self.replications.values().filter(|own| own.remote == remote && own.is_read_only());
-                let replicas = BTreeSet::from_iter(replicas.filter_map(|own| own.id));
+                let replicas = self
+                    .replications
+                    .values()
+                    .filter(|replication| replication.remote == remote && replication.is_read_only());
+                let replicas = BTreeSet::from_iter(replicas.filter_map(|replication| replication.id));
                 for (id, entry) in changes {
                     let Some(entry) = entry else {
                         catalog.entries.remove(&id);
@@ -323,7 +329,8 @@ impl ControlState {
         }
         let old = self.replication(volume).filter(|old| old.remote != new.remote);
         let Some((id, former)) = old.and_then(|old| Some((old.id?, old.remote.clone()))) else { return };
-        let entry = self.catalogs.get_mut(&former).and_then(|own| Arc::make_mut(own).entries.remove(&id));
+        let entry =
+            self.catalogs.get_mut(&former).and_then(|catalog| Arc::make_mut(catalog).entries.remove(&id));
         if let Some(entry) = entry.filter(|_| new.source().is_some()) {
             let catalog = Arc::make_mut(self.catalogs.entry(new.remote.clone()).or_default());
             catalog.entries.entry(id).or_insert(Entry { departure: None, is_unlisted: true, ..entry });

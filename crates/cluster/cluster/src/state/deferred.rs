@@ -43,7 +43,7 @@ impl ControlState {
 
     /// Whether a deleted volume is held for protected snapshots.
     pub fn is_held(&self, volume: VolumeId) -> bool {
-        self.retained(volume).is_some_and(|own| own.protected_until_ms.is_some())
+        self.retained(volume).is_some_and(|retained| retained.protected_until_ms.is_some())
     }
 
     /// The deleted volumes that stay for their snapshots, by number.

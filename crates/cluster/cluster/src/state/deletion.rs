@@ -159,7 +159,7 @@ impl ControlState {
             self.purge(clone, now_unix_ms);
         }
         let Some(record) = self.volumes.remove(&id) else { return };
-        if let Some(own) = self.replications.remove(&id).filter(|own| !own.is_read_only()) {
+        if let Some(own) = self.replications.remove(&id).filter(|replication| !replication.is_read_only()) {
             self.set_departure(&own, Some(super::catalog::Departure::Deleted));
         }
         self.drop_unused_catalogs();

@@ -70,7 +70,9 @@ impl ControlState {
                 }
             }
             FormerChapCommand::Await { initiator, since_index, node, sessions } => {
-                if let Some(former) = all.get_mut(&initiator).filter(|own| own.since_index == since_index) {
+                if let Some(former) =
+                    all.get_mut(&initiator).filter(|change| change.since_index == since_index)
+                {
                     former.awaited.insert(node, sessions);
                 }
             }

@@ -126,7 +126,7 @@ impl ControlState {
     pub fn group_rollback_of(&self, volume: VolumeId) -> Option<u64> {
         self.group_rollbacks()
             .iter()
-            .find(|(_, own)| own.plan.targets.contains_key(&volume))
+            .find(|(_, rollback)| rollback.plan.targets.contains_key(&volume))
             .map(|(id, _)| *id)
     }
 
@@ -159,16 +159,18 @@ impl ControlState {
             }
             GroupCommand::Report(id, phase, mut epochs) => {
                 epochs.retain(|volume, epoch| {
-                    self.volume_by_id(*volume).is_some_and(|own| own.epoch == *epoch)
+                    self.volume_by_id(*volume).is_some_and(|record| record.epoch == *epoch)
                 });
-                let rollback = self.work.groups.rollbacks.get_mut(&id).filter(|own| own.phase == phase);
-                let count = rollback
-                    .map_or(0, |own| epochs.keys().filter(|volume| own.waiting.remove(*volume)).count());
+                let rollback =
+                    self.work.groups.rollbacks.get_mut(&id).filter(|rollback| rollback.phase == phase);
+                let count = rollback.map_or(0, |rollback| {
+                    epochs.keys().filter(|volume| rollback.waiting.remove(*volume)).count()
+                });
                 self.advance_rollback(id);
                 count > 0
             }
             GroupCommand::Cancel(id, reason) => {
-                self.group_rollbacks().get(&id).is_some_and(|own| own.phase == Phase::Preparing)
+                self.group_rollbacks().get(&id).is_some_and(|rollback| rollback.phase == Phase::Preparing)
                     && self.end_rollback(id, Ending::Cancelled(shortened(reason)))
             }
             GroupCommand::Abandon(id) => self.end_rollback(id, Ending::Abandoned),
@@ -197,17 +199,21 @@ impl ControlState {
     /// The others go on without a volume that is purged.
     pub(super) fn leave_group_rollback(&mut self, volume: VolumeId) {
         let Some(id) = self.group_rollback_of(volume) else { return };
-        self.work.groups.rollbacks.entry(id).and_modify(|own| {
-            own.plan.targets.remove(&volume);
-            own.waiting.remove(&volume);
+        self.work.groups.rollbacks.entry(id).and_modify(|rollback| {
+            rollback.plan.targets.remove(&volume);
+            rollback.waiting.remove(&volume);
         });
         self.advance_rollback(id);
     }
 
     /// A forced primary may lack what its predecessor has reported.
     pub(super) fn repeat_group_rollback(&mut self, volume: VolumeId) {
-        for rollback in
-            self.work.groups.rollbacks.values_mut().filter(|own| own.plan.targets.contains_key(&volume))
+        for rollback in self
+            .work
+            .groups
+            .rollbacks
+            .values_mut()
+            .filter(|rollback| rollback.plan.targets.contains_key(&volume))
         {
             rollback.waiting.insert(volume);
         }
@@ -233,7 +239,7 @@ impl ControlState {
         plan.targets.keys().try_for_each(|id| {
             let record = self
                 .volume_by_id(*id)
-                .filter(|own| !own.is_deleted())
+                .filter(|record| !record.is_deleted())
                 .ok_or(Rejection::NoSuchVolumeId(*id))?;
             record.check_epoch(record.epoch)?;
             if record.import.is_some()
@@ -250,7 +256,8 @@ impl ControlState {
     }
 
     fn advance_rollback(&mut self, id: u64) {
-        let Some(rollback) = self.work.groups.rollbacks.get_mut(&id).filter(|own| own.waiting.is_empty())
+        let Some(rollback) =
+            self.work.groups.rollbacks.get_mut(&id).filter(|rollback| rollback.waiting.is_empty())
         else {
             return;
         };

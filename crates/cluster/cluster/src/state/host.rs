@@ -146,7 +146,7 @@ impl ControlState {
 
     /// The host that has this initiator.
     pub fn host_of(&self, initiator: &InitiatorName) -> Option<&HostName> {
-        self.hosts().find(|(_, own)| own.contains(initiator)).map(|(name, _)| name)
+        self.hosts().find(|(_, initiators)| initiators.contains(initiator)).map(|(name, _)| name)
     }
 
     pub fn hosts_of_group(&self, group: &HostGroupName) -> impl Iterator<Item = &HostName> + use<'_> {

@@ -54,7 +54,7 @@ impl SharedTarget {
 
     /// The LUN of a volume.
     pub fn lun_of(&self, volume: VolumeId) -> Option<u16> {
-        self.luns().find(|(_, own)| *own == volume).map(|(lun, _)| lun)
+        self.luns().find(|(_, mapped)| *mapped == volume).map(|(lun, _)| lun)
     }
 
     /// The retired numbers, ascending, each with the volume that had it.
@@ -63,7 +63,7 @@ impl SharedTarget {
     }
 
     fn choose(&self, volume: VolumeId, force: bool) -> Option<u16> {
-        let former = self.retired.iter().find(|(_, own)| **own == volume).map(|(lun, _)| *lun);
+        let former = self.retired.iter().find(|(_, mapped)| **mapped == volume).map(|(lun, _)| *lun);
         let unused = || (0..=MAX_LUN).filter(|lun| !self.luns.contains_key(lun));
         let is_free = |lun: &u16| !self.retired.contains_key(lun);
         former.or_else(|| unused().find(is_free)).or_else(|| unused().next().filter(|_| force))
@@ -201,7 +201,7 @@ impl ControlState {
     /// Retires a volume's LUN in the target of `owner`, or in all targets.
     pub(super) fn retire_luns(&mut self, volume: VolumeId, owner: Option<&AllowedInitiator>) {
         let targets =
-            self.hosts.targets.iter_mut().filter(|(own, _)| owner.is_none_or(|owner| owner == *own));
+            self.hosts.targets.iter_mut().filter(|(target, _)| owner.is_none_or(|owner| owner == *target));
         for (_, target) in targets {
             if let Some(lun) = target.lun_of(volume) {
                 Arc::make_mut(target).retire(lun);

@@ -189,7 +189,7 @@ impl ControlState {
     /// Whether a volume depends on no source.
     pub fn has_all_data(&self, record: &VolumeRecord) -> bool {
         self.migrations().is_empty()
-            || self.migrations().get(&self.root_of(record).id).is_none_or(|own| !own.is_active())
+            || self.migrations().get(&self.root_of(record).id).is_none_or(|migration| !migration.is_active())
     }
 
     /// Whether a volume takes part in the cuts of its replication group. One that cannot be sent yet would hold up the others.
@@ -199,9 +199,9 @@ impl ControlState {
             return false;
         }
         let is_new_member = || {
-            self.replication(record.id).is_some_and(|own| {
-                own.source().is_some_and(|source| source.last.is_none())
-                    && self.replication_group(own).len() > 1
+            self.replication(record.id).is_some_and(|replication| {
+                replication.source().is_some_and(|source| source.last.is_none())
+                    && self.replication_group(replication).len() > 1
             })
         };
         self.has_all_data(record) && !(self.has_migration_errors(record) && is_new_member())
@@ -211,17 +211,19 @@ impl ControlState {
     pub(super) fn has_migration_errors(&self, record: &VolumeRecord) -> bool {
         let predates_repair = |migration: &Migration| {
             let mut lineage =
-                std::iter::successors(Some(record), |own| self.volume_by_id(own.origin.as_ref()?.volume));
-            lineage.any(|own| own.origin.is_some() && Some(own.id) <= migration.last_unrepaired_clone)
+                std::iter::successors(Some(record), |clone| self.volume_by_id(clone.origin.as_ref()?.volume));
+            lineage.any(|ancestor| {
+                ancestor.origin.is_some() && Some(ancestor.id) <= migration.last_unrepaired_clone
+            })
         };
         let migration = self.migrations().get(&self.root_of(record).id);
-        migration.is_some_and(|own| own.has_left_errors() || predates_repair(own))
+        migration.is_some_and(|migration| migration.has_left_errors() || predates_repair(migration))
     }
 
     /// The origin that stands for the source, if a new replica must be linked to it.
     pub fn source_origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)> {
-        let linked = self.migrations().get(&volume).filter(|own| own.phase < Phase::Unlinking);
-        linked.map(|own| own.settings.identity.link().origin())
+        let linked = self.migrations().get(&volume).filter(|migration| migration.phase < Phase::Unlinking);
+        linked.map(|migration| migration.settings.identity.link().origin())
     }
 
     /// The phase that `node` has to work on now, and from where.
@@ -254,7 +256,7 @@ impl Migration {
     /// How far a node has come in the current phase.
     pub fn position(&self, record: &VolumeRecord, node: &NodeName) -> Position {
         let epoch = if self.phase == Phase::Checking { record.epoch } else { 0 };
-        let saved = self.positions.get(node).filter(|own| own.epoch == epoch);
+        let saved = self.positions.get(node).filter(|position| position.epoch == epoch);
         saved.copied().unwrap_or(Position { epoch, ..Position::default() })
     }
 
@@ -265,7 +267,7 @@ impl Migration {
 
     /// Whether a node has met bad sectors in the source.
     pub fn has_unreadable_blocks(&self) -> bool {
-        self.unreadable_blocks > 0 || self.positions.values().any(|own| own.unreadable_blocks > 0)
+        self.unreadable_blocks > 0 || self.positions.values().any(|position| position.unreadable_blocks > 0)
     }
 
     fn has_finished(&self, record: &VolumeRecord, node: &NodeName) -> bool {
@@ -277,7 +279,8 @@ impl Migration {
     }
 
     fn next_phase(&mut self) {
-        let unreadable = std::mem::take(&mut self.positions).values().map(|own| own.unreadable_blocks).max();
+        let unreadable =
+            std::mem::take(&mut self.positions).values().map(|position| position.unreadable_blocks).max();
         let earlier = if self.phase == Phase::Comparing { 0 } else { self.unreadable_blocks };
         self.unreadable_blocks = earlier.saturating_add(unreadable.unwrap_or(0));
         self.phase = match self.phase {
@@ -347,7 +350,7 @@ impl OutdatedLinks {
         is_whole: bool,
     ) -> bool {
         // Every node has unlinked before the end. The primary is not reset, because both pools may have gone back.
-        let is_done = state.migrations().get(&record.id).is_some_and(|own| !own.is_active());
+        let is_done = state.migrations().get(&record.id).is_some_and(|migration| !migration.is_active());
         let is_current = is_whole && record.in_sync.contains(node) && (!is_done || record.primary == *node);
         let has_other = record.in_sync.iter().any(|other| other != node);
         state.source_origin(record.id).is_none()
@@ -398,19 +401,24 @@ impl ControlState {
                     .work
                     .migrations
                     .get_mut(&volume)
-                    .filter(|own| is_due && !own.given_up.contains(&blocks));
-                Ok(own.map(|own| own.bad_area = Some((node, blocks))).is_some())
+                    .filter(|migration| is_due && !migration.given_up.contains(&blocks));
+                Ok(own.map(|migration| migration.bad_area = Some((node, blocks))).is_some())
             }
             MigrationCommand::Repaired(volume) => {
                 let last = self.clones(volume).map(|clone| clone.id).max();
-                let own = self.work.migrations.get_mut(&volume).filter(|own| !own.is_repaired);
-                Ok(own.map(|own| (own.is_repaired, own.last_unrepaired_clone) = (true, last)).is_some())
+                let own = self.work.migrations.get_mut(&volume).filter(|migration| !migration.is_repaired);
+                Ok(own
+                    .map(|migration| (migration.is_repaired, migration.last_unrepaired_clone) = (true, last))
+                    .is_some())
             }
             MigrationCommand::Decide(volume, decision) => self.decide(volume, decision),
             MigrationCommand::Differs { volume, block } => {
-                let comparing =
-                    self.work.migrations.get_mut(&volume).filter(|own| own.phase == Phase::Comparing);
-                Ok(comparing.is_some_and(|own| own.differs_at.replace(block) != Some(block)))
+                let comparing = self
+                    .work
+                    .migrations
+                    .get_mut(&volume)
+                    .filter(|migration| migration.phase == Phase::Comparing);
+                Ok(comparing.is_some_and(|migration| migration.differs_at.replace(block) != Some(block)))
             }
         }
     }
@@ -418,7 +426,9 @@ impl ControlState {
     fn decide(&mut self, id: VolumeId, decision: Decision) -> Result<bool, Rejection> {
         let record = self.volumes.get(&id).ok_or(Rejection::NoSuchVolumeId(id))?;
         let (volume, refused) = (&record.name, |reason| Err(Category::Conflict.because(reason)));
-        let Some(own) = self.work.migrations.get_mut(&id).filter(|own| own.phase < Phase::Unlinking) else {
+        let Some(own) =
+            self.work.migrations.get_mut(&id).filter(|migration| migration.phase < Phase::Unlinking)
+        else {
             return Ok(false);
         };
         let is_ending =
@@ -460,7 +470,7 @@ impl ControlState {
         let record = self.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
         let (id, is_new, is_local) = (record.id, record.epoch == 0, record.redundancy == Redundancy::Local);
         let needs_one_copy = || Category::Conflict.because(message!("migration-needs-local-volume", volume));
-        if let Some(own) = self.work.migrations.get_mut(&id).filter(|own| own.is_active()) {
+        if let Some(own) = self.work.migrations.get_mut(&id).filter(|migration| migration.is_active()) {
             let known = &own.settings.identity;
             if !known.is_same_disk(&settings.identity) {
                 return Err(Category::Conflict.because(message!("migration-other-disk", volume)));
@@ -485,7 +495,7 @@ impl ControlState {
         if !is_new && !is_local {
             return Err(needs_one_copy());
         }
-        if self.migrations().values().filter(|own| own.is_active()).count() >= MAX_MIGRATIONS {
+        if self.migrations().values().filter(|migration| migration.is_active()).count() >= MAX_MIGRATIONS {
             return Err(Category::Conflict.because(message!("migrations-too-many", limit = MAX_MIGRATIONS)));
         }
         let (positions, differs_at, accepts_changes, unreadable_blocks) = Default::default();

@@ -241,7 +241,9 @@ impl ControlState {
         let mut single = self.clone();
         for other in self.nodes.keys().filter(|other| *other != node) {
             // Removing the other node purges the deleted volumes that only it has.
-            for record in self.volumes().filter(|own| !own.is_deleted() || own.in_sync.contains(node)) {
+            for record in
+                self.volumes().filter(|record| !record.is_deleted() || record.in_sync.contains(node))
+            {
                 let is_mirrored = record.redundancy == super::volume::Redundancy::Mirrored;
                 if !record.in_sync.contains(node) || is_mirrored && !self.has_all_data(record) {
                     return Err(Rejection::NodeInUse { node: other.clone(), volume: record.name.clone() });

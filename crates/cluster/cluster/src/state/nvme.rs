@@ -37,10 +37,11 @@ impl ControlState {
                 subsystems.entry(host).or_default().push((owner, target));
             }
         }
-        let is_shown =
-            |id: &VolumeId| self.is_nvme(*id) && self.volume_by_id(*id).is_some_and(|own| !own.is_deleted());
+        let is_shown = |id: &VolumeId| {
+            self.is_nvme(*id) && self.volume_by_id(*id).is_some_and(|record| !record.is_deleted())
+        };
         let mut duplicates = BTreeMap::new();
-        for (host, own) in subsystems.into_iter().filter(|(_, own)| own.len() > 1) {
+        for (host, own) in subsystems.into_iter().filter(|(_, targets)| targets.len() > 1) {
             let mut seen = BTreeMap::new();
             for (owner, target) in own {
                 for id in target.luns().map(|(_, id)| id).filter(is_shown) {
@@ -124,7 +125,7 @@ impl ControlState {
         portals::are_valid(&own).then_some(()).ok_or(Rejection::BadPortals { limit: MAX_PORTALS })?;
         self.nodes.get(&node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
         self.hosts.nvme.portals.insert(node, own);
-        self.hosts.nvme.portals.retain(|node, own| !own.is_empty() && self.nodes.contains_key(node));
+        self.hosts.nvme.portals.retain(|node, portals| !portals.is_empty() && self.nodes.contains_key(node));
         Ok(())
     }
 }

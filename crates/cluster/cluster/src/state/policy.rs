@@ -249,9 +249,9 @@ impl ControlState {
     /// Whether a volume has a schedule, a retention window or replication that is not paused, of its own or by a policy, or
     /// needs none.
     pub fn is_protected(&self, record: &VolumeRecord) -> bool {
-        let is_replicated = self
-            .replication(record.id)
-            .is_some_and(|own| own.source().is_some_and(|source| !source.is_paused) || own.is_read_only());
+        let is_replicated = self.replication(record.id).is_some_and(|replication| {
+            replication.source().is_some_and(|source| !source.is_paused) || replication.is_read_only()
+        });
         let has_schedule = self.policies_of(record).any(|(_, policy)| !policy.rules.schedules.is_empty());
         has_schedule
             || is_replicated

@@ -54,7 +54,7 @@ impl ControlState {
 
     /// The most distant ancestor of a volume, or itself.
     pub(super) fn root_of<'a>(&'a self, record: &'a VolumeRecord) -> &'a VolumeRecord {
-        let parent = |own: &&VolumeRecord| self.volume_by_id(own.origin.as_ref()?.volume);
+        let parent = |clone: &&VolumeRecord| self.volume_by_id(clone.origin.as_ref()?.volume);
         std::iter::successors(Some(record), parent).last().unwrap_or(record)
     }
 
@@ -98,7 +98,7 @@ impl ControlState {
             // Two nodes could copy different states of the source, and nothing would compare them.
             let migration = self.work.migrations.get(&record.id);
             if wanted == Redundancy::Mirrored
-                && migration.is_some_and(|own| own.is_active() && own.accepts_changes)
+                && migration.is_some_and(|migration| migration.is_active() && migration.accepts_changes)
             {
                 return Err(Category::Conflict.because(message!("migration-not-finished", volume)));
             }
@@ -128,7 +128,7 @@ impl ControlState {
         record.revision = record.revision.saturating_add(CONVERSION_REVISIONS);
         if let Some(other) = other.filter(|_| redundancy == Redundancy::Local) {
             record.unlinked(&other);
-            self.work.migrations.get_mut(&id).and_then(|own| own.positions.remove(&other));
+            self.work.migrations.get_mut(&id).and_then(|migration| migration.positions.remove(&other));
             self.work.former_replicas.insert(id, (other, epoch));
         }
         Ok(())

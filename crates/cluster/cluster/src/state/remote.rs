@@ -213,7 +213,7 @@ impl ControlState {
     pub(super) fn drop_unused_catalogs(&mut self) {
         let (known, replications) = (&self.remotes.known, &self.replications);
         self.catalogs.retain(|name, _| {
-            known.contains_key(name) || replications.values().any(|own| own.remote == *name)
+            known.contains_key(name) || replications.values().any(|replication| replication.remote == *name)
         });
     }
 }

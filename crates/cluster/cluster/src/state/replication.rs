@@ -248,7 +248,7 @@ impl ControlState {
 
     /// Makes a replica writable because its label shows a promotion that this state lacks.
     pub(super) fn redo_promotion(&mut self, id: VolumeId) {
-        if let Some(own) = self.replications.get_mut(&id).filter(|own| own.is_read_only()) {
+        if let Some(own) = self.replications.get_mut(&id).filter(|replication| replication.is_read_only()) {
             (own.role, own.revision) = (ReplicationRole::Promoted, self.applied_index);
         }
     }

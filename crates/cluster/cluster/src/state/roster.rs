@@ -25,23 +25,28 @@ pub struct Roster {
 impl ControlState {
     /// The rosters that have a volume, newest first.
     pub fn rosters_of(&self, volume: VolumeId) -> impl Iterator<Item = &Roster> {
-        self.work.rosters.values().map(Arc::as_ref).rev().filter(move |own| own.members.contains_key(&volume))
+        self.work
+            .rosters
+            .values()
+            .map(Arc::as_ref)
+            .rev()
+            .filter(move |roster| roster.members.contains_key(&volume))
     }
 
     /// Whether a roster differs from the last of its series.
     pub fn is_new_roster(&self, new: &Roster) -> bool {
-        let is_related = |own: &&Roster| {
-            own.series == new.series && own.members.keys().any(|id| new.members.contains_key(id))
+        let is_related = |roster: &&Roster| {
+            roster.series == new.series && roster.members.keys().any(|id| new.members.contains_key(id))
         };
         let last = self.work.rosters.values().map(Arc::as_ref).rfind(is_related);
-        last.map_or(new.members.len() > 1, |own| !own.members.keys().eq(new.members.keys()))
+        last.map_or(new.members.len() > 1, |roster| !roster.members.keys().eq(new.members.keys()))
     }
 
     pub(super) fn add_roster(&mut self, new: Roster) -> Outcome {
         let all = &mut self.work.rosters;
-        all.retain(|_, own| own.members.keys().any(|id| self.volumes.contains_key(id)));
+        all.retain(|_, roster| roster.members.keys().any(|id| self.volumes.contains_key(id)));
         all.insert(all.keys().next_back().map_or(0, |last| last + 1), Arc::new(new));
-        while all.values().map(|own| own.members.len()).sum::<usize>() > MAX_MEMBERS {
+        while all.values().map(|roster| roster.members.len()).sum::<usize>() > MAX_MEMBERS {
             all.pop_first();
         }
         Outcome::Changed

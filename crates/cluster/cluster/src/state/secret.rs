@@ -119,7 +119,8 @@ impl InitiatorChap {
     }
 
     pub(super) fn is_sealed(&self) -> bool {
-        self.incoming.secret.is_sealed() && self.mutual.as_ref().is_none_or(|own| own.secret.is_sealed())
+        self.incoming.secret.is_sealed()
+            && self.mutual.as_ref().is_none_or(|mutual| mutual.secret.is_sealed())
     }
 }
 
@@ -208,10 +209,10 @@ impl ControlState {
     pub(super) fn change_secrets(&mut self, mut change: impl FnMut(SecretWithContext<'_>)) {
         let chap = self.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_mut(initiator));
         let shared = self.hosts.chap.iter_mut().flat_map(|(owner, chap)| chap.secrets_of(owner));
-        let former = self.hosts.former_chap.values_mut().flat_map(|own| &mut own.credentials);
+        let former = self.hosts.former_chap.values_mut().flat_map(|change| &mut change.credentials);
         chap.chain(shared)
             .chain(former.flat_map(|(owner, chap)| chap.secrets_of(owner)))
-            .chain(self.work.migrations.values_mut().flat_map(|own| own.settings.secrets_mut()))
+            .chain(self.work.migrations.values_mut().flat_map(|migration| migration.settings.secrets_mut()))
             .for_each(&mut change);
         for (name, target) in &mut self.alerts {
             let Ok(()) = target.change_secrets(name, |placed| {

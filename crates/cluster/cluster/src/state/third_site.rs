@@ -170,8 +170,8 @@ impl Switch {
 
     /// Whether it moves the volume with this record.
     pub fn moves(&self, volume: VolumeId, own: Option<&Replication>) -> bool {
-        let is_received = own.is_some_and(|own| {
-            own.remote == self.remote && own.id.is_some_and(|id| self.disks.contains(&id))
+        let is_received = own.is_some_and(|replication| {
+            replication.remote == self.remote && replication.id.is_some_and(|id| self.disks.contains(&id))
         });
         self.is_running() && is_received || self.is_leaving() && self.volumes.contains(&volume)
     }
@@ -192,7 +192,7 @@ impl ControlState {
     pub fn switch_of(&self, volume: VolumeId) -> Option<(&String, &Switch)> {
         self.switches()
             .iter()
-            .find(|(_, own)| own.is_running() && own.moves(volume, self.replication(volume)))
+            .find(|(_, switch)| switch.is_running() && switch.moves(volume, self.replication(volume)))
     }
 
     /// Whether a switch has ended the hosts' access to a volume that is still the source.
@@ -201,7 +201,10 @@ impl ControlState {
     }
 
     pub(super) fn closed_volumes(&self) -> impl Iterator<Item = &BTreeSet<VolumeId>> {
-        self.switches().values().filter(|own| own.phase == SwitchPhase::Closed).map(|own| &own.volumes)
+        self.switches()
+            .values()
+            .filter(|switch| switch.phase == SwitchPhase::Closed)
+            .map(|switch| &switch.volumes)
     }
 
     /// What a volume's earlier roles have left.
@@ -211,7 +214,7 @@ impl ControlState {
 
     /// Whether this cluster has issued the token with which a remote was paired.
     pub fn is_third_site_of(&self, remote: &RemoteName) -> bool {
-        self.remote(remote).is_ok_and(|own| own.addresses.is_empty())
+        self.remote(remote).is_ok_and(|known| known.addresses.is_empty())
     }
 
     /// A volume's objective. The source of a replica can tighten it, but cannot loosen it.
@@ -242,10 +245,12 @@ impl ControlState {
     /// The commands that restore these records. A switch is not restored, because its consent may be outdated.
     pub fn third_site_commands(&self) -> impl Iterator<Item = Command> {
         let ThirdSite { histories, objectives, rehearsals, .. } = self.work.third_site.clone();
-        let histories = histories.into_iter().map(|(id, own)| ThirdSiteCommand::History(id, own));
-        let objectives =
-            objectives.into_iter().map(|(remote, own)| ThirdSiteCommand::Objective(remote, Some(own)));
-        let rehearsals = rehearsals.into_iter().map(|(label, own)| ThirdSiteCommand::Rehearsal(label, own));
+        let histories = histories.into_iter().map(|(id, history)| ThirdSiteCommand::History(id, history));
+        let objectives = objectives
+            .into_iter()
+            .map(|(remote, objective)| ThirdSiteCommand::Objective(remote, Some(objective)));
+        let rehearsals =
+            rehearsals.into_iter().map(|(label, rehearsal)| ThirdSiteCommand::Rehearsal(label, rehearsal));
         histories.chain(objectives).chain(rehearsals).map(Command::from)
     }
 
@@ -256,8 +261,8 @@ impl ControlState {
                 if all.switches.get(&label).map_or(0, |known| known.revision) != own.revision {
                     return Err(Rejection::StaleReplication("switch".parse().expect("a valid name")));
                 }
-                make_room(&mut all.switches, &label, "switches", |own| {
-                    (!own.is_running()).then_some(own.revision)
+                make_room(&mut all.switches, &label, "switches", |switch| {
+                    (!switch.is_running()).then_some(switch.revision)
                 })?;
                 if !own.is_running() {
                     (own.volumes, own.disks) = Default::default();
@@ -279,8 +284,9 @@ impl ControlState {
             }
             ThirdSiteCommand::Objective(remote, None) => drop(all.objectives.remove(&remote)),
             ThirdSiteCommand::Rehearsal(label, own) => {
-                let rank =
-                    |own: &RehearsalRecord| own.schedule.is_none().then_some(own.passed_unix_ms.unwrap_or(0));
+                let rank = |rehearsal: &RehearsalRecord| {
+                    rehearsal.schedule.is_none().then_some(rehearsal.passed_unix_ms.unwrap_or(0))
+                };
                 make_room(&mut all.rehearsals, &label, "rehearsals", rank)?;
                 all.rehearsals.insert(label, own);
             }
@@ -303,7 +309,7 @@ impl ControlState {
         let mut history = self.role_history(volume);
         if was_replica
             && !is_replica
-            && history.unsent.as_ref().map(|(name, _)| name) == new.shown().map(|own| &own.name)
+            && history.unsent.as_ref().map(|(name, _)| name) == new.shown().map(|point| &point.name)
         {
             history.unsent = None;
         }
@@ -319,20 +325,21 @@ impl ControlState {
                 last_sent: old.source().and_then(|source| source.last),
                 is_handed_over: self
                     .switch_of(volume)
-                    .is_some_and(|(_, own)| own.phase == SwitchPhase::HandedOver),
+                    .is_some_and(|(_, switch)| switch.phase == SwitchPhase::HandedOver),
                 unsent: history.unsent,
                 shortest_objective_seconds: None,
             };
         } else if old.objective_seconds != new.objective_seconds
             // After a switch, the first transfer of the new source sets the objective.
-            && old.shown().and_then(|own| own.cut).is_some_and(|cut| history.last_sent.is_none_or(|own| own.id != cut))
+            && old.shown().and_then(|point| point.cut).is_some_and(|cut| history.last_sent.is_none_or(|sent| sent.id != cut))
         {
             let shortest = history.shortest_objective_seconds.unwrap_or(u64::MAX);
             history.shortest_objective_seconds = Some(shortest.min(old.objective_seconds));
         }
         if history.arrived_after.is_some() {
-            history.reversed_unix_ms =
-                history.reversed_unix_ms.or(new.source().and_then(|own| own.last).map(|cut| cut.unix_ms));
+            history.reversed_unix_ms = history
+                .reversed_unix_ms
+                .or(new.source().and_then(|source| source.last).map(|cut| cut.unix_ms));
         }
         self.set_history(volume, history);
     }
@@ -353,7 +360,7 @@ fn make_room<T>(
     rank: impl Fn(&T) -> Option<u64>,
 ) -> Result<(), Rejection> {
     if all.len() >= MAX_LABELS && !all.contains_key(label) {
-        let oldest = all.iter().filter_map(|(label, own)| Some((rank(own)?, label.clone()))).min();
+        let oldest = all.iter().filter_map(|(label, entry)| Some((rank(entry)?, label.clone()))).min();
         all.remove(&oldest.ok_or(Rejection::LimitReached { what, limit: MAX_LABELS })?.1);
     }
     Ok(())

@@ -51,13 +51,16 @@ impl ControlState {
         let mut changed = BTreeSet::new();
         for (one, other) in [(self, before), (before, self)] {
             for (number, chunk) in &one.volumes.chunks {
-                if other.volumes.chunks.get(number).is_none_or(|own| !Arc::ptr_eq(own, chunk)) {
-                    let records = chunk.records.iter().filter(|(id, own)| other.volumes.get(id) != Some(own));
+                if other.volumes.chunks.get(number).is_none_or(|theirs| !Arc::ptr_eq(theirs, chunk)) {
+                    let records =
+                        chunk.records.iter().filter(|(id, record)| other.volumes.get(id) != Some(record));
                     changed.extend(records.map(|(id, _)| id));
                 }
             }
-            let replications =
-                one.replications.iter().filter(|(id, own)| other.replications.get(id) != Some(own));
+            let replications = one
+                .replications
+                .iter()
+                .filter(|(id, replication)| other.replications.get(id) != Some(replication));
             changed.extend(replications.map(|(id, _)| id));
             changed.extend(one.closed_volumes().flatten().filter(|id| !other.is_closed_by_switch(**id)));
         }
@@ -93,7 +96,7 @@ impl VolumeTable {
     pub(super) fn called<'a>(&'a self, name: &VolumeName) -> impl Iterator<Item = &'a VolumeRecord> {
         let hash = hash(name);
         let similar = self.chunks.values().flat_map(move |chunk| {
-            let ids = chunk.index().names.iter().filter(move |(own, _)| *own == hash);
+            let ids = chunk.index().names.iter().filter(move |(known, _)| *known == hash);
             ids.map(|(_, id)| &*chunk.records[id])
         });
         similar.filter(move |record| record.name == *name || record.target_suffix() == name)

@@ -211,8 +211,9 @@ fn a_restore_keeps_remotes_and_replicas_and_pauses_sources() {
         authority_key: authority.key_pem(),
         ..Backup::decode(include_str!("../fixtures/backup-7.json")).unwrap()
     };
-    let shown =
-        |state: &ControlState| Vec::from_iter(state.replications().map(|(_, own)| own.shown().cloned()));
+    let shown = |state: &ControlState| {
+        Vec::from_iter(state.replications().map(|(_, replication)| replication.shown().cloned()))
+    };
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
         let after = backup.state().unwrap();
         assert!(after.remotes().eq(before.remotes()) && after.remote_identity() == before.remote_identity());

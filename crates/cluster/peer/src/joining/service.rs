@@ -298,7 +298,7 @@ fn reachable_listen(listen: &[SocketAddr], peers: &[PeerAddress]) -> Vec<SocketA
     peers.sort_by_key(|peer| peer.witness);
     for peer in peers.into_iter().flat_map(|peer| &peer.addresses) {
         let found = wildcards.iter().find_map(|wildcard| towards(wildcard, peer));
-        let found = found.filter(|own| named.len() < MAX_ADDRESSES && !named.contains(own));
+        let found = found.filter(|address| named.len() < MAX_ADDRESSES && !named.contains(address));
         named.extend(found);
     }
     if named.is_empty() { wildcards } else { named }

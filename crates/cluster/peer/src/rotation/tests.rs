@@ -43,8 +43,8 @@ fn cluster(folder: &Path) -> ([Member; 3], ControlState) {
 }
 
 fn certificate(member: &Member) -> CertificateDer<'static> {
-    key_files::load(&member.directory, |[own, ..]| {
-        CertificateDer::from_pem_file(own.join(CERTIFICATE_NAME)).unwrap()
+    key_files::load(&member.directory, |[current, ..]| {
+        CertificateDer::from_pem_file(current.join(CERTIFICATE_NAME)).unwrap()
     })
 }
 
@@ -83,7 +83,7 @@ fn members_stay_connected_and_old_identities_end() {
                 let command = if turn == 0 || leaves_at == Some(turn) {
                     leaves_at.filter(|at| *at == turn).map(|_| present.remove(1 + below(2)));
                     Some(
-                        AuthorityCommand::Rotate(present.iter().map(|own| own.name.clone()).collect())
+                        AuthorityCommand::Rotate(present.iter().map(|member| member.name.clone()).collect())
                             .toward(generation),
                     )
                 } else {
@@ -113,7 +113,7 @@ fn members_stay_connected_and_old_identities_end() {
                 assert!(!accepts(&members[0], &state, other, old), "seed {seed}");
                 assert_eq!(
                     accepts(&members[0], &state, other, certificate(other)),
-                    present.iter().any(|own| own.name == other.name)
+                    present.iter().any(|member| member.name == other.name)
                 );
             }
             assert!(!opens(&old_keys, &state) && !members[2].directory.join(CA_KEY_NAME).exists());

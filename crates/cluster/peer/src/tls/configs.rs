@@ -36,16 +36,21 @@ impl Configs {
         let changes = *key_files::changes().borrow();
         let read =
             |path: PathBuf| small_file::read_text(&path).map_err(|source| KeysError::Read { path, source });
-        key_files::load(directory, |[own, others @ ..]| {
-            let mut trusted = vec![read(own.join(CA_NAME))?];
+        key_files::load(directory, |[current, others @ ..]| {
+            let mut trusted = vec![read(current.join(CA_NAME))?];
             for path in others.iter().map(|other| other.join(CA_NAME)).filter(|path| path.exists()) {
                 trusted.push(read(path)?);
             }
-            Self::build(&trusted, &read(own.join(CERTIFICATE_NAME))?, &read(own.join(KEY_NAME))?, changes)
-                .map_err(|error| KeysError::Invalid {
-                    directory: own,
-                    reason: error.downcast().map_or_else(Message::plain, |message| *message),
-                })
+            Self::build(
+                &trusted,
+                &read(current.join(CERTIFICATE_NAME))?,
+                &read(current.join(KEY_NAME))?,
+                changes,
+            )
+            .map_err(|error| KeysError::Invalid {
+                directory: current,
+                reason: error.downcast().map_or_else(Message::plain, |message| *message),
+            })
         })
     }
 
@@ -55,8 +60,10 @@ impl Configs {
         if let [(0, _)] = self.signers[..] {
             return Some(0);
         }
-        let signer =
-            self.signers.iter().find(|(_, own)| own.verify_client_cert(leaf, &[], UnixTime::now()).is_ok());
+        let signer = self
+            .signers
+            .iter()
+            .find(|(_, verifier)| verifier.verify_client_cert(leaf, &[], UnixTime::now()).is_ok());
         signer.map(|(generation, _)| *generation)
     }
 

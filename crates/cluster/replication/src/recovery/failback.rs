@@ -42,7 +42,9 @@ impl<S: Site> Replicator<S> {
     ) -> Result<Vec<VolumeId>, Failure> {
         let all: Vec<_> = self.site.state(|state| {
             paired(state, remote)?;
-            let is_own = |id: &VolumeId| state.replication(*id).is_some_and(|own| own.remote == *remote);
+            let is_own = |id: &VolumeId| {
+                state.replication(*id).is_some_and(|replication| replication.remote == *remote)
+            };
             Ok::<_, Failure>(chosen(state, selection)?.0.into_iter().filter(is_own).collect())
         })?;
         if all.is_empty() {
@@ -62,7 +64,7 @@ impl<S: Site> Replicator<S> {
         }
         let now_ms = self.now_ms();
         let accept = |_: &ControlState, records: &mut Group| {
-            for own in records.values_mut().filter(|own| !own.is_read_only()) {
+            for own in records.values_mut().filter(|replication| !replication.is_read_only()) {
                 crate::roles::make_replica(own, now_ms);
                 own.group = automatic_number(self.runtime.random());
             }
@@ -86,9 +88,9 @@ impl<S: Site> Replicator<S> {
             let remote = destination(state, (&all, selection), to)?;
             all.retain(|id| state.volume_by_id(*id).is_some_and(|record| !record.is_retired()));
             all.retain(|id| {
-                state
-                    .replication(*id)
-                    .is_none_or(|own| own.role == ReplicationRole::Promoted || is_sent_to(own, &remote))
+                state.replication(*id).is_none_or(|replication| {
+                    replication.role == ReplicationRole::Promoted || is_sent_to(replication, &remote)
+                })
             });
             Ok::<_, Failure>((remote, all))
         })?;
@@ -138,8 +140,9 @@ impl<S: Site> Replicator<S> {
         repeats: bool,
     ) -> Result<Vec<VolumeId>, Failure> {
         let machines = self.site.state(|state| {
-            let is_due =
-                |id: &VolumeId| repeats || state.replication(*id).is_none_or(|own| own.source().is_none());
+            let is_due = |id: &VolumeId| {
+                repeats || state.replication(*id).is_none_or(|replication| replication.source().is_none())
+            };
             let all = if volumes.iter().any(is_due) { machines(state, volumes) } else { BTreeMap::new() };
             Vec::from_iter(all.into_iter().filter(|(_, disks)| disks.iter().any(is_due)))
         });
@@ -289,12 +292,12 @@ pub(crate) fn chosen(
 /// The highest volume number when the selected volumes were promoted at this third site. The machines that are still here count first,
 /// and then those that a disaster has brought. A deleted claim may be left from an earlier disaster.
 fn last_own_volume(state: &ControlState, is_selected: impl Fn(&VolumeRecord) -> bool) -> Option<u32> {
-    let arrivals = state.replications().filter_map(|(record, own)| {
+    let arrivals = state.replications().filter_map(|(record, replication)| {
         let counts = is_selected(record)
             && !record.is_retired()
             && is_visiting(state, record)
-            && state.is_third_site_of(&own.remote);
-        Some((own.is_read_only(), counts.then(|| state.role_history(record.id).last_arrival)??))
+            && state.is_third_site_of(&replication.remote);
+        Some((replication.is_read_only(), counts.then(|| state.role_history(record.id).last_arrival)??))
     });
     arrivals.min().map(|(_, (_, last_own))| last_own)
 }
@@ -320,7 +323,7 @@ pub(super) fn bystanders<'p>(state: &ControlState, plan: &'p Plan) -> Vec<(&'p M
     };
     let returns = |disk: &Disk| {
         last_sent_ms(disk).is_some()
-            || record(disk).is_some_and(|own| disk.id == Some(state.volume_uuid(own)))
+            || record(disk).is_some_and(|volume| disk.id == Some(state.volume_uuid(volume)))
     };
     let bystander = |machine: &'p Machine| {
         let all = plan.machines.iter().filter(|other| other.remote == machine.remote);
@@ -328,7 +331,7 @@ pub(super) fn bystanders<'p>(state: &ControlState, plan: &'p Plan) -> Vec<(&'p M
         let returning = Vec::from_iter(all.filter(|disk| returns(disk)));
         let left_ms = returning.iter().copied().filter_map(last_sent_ms).min();
         let is_earlier =
-            machine.disks.iter().filter_map(record).any(|own| Some(own.created_unix_ms) < left_ms);
+            machine.disks.iter().filter_map(record).any(|volume| Some(volume.created_unix_ms) < left_ms);
         let is_ours = machine.disks.iter().any(|disk| returns(disk) || disk.state.has_begun());
         (!returning.is_empty() && !is_ours).then_some((machine, is_earlier))
     };
@@ -359,8 +362,12 @@ pub(crate) fn whole_machines(
     let labels = BTreeSet::from_iter(
         records().flat_map(|record| keys.iter().filter_map(|key| record.labels.get_key_value(*key))),
     );
-    let group =
-        |id| state.replication(id).filter(|own| !own.is_read_only()).map(|own| (&own.remote, own.group));
+    let group = |id| {
+        state
+            .replication(id)
+            .filter(|replication| !replication.is_read_only())
+            .map(|replication| (&replication.remote, replication.group))
+    };
     let groups = BTreeSet::from_iter(volumes.iter().copied().filter_map(group));
     let last_own =
         last_own_volume(state, |record| volumes.contains(&record.id) || selection.matches(&record.labels));
@@ -370,7 +377,7 @@ pub(crate) fn whole_machines(
         let is_own =
             || last_own.is_some_and(|last_own| record.id.0 <= last_own) && !is_foreign(state, record);
         let has_group = || {
-            group(record.id).is_some_and(|own| groups.contains(&own) && !(is_automatic(own.1) && is_own()))
+            group(record.id).is_some_and(|key| groups.contains(&key) && !(is_automatic(key.1) && is_own()))
         };
         let has_machine = || {
             selection.matches(&record.labels)
@@ -395,8 +402,11 @@ fn destination(
     to: Option<RemoteName>,
 ) -> Result<RemoteName, Failure> {
     let records = volumes.iter().filter_map(|id| state.replication(*id));
-    let sent = records.filter(|own| own.role == ReplicationRole::Promoted || is_sent_to(own, &own.remote));
-    let (remotes, label) = (BTreeSet::from_iter(sent.map(|own| &own.remote)), selection.label());
+    let sent = records.filter(|replication| {
+        replication.role == ReplicationRole::Promoted || is_sent_to(replication, &replication.remote)
+    });
+    let (remotes, label) =
+        (BTreeSet::from_iter(sent.map(|replication| &replication.remote)), selection.label());
     let remote = match (remotes.first(), to) {
         (None, _) => return Err(FailureKind::NotFound.because(message!("recovery-nothing-promoted", label))),
         (_, Some(to)) => to,

@@ -128,9 +128,9 @@ impl Selection {
     /// Adds the disks that have had the label at any recorded time. An intruder may have removed it.
     #[must_use]
     pub fn with_former_disks(self, state: &ControlState) -> Self {
-        let former = state.replications().filter_map(|(_, own)| {
-            let earlier = state.catalog(&own.remote).history.get(&own.id?)?;
-            own.id.filter(|_| earlier.iter().any(|(_, entry)| self.matches(&entry.labels)))
+        let former = state.replications().filter_map(|(_, replication)| {
+            let earlier = state.catalog(&replication.remote).history.get(&replication.id?)?;
+            replication.id.filter(|_| earlier.iter().any(|(_, entry)| self.matches(&entry.labels)))
         });
         Self {
             only: Some(plan(state, &self).disks().filter_map(|disk| disk.id).chain(former).collect()),
@@ -213,8 +213,10 @@ pub fn former_group(state: &ControlState, own: &Replication, at_ms: u64) -> BTre
 }
 
 fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
-    let remotes =
-        state.remotes().map(|(name, _)| name).chain(state.replications().map(|(_, own)| &own.remote));
+    let remotes = state
+        .remotes()
+        .map(|(name, _)| name)
+        .chain(state.replications().map(|(_, replication)| &replication.remote));
     let mut plan = Plan::default();
     for remote in BTreeSet::from_iter(remotes).into_iter().filter(|remote| selection.allows(remote)) {
         let mut disks = disks_of(state, remote, selection);
@@ -251,13 +253,13 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
 
 fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) -> Vec<Disk> {
     let (catalog, local) = (state.catalog(remote), by_identity(state, remote));
-    let is_own = |(record, own): &(&VolumeRecord, &Replication)| {
-        own.remote == *remote && origin_of(state, record.id).is_none()
+    let is_own = |(record, replication): &(&VolumeRecord, &Replication)| {
+        replication.remote == *remote && origin_of(state, record.id).is_none()
     };
     let present = state
         .replications()
         .filter(is_own)
-        .filter_map(|(record, own)| disk_of(state, record, own, selection));
+        .filter_map(|(record, replication)| disk_of(state, record, replication, selection));
     // A disk that was deleted after its promotion is not missing.
     let is_absent = |id: &ClusterUuid| match local.get(id) {
         Some((record, own)) => record.is_deleted() && own.role != ReplicationRole::Promoted,
@@ -304,9 +306,9 @@ fn disk_of(
     let copy = awaited_copy(state, record.id);
     let history = state.role_history(record.id);
     // A volume that a switch has just handed over has that cut as its contents.
-    let handed_over = history
-        .last_sent
-        .filter(|_| history.is_handed_over && own.replica().is_some_and(|own| own.has_unsaved_contents));
+    let handed_over = history.last_sent.filter(|_| {
+        history.is_handed_over && own.replica().is_some_and(|replica| replica.has_unsaved_contents)
+    });
     let handed_over = handed_over.map(|cut| ReceivedPoint {
         name: String::new(),
         version: Default::default(),
@@ -331,7 +333,7 @@ fn disk_of(
         (ReplicationRole::Source(_), _) if copy.is_none() && is_running_here(state, record, own) => {
             DiskState::Promoted
         }
-        (ReplicationRole::Source(_), _) if known.is_none_or(|own| own.is_unlisted) && copy.is_none() => {
+        (ReplicationRole::Source(_), _) if known.is_none_or(|entry| entry.is_unlisted) && copy.is_none() => {
             return None;
         }
         // The remote has deleted its copy, and follows this volume again.
@@ -379,8 +381,8 @@ fn is_running_here(state: &ControlState, record: &VolumeRecord, own: &Replicatio
 
 /// Whether a replica shows what it had when it was accepted.
 fn has_own_contents(own: &Replication) -> bool {
-    own.replica().is_some_and(|own| {
-        own.has_unsaved_contents || own.shown.as_ref().is_some_and(|own| own.cut.is_none())
+    own.replica().is_some_and(|replica| {
+        replica.has_unsaved_contents || replica.shown.as_ref().is_some_and(|point| point.cut.is_none())
     })
 }
 
@@ -418,17 +420,22 @@ fn go_back(disks: &mut [Disk], selection: &Selection) {
     let Some((timelines, at_ms)) = selection.timelines.as_ref().zip(selection.catalog_at_ms) else { return };
     let earlier = |disk: &Disk| {
         let all = disk.volume.and_then(|id| timelines.get(&id)).into_iter().flatten();
-        Vec::from_iter(all.take_while(|own| own.unix_ms <= at_ms).map(|own| &own.point))
+        Vec::from_iter(all.take_while(|arrival| arrival.unix_ms <= at_ms).map(|arrival| &arrival.point))
     };
     let is_wanted = |disk: &Disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent);
     let all = Vec::from_iter(
         disks.iter().filter(|disk| is_wanted(disk)).map(earlier).filter(|points| !points.is_empty()),
     );
-    let cuts = Vec::from_iter(all.iter().map(|points| BTreeSet::from_iter(points.iter().map(|own| own.cut))));
-    let common =
-        all.iter().take(1).flatten().map(|own| own.cut).rfind(|cut| cuts.iter().all(|own| own.contains(cut)));
+    let cuts =
+        Vec::from_iter(all.iter().map(|points| BTreeSet::from_iter(points.iter().map(|point| point.cut))));
+    let common = all
+        .iter()
+        .take(1)
+        .flatten()
+        .map(|point| point.cut)
+        .rfind(|cut| cuts.iter().all(|of_disk| of_disk.contains(cut)));
     for disk in disks.iter_mut().filter(|disk| is_wanted(disk)) {
-        let point = earlier(disk).into_iter().rfind(|own| common.is_none_or(|cut| own.cut == cut));
+        let point = earlier(disk).into_iter().rfind(|point| common.is_none_or(|cut| point.cut == cut));
         disk.point = disk.volume.zip(point.cloned());
         disk.state = if disk.point.is_some() { DiskState::Ready } else { DiskState::NoPoint };
     }
@@ -483,7 +490,7 @@ fn mark_conflicts(state: &ControlState, plan: &mut Plan) -> bool {
         let gives_way = |holder: &VolumeRecord| {
             let is_replica = state
                 .replication(holder.id)
-                .is_some_and(|own| own.remote == *remote && own.replica().is_some());
+                .is_some_and(|replication| replication.remote == *remote && replication.replica().is_some());
             moving.contains(&holder.id) || is_replica && !is_taking_copy(state, holder.id)
         };
         let is_taken =

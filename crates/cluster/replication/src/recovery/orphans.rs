@@ -18,8 +18,8 @@ pub fn orphaned_ms(state: &ControlState, own: &Replication) -> Option<u64> {
 
 /// The orphans of a remote, by number, each with its [`orphaned_ms`].
 pub fn orphans<'a>(state: &'a ControlState, remote: &RemoteName) -> Vec<(&'a VolumeRecord, u64)> {
-    let of_remote = state.replications().filter(|(_, own)| own.remote == *remote);
-    of_remote.filter_map(|(record, own)| Some((record, orphaned_ms(state, own)?))).collect()
+    let of_remote = state.replications().filter(|(_, replication)| replication.remote == *remote);
+    of_remote.filter_map(|(record, replication)| Some((record, orphaned_ms(state, replication)?))).collect()
 }
 
 /// How long a remote's orphans are kept by default. Those of a removed remote do not expire: an intruder may have deleted their sources.
@@ -37,7 +37,7 @@ pub fn advice_if_replaced(state: &ControlState, record: &VolumeRecord) -> Option
 ///
 /// After a failback, such a disk can be a replica at both sites. Neither has deleted it, so it is not an orphan.
 pub(super) fn namesake<'a>(state: &'a ControlState, record: &VolumeRecord) -> Option<&'a VolumeRecord> {
-    let own = state.replication(record.id).filter(|own| own.replica().is_some())?;
+    let own = state.replication(record.id).filter(|replication| replication.replica().is_some())?;
     let id = own.id?;
     let others = state.replications().filter(|(_, theirs)| theirs.remote == own.remote);
     others
@@ -49,9 +49,10 @@ pub(super) fn namesake<'a>(state: &'a ControlState, record: &VolumeRecord) -> Op
 ///
 /// Only volumes from before the week's first deletion count. So short-lived ones neither raise the alert nor hide a loss.
 pub fn is_mass_deletion(state: &ControlState, remote: &RemoteName, now_ms: u64) -> bool {
-    let of_remote = state.replications().filter(|(_, own)| own.remote == *remote);
-    let mut lives =
-        Vec::from_iter(of_remote.map(|(record, own)| (record.created_unix_ms, orphaned_ms(state, own))));
+    let of_remote = state.replications().filter(|(_, replication)| replication.remote == *remote);
+    let mut lives = Vec::from_iter(
+        of_remote.map(|(record, replication)| (record.created_unix_ms, orphaned_ms(state, replication))),
+    );
     if lives.iter().all(|(_, ended)| ended.is_some()) {
         return !lives.is_empty();
     }

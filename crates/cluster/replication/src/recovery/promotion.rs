@@ -53,16 +53,19 @@ impl<S: Site> Replicator<S> {
         }
         let now_ms = self.now_ms();
         self.modify_with(select, |state, records| {
-            if records.iter().any(|(id, own)| own.source().is_some() && !unused.contains(id)) {
+            if records.iter().any(|(id, replication)| replication.source().is_some() && !unused.contains(id))
+            {
                 return Err(superseded());
             }
             let (cleared, mut commands) = clear_selection(state, selection)?;
             let plan = plan(&cleared, selection);
             commands.extend(begin(&cleared, (&plan, selection), records, now_ms)?);
             let switches = BTreeMap::from_iter(plan.disks().filter_map(|disk| state.switch_of(disk.volume?)));
-            let overruled = switches.into_iter().filter(|(_, own)| own.is_leaving());
+            let overruled = switches.into_iter().filter(|(_, switch)| switch.is_leaving());
             commands.extend(
-                overruled.map(|(label, own)| own.enter(label, SwitchPhase::Cancelled)).chain(switch.clone()),
+                overruled
+                    .map(|(label, leaving)| leaving.enter(label, SwitchPhase::Cancelled))
+                    .chain(switch.clone()),
             );
             Ok((plan, commands))
         })
@@ -112,14 +115,14 @@ pub(super) fn begin(
             let labels = [(selection.key.clone(), String::new())].into();
             commands.push(Command::DescribeVolume { volume, description: None, labels });
         }
-        if let Some(own) = records.get_mut(&id).filter(|own| own.source().is_some()) {
+        if let Some(own) = records.get_mut(&id).filter(|replication| replication.source().is_some()) {
             crate::roles::make_replica(own, now_ms);
         }
     }
     for (id, disk) in promoted {
         if let (Some(_), Some((_, point))) = (&selection.timelines, &disk.point) {
             let replica =
-                crate::receiver::replica_in(records, id).ok().filter(|own| !own.has_unsaved_contents);
+                crate::receiver::replica_in(records, id).ok().filter(|replica| !replica.has_unsaved_contents);
             replica.ok_or_else(superseded)?.shown = Some(point.clone());
         }
         if !begin_promotion(state, records, id, now_ms) {

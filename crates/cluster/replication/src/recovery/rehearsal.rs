@@ -63,11 +63,13 @@ pub fn members(state: &ControlState) -> Vec<Member<'_>> {
         let Some(origin) = record.origin.as_ref().map(|origin| origin.volume) else { continue };
         let inherited = found.get(&origin).copied().filter(|parent| {
             let (key, value) = parent.label.split_once('=').unwrap_or_default();
-            let has_label = record.labels.get(key).is_some_and(|own| own == value);
+            let has_label = record.labels.get(key).is_some_and(|label| label == value);
             parent.point_unix_ms.is_some() && (has_label || record.is_snapshot_export)
         });
         let member = marked(record, origin).or(inherited.map(|parent| Member { record, origin, ..parent }));
-        found.extend(member.filter(|_| state.replication(record.id).is_none()).map(|own| (record.id, own)));
+        found.extend(
+            member.filter(|_| state.replication(record.id).is_none()).map(|found| (record.id, found)),
+        );
     }
     found.into_values().filter(|member| !member.record.is_deleted()).collect()
 }
@@ -170,7 +172,7 @@ pub fn renamed_replica<'a>(state: &'a ControlState, name: &VolumeName) -> Option
         }
         None => state
             .replications()
-            .find(|(record, own)| own.id.is_some_and(|id| spare(&record.name, id) == *name)),
+            .find(|(record, replication)| replication.id.is_some_and(|id| spare(&record.name, id) == *name)),
     };
     found.map(|(record, _)| record)
 }
@@ -180,7 +182,7 @@ pub(crate) fn check_not_member(state: &ControlState, record: &VolumeRecord) -> R
     match record
         .origin
         .as_ref()
-        .and_then(|_| members(state).into_iter().find(|own| own.record.id == record.id))
+        .and_then(|_| members(state).into_iter().find(|member| member.record.id == record.id))
     {
         Some(member) => Err(refused(message!("rehearsal-clone", volume = record.name, label = member.label))),
         None => Ok(()),
@@ -198,7 +200,13 @@ pub(super) fn clear_selection<'a>(state: &'a ControlState, selection: &Selection
 
 /// Withdraws the rehearsals of these replicas.
 pub(crate) fn clear_replicas<'a>(state: &'a ControlState, replicas: &[VolumeId]) -> Cleared<'a> {
-    clear(state, &running(state).filter(|own| replicas.contains(&own.origin)).map(|own| own.label).collect())
+    clear(
+        state,
+        &running(state)
+            .filter(|member| replicas.contains(&member.origin))
+            .map(|member| member.label)
+            .collect(),
+    )
 }
 
 fn clear<'a>(state: &'a ControlState, labels: &BTreeSet<&str>) -> Cleared<'a> {
@@ -218,13 +226,13 @@ fn running(state: &ControlState) -> impl Iterator<Item = Member<'_>> {
 fn overlapping<'a>(state: &'a ControlState, plan: &Plan, selection: &Selection) -> BTreeSet<&'a str> {
     let replicas = BTreeSet::from_iter(plan.disks().filter_map(|disk| disk.volume));
     let (names, label) = (BTreeSet::from_iter(plan.disks().map(|disk| &disk.entry.name)), selection.label());
-    let found = running(state).filter(|own| {
-        own.label == label
-            || selection.matches(&own.record.labels)
-            || replicas.contains(&own.origin)
-            || names.contains(&own.record.name)
+    let found = running(state).filter(|member| {
+        member.label == label
+            || selection.matches(&member.record.labels)
+            || replicas.contains(&member.origin)
+            || names.contains(&member.record.name)
     });
-    found.map(|own| own.label).collect()
+    found.map(|member| member.label).collect()
 }
 
 /// The names that replicas can have again instead of their spare ones. The platform may have deleted or renamed any clone.
@@ -232,8 +240,9 @@ fn returned_names(state: &ControlState, withdrawn: &[Member<'_>]) -> BTreeMap<Vo
     let origins = BTreeSet::from_iter(withdrawn.iter().map(|member| member.origin));
     let leaving = BTreeSet::from_iter(withdrawn.iter().map(|member| member.record.id));
     let mut candidates = Vec::new();
-    for (record, own) in
-        state.replications().filter(|(record, own)| own.replica().is_some() && has_spare_name(state, record))
+    for (record, own) in state
+        .replications()
+        .filter(|(record, replication)| replication.replica().is_some() && has_spare_name(state, record))
     {
         let entry = state.catalog_entry(own);
         // A spare name lacks the end of a long name.

@@ -130,10 +130,13 @@ impl Third {
 
     /// Begins the promotion, and returns the names and numbers of labels.
     fn promote(&mut self) -> String {
-        let mut records = self.0.replications().map(|(record, own)| (record.id, own.clone())).collect();
+        let mut records =
+            self.0.replications().map(|(record, replication)| (record.id, replication.clone())).collect();
         let mut commands =
             promotion::begin(&self.0, (&plan(&self.0, &selection()), &selection()), &mut records, 1).unwrap();
-        let swap = records.into_iter().map(|(id, own)| (id, (Some(own.revision), Some(own))));
+        let swap = records
+            .into_iter()
+            .map(|(id, replication)| (id, (Some(replication.revision), Some(replication))));
         commands.push(Command::Replicate(ReplicationCommand::Swap(swap.collect())));
         self.apply(Command::Batch(commands));
         Vec::from_iter(self.0.volumes().map(|record| format!("{}:{}", record.name, record.labels.len())))
@@ -430,7 +433,10 @@ fn a_replica_is_in_no_scope_whatever_its_labels() {
             labels: [(scope.key.clone(), scope.value.clone())].into(),
         });
     }
-    assert_eq!(Vec::from_iter(third.0.volumes().map(|own| third.0.is_in_scope(&scope, own))), [false, true]);
+    assert_eq!(
+        Vec::from_iter(third.0.volumes().map(|record| third.0.is_in_scope(&scope, record))),
+        [false, true]
+    );
     assert_eq!(third.0.scope_bytes(&scope), 1 << 20);
 }
 
@@ -488,7 +494,7 @@ fn a_pruned_disk_is_missing_at_a_time_before_its_deletion() {
 fn a_deleted_claim_that_is_kept_for_its_snapshots_does_not_block_its_namespace() {
     let mut third = Third::with(&[(1, "a0", 5), (2, "a1", 5)]);
     third.learn(&[(1, "a0"), (2, "a1")], &[]);
-    third.change(2, |own| own.role = ReplicationRole::Promoted);
+    third.change(2, |replication| replication.role = ReplicationRole::Promoted);
     assert_eq!(third.planned(None), "a0#1 other-point, a1#2 promoted");
     let labels = [("csi.gemel.io/deleted".to_owned(), "true".to_owned())].into();
     third.apply(Command::DescribeVolume { volume: "a1".parse().unwrap(), description: None, labels });
@@ -501,9 +507,9 @@ fn a_failback_leaves_the_third_sites_own_claim_in_a_shared_namespace_and_after_a
     let mut all = announcement(&[(1, "deleted"), (2, "came")], &[]);
     all.volumes.values_mut().for_each(|entry| entry.machine = "csi.gemel.io/namespace=default".to_owned());
     third.receive(&all, 100);
-    third.change(1, |own| own.role = ReplicationRole::Promoted);
+    third.change(1, |replication| replication.role = ReplicationRole::Promoted);
     let own = third.create("own");
-    third.change(2, |own| own.role = ReplicationRole::Promoted);
+    third.change(2, |replication| replication.role = ReplicationRole::Promoted);
     let new = third.create("new");
     for (name, deleted) in [("deleted", "true"), ("came", ""), ("own", ""), ("new", "")] {
         let labels =
@@ -514,7 +520,9 @@ fn a_failback_leaves_the_third_sites_own_claim_in_a_shared_namespace_and_after_a
     let (moving, staying) = failback::chosen(&third.0, &selection()).unwrap();
     assert!(moving.contains(&new) && staying == BTreeSet::from([own]));
     let group = crate::grouping::automatic_number(7);
-    third.change(2, |own| (own.role, own.group) = (ReplicationRole::Source(Default::default()), group));
+    third.change(2, |replication| {
+        (replication.role, replication.group) = (ReplicationRole::Source(Default::default()), group)
+    });
     let sent = third.0.replication(VolumeId(2)).unwrap().clone();
     let sent = Replication { id: Some(third.0.derived_uuid(own)), ..sent };
     third.apply(Command::Replicate(ReplicationCommand::Swap([(own, (None, Some(sent)))].into())));
@@ -526,7 +534,9 @@ fn a_disk_that_was_promoted_after_its_deletion_does_not_replace_its_successor() 
     let mut third = Third::with(&[(1, "a0", 5), (2, "a1", 4), (3, "a1.03030303", 5)]);
     third.learn(&[(1, "a0"), (2, "a1")], &[]);
     third.learn(&[(1, "a0")], &[2]);
-    third.change(2, |own| (own.role, own.since_unix_ms) = (ReplicationRole::Promoted, 200));
+    third.change(2, |replication| {
+        (replication.role, replication.since_unix_ms) = (ReplicationRole::Promoted, 200)
+    });
     assert_eq!(third.planned(None), "a0#1 ready");
     third.receive(&announcement(&[(1, "a0"), (3, "a1")], &[2]), 300);
     assert_eq!(third.planned(None), "a0#1 blocked, a1#3 name-taken");
@@ -536,7 +546,7 @@ fn a_disk_that_was_promoted_after_its_deletion_does_not_replace_its_successor() 
 fn a_source_cannot_loosen_an_objective_that_it_has_tightened() {
     let mut third = Third::with(&[(1, "a0", 5)]);
     for seconds in [90, 120] {
-        third.change(1, |own| own.objective_seconds = seconds);
+        third.change(1, |replication| replication.objective_seconds = seconds);
         assert_eq!(third.0.objective_seconds(VolumeId(1), third.0.replication(VolumeId(1)).unwrap()), 90);
     }
 }
@@ -545,7 +555,9 @@ fn a_source_cannot_loosen_an_objective_that_it_has_tightened() {
 fn a_promoted_disk_does_not_keep_a_schedule_that_its_source_has_slowed() {
     let mut third = Third::with(&[(1, "a0", 5)]);
     third.learn(&[(1, "a0")], &[]);
-    third.change(1, |own| (own.every_seconds, own.objective_seconds) = (86_400, 2 * 86_400));
+    third.change(1, |replication| {
+        (replication.every_seconds, replication.objective_seconds) = (86_400, 2 * 86_400)
+    });
     third.promote();
     let own = third.0.replication(VolumeId(1)).unwrap();
     assert_eq!((own.every_seconds, own.objective_seconds), (60, 120));
@@ -569,8 +581,10 @@ fn a_failback_tells_the_machines_that_return_from_those_of_the_third_site() {
     for (unix_ms, is_earlier) in [(50, true), (0, false)] {
         let replica = site.0.replication(VolumeId(1)).unwrap().role.clone();
         let last = Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false });
-        site.change(1, |own| own.role = ReplicationRole::Source(SourceState { last, ..Default::default() }));
-        site.change(1, |own| own.role = replica);
+        site.change(1, |replication| {
+            replication.role = ReplicationRole::Source(SourceState { last, ..Default::default() })
+        });
+        site.change(1, |replication| replication.role = replica);
         assert_eq!(bystanders(&site), [("vm=b".to_owned(), is_earlier)]);
     }
 }
@@ -584,9 +598,9 @@ fn a_disk_that_is_reversed_to_another_remote_keeps_its_settings() {
     let remote =
         Remote { key: KeyFingerprint(vec![2]), addresses: Vec::new(), policy: RemotePolicy::default() };
     third.apply(Command::Replicate(ReplicationCommand::SetRemote(annex.clone(), remote)));
-    third.change(1, |own| own.role = ReplicationRole::Promoted);
-    third.change(1, |own| {
-        (own.remote, own.role) = (annex.clone(), ReplicationRole::Source(Default::default()))
+    third.change(1, |replication| replication.role = ReplicationRole::Promoted);
+    third.change(1, |replication| {
+        (replication.remote, replication.role) = (annex.clone(), ReplicationRole::Source(Default::default()))
     });
     assert!(Announcement::of(&third.0, &[], &annex).volumes[&ClusterUuid([1; 16])].settings.is_some());
     assert_eq!(third.plan_of(&Selection { remote: Some(campus()), ..selection() }), "", "nor is it missed");
@@ -605,10 +619,10 @@ fn an_earlier_time_has_the_group_of_that_time() {
 fn a_disk_that_was_promoted_without_settings_announces_none_after_its_source_is_upgraded() {
     let (mut third, mut all) = (Third::with(&[(1, "a0", 5)]), announcement(&[(1, "a0")], &[]));
     third.receive(&all, 100);
-    third.change(1, |own| own.role = ReplicationRole::Promoted);
+    third.change(1, |replication| replication.role = ReplicationRole::Promoted);
     all.volumes.values_mut().for_each(|entry| entry.settings = Some(Default::default()));
     third.receive(&all, 200);
-    third.change(1, |own| own.role = ReplicationRole::Source(Default::default()));
+    third.change(1, |replication| replication.role = ReplicationRole::Source(Default::default()));
     assert_eq!(Announcement::of(&third.0, &[], &campus()).volumes[&ClusterUuid([1; 16])].settings, None);
 }
 

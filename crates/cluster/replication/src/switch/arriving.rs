@@ -174,7 +174,7 @@ impl<S: Site> Replicator<S> {
                 .into());
             }
             let accept = |_: &ControlState, records: &mut Group| {
-                for own in records.values_mut().filter(|own| !own.is_read_only()) {
+                for own in records.values_mut().filter(|replication| !replication.is_read_only()) {
                     make_replica(own, self.now_ms());
                     own.group = automatic_number(self.runtime.random());
                 }
@@ -219,9 +219,10 @@ fn giving_way(
         let is_unlisted = is_agreed && !is_listed && !is_resident;
         let is_replaced = is_unlisted
             && (deleted.contains(&record.id)
-                || wanted.contains(volume) && entries.get(&id).is_none_or(|own| own.name == *volume));
+                || wanted.contains(volume) && entries.get(&id).is_none_or(|entry| entry.name == *volume));
         // Otherwise both sites have created a disk of this name.
-        let was_there = left_out.contains(&id) || entries.get(&id).is_some_and(|own| own.departure.is_some());
+        let was_there =
+            left_out.contains(&id) || entries.get(&id).is_some_and(|entry| entry.departure.is_some());
         if is_replaced && known.source().is_some() && !was_there {
             return Err(refused(message!("switch-namesake-never-sent", volume, remote)));
         }

@@ -53,7 +53,10 @@ impl<S: Site> Replicator<S> {
             (!staying.is_empty()).then(|| message!("switch-plan-stays", volumes = names(state, &staying))),
         );
         let others = Vec::from_iter(
-            members(state, own).into_iter().filter(|own| !selection.matches(&own.labels)).map(|own| own.id),
+            members(state, own)
+                .into_iter()
+                .filter(|record| !selection.matches(&record.labels))
+                .map(|record| record.id),
         );
         lines.extend(
             (!others.is_empty())
@@ -81,8 +84,9 @@ impl<S: Site> Replicator<S> {
         }
         let (volumes, are_sources) = self.site.state(|state| {
             let volumes = whole_machines(state, &Selection::of(label), &member_ids(state, &own));
-            let are_sources =
-                volumes.iter().all(|id| state.replication(*id).is_some_and(|own| own.source().is_some()));
+            let are_sources = volumes
+                .iter()
+                .all(|id| state.replication(*id).is_some_and(|replication| replication.source().is_some()));
             (volumes, are_sources)
         });
         if volumes.is_empty() {
@@ -190,7 +194,7 @@ impl<S: Site> Replicator<S> {
         let theirs = self.check_ready(label, &own).await?;
         let differing = |state: &ControlState| {
             let differs = members(state, &own).into_iter().filter(|record| {
-                let last = state.replication(record.id).and_then(|own| own.source()?.last);
+                let last = state.replication(record.id).and_then(|replication| replication.source()?.last);
                 last.is_none_or(|cut| theirs.disks.get(&identity(state, record)) != Some(&Some(cut.id)))
             });
             BTreeSet::from_iter(differs.map(|record| record.id))
@@ -201,11 +205,13 @@ impl<S: Site> Replicator<S> {
         }
         let hand_over = |state: &ControlState, records: &mut Group| {
             if !differing(state).is_empty()
-                || records.values().any(|own| own.source().is_none_or(|own| own.pending.is_some()))
+                || records
+                    .values()
+                    .any(|replication| replication.source().is_none_or(|source| source.pending.is_some()))
             {
                 return Err(superseded());
             }
-            records.values_mut().for_each(|own| make_replica(own, now_ms));
+            records.values_mut().for_each(|replication| make_replica(replication, now_ms));
             Ok(((), vec![own.enter(label, Phase::HandedOver), self.own_entries(state, &own).into()]))
         };
         self.modify_with(|_| Ok(own.volumes.iter().copied().collect()), hand_over).await?;
@@ -233,7 +239,7 @@ impl<S: Site> Replicator<S> {
     async fn await_reversal(&self, label: &str, own: &Switch) -> Result<(), Wait> {
         let has_new_points = self.site.state(|state| {
             member_ids(state, own).into_iter().all(|id| {
-                let shown = state.replication(id).and_then(|own| own.shown()?.cut);
+                let shown = state.replication(id).and_then(|replication| replication.shown()?.cut);
                 shown.is_some() && shown != state.role_history(id).last_sent.map(|cut| cut.id)
             })
         });
@@ -292,8 +298,12 @@ impl<S: Site> Replicator<S> {
             return Ok(false);
         };
         let snapshots = points::settled_snapshots(&volume).await?;
-        points::is_unchanged(&volume, &record, snapshots.iter().find(|(_, own)| own.name == cut_name(cut)))
-            .await
+        points::is_unchanged(
+            &volume,
+            &record,
+            snapshots.iter().find(|(_, snapshot)| snapshot.name == cut_name(cut)),
+        )
+        .await
     }
 
     fn is_stale(&self, volumes: &BTreeSet<VolumeId>) -> bool {
@@ -319,7 +329,7 @@ impl<S: Site> Replicator<S> {
         while let Some(id) = left.pop_first() {
             self.site.state(|state| group_of(state, id))?.keys().for_each(|id| _ = left.remove(id));
             self.modify(id, |_, group| {
-                group.values_mut().for_each(|own| request(own, false));
+                group.values_mut().for_each(|replication| request(replication, false));
                 Ok(())
             })
             .await?;
@@ -331,9 +341,9 @@ impl<S: Site> Replicator<S> {
 fn check_movable(state: &ControlState, own: &Switch) -> Result<(), Failure> {
     for record in members(state, own) {
         let (volume, remote) = (&record.name, &own.remote);
-        let is_sendable = state
-            .replication(record.id)
-            .is_none_or(|own| own.role == ReplicationRole::Promoted || is_sent_to(own, remote));
+        let is_sendable = state.replication(record.id).is_none_or(|replication| {
+            replication.role == ReplicationRole::Promoted || is_sent_to(replication, remote)
+        });
         if !is_sendable || !state.joins_cuts(record) {
             return Err(refused(message!("switch-volume-not-sent", volume, remote)));
         }

@@ -78,7 +78,7 @@ impl<S: Site> Replicator<S> {
             let (label, remote) = (request.selection.label(), request.remote.clone());
             paired(state, &remote)?;
             let known = state.switches().get(&label);
-            let running = known.filter(|own| own.is_running() && own.phase != Phase::Reversing);
+            let running = known.filter(|switch| switch.is_running() && switch.phase != Phase::Reversing);
             let mut own = match running {
                 Some(own) if (&own.remote, own.is_leaving()) == (&remote, request.is_leaving) => own.clone(),
                 Some(own) if own.remote != remote || own.phase == Phase::Promoting => {
@@ -88,7 +88,7 @@ impl<S: Site> Replicator<S> {
                 _ => {
                     let phase = if request.is_leaving { Phase::Offered } else { Phase::Receiving };
                     let (asked_unix_ms, volumes, is_forced, proven, partner, disks) = Default::default();
-                    let (revision, id) = (known.map_or(0, |own| own.revision), self.runtime.random());
+                    let (revision, id) = (known.map_or(0, |switch| switch.revision), self.runtime.random());
                     Switch {
                         revision,
                         id,
@@ -153,9 +153,10 @@ impl<S: Site> Replicator<S> {
         is_final: bool,
     ) -> Result<Option<SwitchStatus>, Failure> {
         self.site.state(|state| paired(state, remote).map(drop))?;
-        let find =
-            |state: &ControlState| state.switches().get(label).filter(|own| own.remote == *remote).cloned();
-        if is_final && self.site.state(find).is_some_and(|own| own.is_running()) {
+        let find = |state: &ControlState| {
+            state.switches().get(label).filter(|switch| switch.remote == *remote).cloned()
+        };
+        if is_final && self.site.state(find).is_some_and(|switch| switch.is_running()) {
             self.site.apply(ReplicationCommand::Swap(BTreeMap::new())).await?;
         }
         Ok(self.site.state(|state| {
@@ -164,7 +165,7 @@ impl<S: Site> Replicator<S> {
             for record in members(state, &own) {
                 disks.insert(
                     identity(state, record),
-                    state.replication(record.id).and_then(|own| own.shown()?.cut),
+                    state.replication(record.id).and_then(|replication| replication.shown()?.cut),
                 );
             }
             let wait =
@@ -228,14 +229,14 @@ impl<S: Site> Replicator<S> {
 
 /// The running switches, as a node sees them.
 pub fn jobs(state: &ControlState, node: &NodeName, activities: &Activities) -> Vec<Job> {
-    let own = state.switches().iter().filter(|(_, own)| own.is_running());
-    own.map(|(label, own)| {
-        let all = members(state, own);
+    let own = state.switches().iter().filter(|(_, switch)| switch.is_running());
+    own.map(|(label, switch)| {
+        let all = members(state, switch);
         let position = |record: &&VolumeRecord| match activities.of(record.id).transfer {
             _ if is_sent(state, record.id) => record.size_bytes,
             transfer => transfer.map_or(0, |transfer| transfer.position_bytes),
         };
-        let (phase, timeout, is_measured) = match own.phase {
+        let (phase, timeout, is_measured) = match switch.phase {
             Phase::Offered => ("preparing", MAX_WAIT_FOR_PEOPLE, false),
             Phase::Sending => ("copying", MAX_WAIT_FOR_PEOPLE, true),
             Phase::Stopping => ("stopping", MAX_WAIT_FOR_PEOPLE, false),
@@ -246,20 +247,21 @@ pub fn jobs(state: &ControlState, node: &NodeName, activities: &Activities) -> V
             _ => ("reversing", STALL * 5, true),
         };
         let measured = || all.iter().filter(|_| is_measured);
-        let job = Job::new(job_id(own), label, phase)
-            .at(measured().map(position).sum(), measured().map(|own| own.size_bytes).sum());
+        let job = Job::new(job_id(switch), label, phase)
+            .at(measured().map(position).sum(), measured().map(|record| record.size_bytes).sum());
         let wait = activities.progress().failure(job.id);
         // Scheduled transfers are no progress of a switch that waits for something else.
-        let is_working = own.phase != Phase::Stopping
-            && own.phase != Phase::Offered
-            && wait.as_ref().is_none_or(|own| own.remedy == Remedy::None);
+        let is_working = switch.phase != Phase::Stopping
+            && switch.phase != Phase::Offered
+            && wait.as_ref().is_none_or(|wait| wait.remedy == Remedy::None);
         let moved = |record: &&VolumeRecord| {
-            activities.of(record.id).wire_bytes + state.replication(record.id).map_or(0, |own| own.revision)
+            activities.of(record.id).wire_bytes
+                + state.replication(record.id).map_or(0, |replication| replication.revision)
         };
         Job {
             activity: all.iter().filter(|_| is_working).map(moved).sum(),
-            timeout: leads(state, own, node).then(|| (timeout, message!("switch-is-slow").into())),
-            is_committed: own.phase == Phase::HandedOver,
+            timeout: leads(state, switch, node).then(|| (timeout, message!("switch-is-slow").into())),
+            is_committed: switch.phase == Phase::HandedOver,
             wait,
             ..job
         }
@@ -269,7 +271,10 @@ pub fn jobs(state: &ControlState, node: &NodeName, activities: &Activities) -> V
 
 /// The command that cancels a switch, unless that could leave the disks read-only at both sites.
 pub fn cancellation(state: &ControlState, label: &str) -> Option<Command> {
-    let own = state.switches().get(label).filter(|own| own.is_running() && own.phase != Phase::HandedOver)?;
+    let own = state
+        .switches()
+        .get(label)
+        .filter(|switch| switch.is_running() && switch.phase != Phase::HandedOver)?;
     Some(own.enter(label, Phase::Cancelled))
 }
 
@@ -285,12 +290,13 @@ impl<S: Site> Steps for Switches<'_, S> {
     const AT_ONCE: usize = 4;
 
     fn due(&self, state: &ControlState) -> Vec<Due<Self::Pass>> {
-        let is_due =
-            |own: &Switch| own.phase == Phase::Closed || own.is_running() && leads(state, own, self.name());
-        let due = state.switches().iter().filter(|(_, own)| is_due(own));
-        due.map(|(label, own)| Due {
-            id: job_id(own),
-            pass: (label.clone(), own.phase),
+        let is_due = |switch: &Switch| {
+            switch.phase == Phase::Closed || switch.is_running() && leads(state, switch, self.name())
+        };
+        let due = state.switches().iter().filter(|(_, switch)| is_due(switch));
+        due.map(|(label, switch)| Due {
+            id: job_id(switch),
+            pass: (label.clone(), switch.phase),
             from: Default::default(),
             rank: 0,
         })
@@ -298,7 +304,11 @@ impl<S: Site> Steps for Switches<'_, S> {
     }
 
     async fn step(&self, (label, _): &Self::Pass, _: Turn) -> Result<Stepped, Wait> {
-        match self.0.site.state(|state| state.switches().get(label).filter(|own| own.is_running()).cloned()) {
+        match self
+            .0
+            .site
+            .state(|state| state.switches().get(label).filter(|switch| switch.is_running()).cloned())
+        {
             Some(own) if own.is_leaving() => Box::pin(self.0.leave(label, own)).await?,
             Some(own) => Box::pin(self.0.arrive(label, own)).await?,
             None => {}
@@ -370,8 +380,8 @@ fn leads(state: &ControlState, own: &Switch, node: &NodeName) -> bool {
 fn is_sent(state: &ControlState, volume: VolumeId) -> bool {
     state
         .replication(volume)
-        .and_then(|own| own.source())
-        .is_some_and(|own| own.last.is_some() && !own.is_requested)
+        .and_then(|replication| replication.source())
+        .is_some_and(|source| source.last.is_some() && !source.is_requested)
 }
 
 /// The wait for the other half, with its problem if it has one.

@@ -103,7 +103,7 @@ pub(super) fn daily(volumes: BTreeMap<VolumeName, Option<VolumeName>>) -> NewRep
 
 /// What a refusal at the pair tells its administrator to do, to make the third site follow the pair.
 pub(super) fn advice(refusal: &Message) -> Option<Step> {
-    let argument = |name: &str| Some(&refusal.arguments().iter().find(|(own, _)| own == name)?.1);
+    let argument = |name: &str| Some(&refusal.arguments().iter().find(|(key, _)| key == name)?.1);
     let (is_third, act) = match refusal.id() {
         "remote-refused" | "replication-member-refused" => return advice(argument("reason")?),
         "replica-needs-quota" => return Some((true, Act::SetQuota, name(0))),

@@ -108,8 +108,9 @@ impl Sites {
         let id = self.id(is_third, index)?;
         self.state_of(is_third, |state| {
             let copy = state.clones(id).map(|clone| clone.id).find(|clone| state.is_replica(*clone));
-            let has_point =
-                |id| state.replication(id).and_then(Replication::shown).is_some_and(|own| own.cut.is_some());
+            let has_point = |id| {
+                state.replication(id).and_then(Replication::shown).is_some_and(|point| point.cut.is_some())
+            };
             match state.replication(id)?.source() {
                 // A transfer that began before the volume was accepted ends in its copy, which a promotion then takes.
                 None => copy.filter(|copy| has_point(*copy) && !has_point(id)).or(Some(id)),
@@ -131,7 +132,7 @@ impl Sites {
     ) -> Result<(), String> {
         let condition = || {
             self.restart(is_third).unwrap();
-            (0..2).all(|index| self.record(is_third, index).is_some_and(|own| is_met(&own)))
+            (0..2).all(|index| self.record(is_third, index).is_some_and(|replication| is_met(&replication)))
         };
         let records = || [0, 1].map(|index| self.record(is_third, index));
         self.cluster

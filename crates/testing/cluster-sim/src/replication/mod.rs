@@ -122,7 +122,7 @@ async fn live(sites: Rc<Sites>) -> Result<(), String> {
     sites.start_host(false);
     sites.add().await?;
     sites.endure(true).await?;
-    sites.until("there is a recovery point", true, |own| own.shown().is_some()).await?;
+    sites.until("there is a recovery point", true, |replication| replication.shown().is_some()).await?;
     cluster.trace(|| "both rooms are lost".to_owned());
     sites.request(false).await;
     cluster.clock.sleep(micros(cluster.random.below(120_000))).await;
@@ -142,7 +142,8 @@ async fn live(sites: Rc<Sites>) -> Result<(), String> {
     sites.endure(false).await?;
     sites.repair().await?;
     sites.stop_host().await?;
-    let is_source = |index| sites.record(false, index).is_some_and(|own| own.source().is_some());
+    let is_source =
+        |index| sites.record(false, index).is_some_and(|replication| replication.source().is_some());
     if !is_accepted && (!(0..2).all(is_source) || sites.contents(false).await? != diverged) {
         return Err("the reversal has changed the pair without its consent".to_owned());
     }
@@ -273,8 +274,10 @@ impl Sites {
         self.has_faults.set(true);
         let promoting = async {
             self.act(is_third, async |replicator| replicator.promote(&name(1)).await).await?;
-            self.until("the replicas are promoted", is_third, |own| own.role == ReplicationRole::Promoted)
-                .await
+            self.until("the replicas are promoted", is_third, |replication| {
+                replication.role == ReplicationRole::Promoted
+            })
+            .await
         };
         promoting.await?;
         self.has_faults.set(false);
@@ -288,8 +291,8 @@ impl Sites {
     async fn synchronize(self: &Rc<Self>, is_from_third: bool) -> Result<(), String> {
         let request =
             self.act(is_from_third, async |replicator| replicator.request(&name(0), false).await).await?;
-        let is_done = |own: &Replication| {
-            own.source().is_some_and(|source| !source.is_requested && source.last.is_some())
+        let is_done = |replication: &Replication| {
+            replication.source().is_some_and(|source| !source.is_requested && source.last.is_some())
         };
         self.until(&format!("request {request} is complete"), is_from_third, is_done).await?;
         loop {

@@ -32,8 +32,9 @@ pub(super) async fn live(sites: Rc<Sites>) -> Result<(), String> {
             return Err("a replica has labels before its promotion".to_owned());
         }
         sites.state_of(true, |state| {
-            let shown =
-                state.replications().filter_map(|(record, own)| Some((record.id, own.shown()?.version)));
+            let shown = state
+                .replications()
+                .filter_map(|(record, replication)| Some((record.id, replication.shown()?.version)));
             shown.for_each(|(id, version)| _ = points.entry(id).or_insert(version));
         });
     }
@@ -164,10 +165,16 @@ impl Sites {
         let now_ms = self.act(is_third, async |replicator| Ok(replicator.site().clocks().unix_ms)).await?;
         let is_protected = |state: &ControlState| {
             policy_groups(state).iter().all(|group| {
-                group.volumes.iter().map(|id| state.replication(*id)).all(|own| {
-                    own.is_some_and(|own| {
-                        own.source().and_then(|source| source.last).is_some_and(|cut| cut.unix_ms > now_ms)
-                            && state.replication_group(own).map(|(record, _)| &record.id).eq(&group.volumes)
+                group.volumes.iter().map(|id| state.replication(*id)).all(|known| {
+                    known.is_some_and(|replication| {
+                        replication
+                            .source()
+                            .and_then(|source| source.last)
+                            .is_some_and(|cut| cut.unix_ms > now_ms)
+                            && state
+                                .replication_group(replication)
+                                .map(|(record, _)| &record.id)
+                                .eq(&group.volumes)
                     })
                 })
             })
@@ -208,7 +215,10 @@ impl Sites {
             .await?;
         let is_sent = |state: &ControlState| {
             sent.iter().all(|id| {
-                state.replication(*id).and_then(Replication::source).is_some_and(|own| !own.is_requested)
+                state
+                    .replication(*id)
+                    .and_then(Replication::source)
+                    .is_some_and(|source| !source.is_requested)
             })
         };
         self.cluster.until("the machines are sent back", 5000, || self.state_of(is_third, is_sent)).await

@@ -125,7 +125,7 @@ async fn separate_sites(sites: &Rc<Sites>, before: [Contents; 2]) {
     assert_eq!(sites.contents(false).await.unwrap(), newest);
     sites.act(true, async |replicator| replicator.promote(&name(0)).await).await.unwrap();
     sites
-        .until("the replicas are promoted", true, |own| own.role == ReplicationRole::Promoted)
+        .until("the replicas are promoted", true, |replication| replication.role == ReplicationRole::Promoted)
         .await
         .unwrap();
     assert!([before, newest].contains(&sites.contents(true).await.unwrap()));
@@ -194,7 +194,7 @@ fn a_copy_that_is_gone_is_noticed_and_sent_again() {
         sites.act(false, async move |replicator| replicator.set(&name(0), every_day).await).await.unwrap();
         let purge = Command::DeleteVolume { name: name(1), force: false, deleted_unix_ms: 1 };
         sites.act(true, async move |replicator| replicator.site().change(purge).await).await.unwrap();
-        sites.until("the copy is back", true, |own| own.shown().is_some()).await.unwrap();
+        sites.until("the copy is back", true, |replication| replication.shown().is_some()).await.unwrap();
         // A failover may make the transfer begin again.
         assert!(sites.sent_blocks.take() >= BLOCKS);
         assert_eq!(sites.check_shown(true).await.unwrap().as_ref(), Some(&*sites.workload.current.borrow()));
@@ -218,7 +218,7 @@ fn data_that_did_not_fit_stops_counting_once_it_is_discarded() {
                 let nodes = (0..2).filter_map(|node| sites.replicator(node));
                 let mut problems =
                     nodes.flat_map(|node| VOLUMES.map(|id| node.activities().of(id).problem)).flatten();
-                problems.any(|own| own.kind == FailureKind::Full)
+                problems.any(|problem| problem.kind == FailureKind::Full)
             };
             sites.third.recount().await;
             sites.quota_bytes.set(Some(sites.third.used_bytes() + 120 * 4096));

@@ -39,8 +39,11 @@ fn a_cancelled_switch_gives_the_disks_back_and_ends_the_consent() {
         sites.prepare(Story::PlannedMove).await?;
         let expected = sites.switch_until(false, Closed).await?.pop();
         sites
-            .act(false, async |own| {
-                own.site().change(own.site().state(|state| cancellation(state, LABEL).unwrap())).await
+            .act(false, async |replicator| {
+                replicator
+                    .site()
+                    .change(replicator.site().state(|state| cancellation(state, LABEL).unwrap()))
+                    .await
             })
             .await?;
         sites.reach(true, Cancelled).await?;
@@ -89,7 +92,9 @@ fn lose_each(story: Story) {
                 || sites.writable_disks(survivor) < 3
             {
                 sites
-                    .act(survivor, async move |own| own.promote_selection(&selection(), is_partial).await)
+                    .act(survivor, async move |replicator| {
+                        replicator.promote_selection(&selection(), is_partial).await
+                    })
                     .await?;
             }
             sites
@@ -122,9 +127,10 @@ fn lose_each(story: Story) {
 impl Sites {
     /// Makes the pair the site that has used the other's token.
     pub(super) async fn make_home(self: &Rc<Self>) -> Result<(), String> {
-        self.act(false, async |own| {
-            let known = own.site().state(|state| state.remote(&remote()).cloned())?;
-            own.site()
+        self.act(false, async |replicator| {
+            let known = replicator.site().state(|state| state.remote(&remote()).cloned())?;
+            replicator
+                .site()
                 .apply(ReplicationCommand::SetRemote(
                     remote(),
                     Remote { addresses: vec!["dr:1".to_owned()], ..known },
@@ -173,8 +179,11 @@ impl Sites {
             self.try_change(false, create(false, name.parse().unwrap(), vm, number)).await.unwrap();
         }
         let is_sent = |state: &ControlState| {
-            labelled(state).all(|own| {
-                state.replication(own.id).and_then(Replication::source).is_some_and(|own| !own.is_requested)
+            labelled(state).all(|record| {
+                state
+                    .replication(record.id)
+                    .and_then(Replication::source)
+                    .is_some_and(|source| !source.is_requested)
             })
         };
         self.cluster.until("the disks are replicated", 2000, || self.state_of(false, is_sent)).await?;
@@ -216,7 +225,7 @@ impl Sites {
                 is_leaving: site == old,
                 is_forced: false,
             };
-            self.act(site, async move |own| own.start_switch(&request).await).await?;
+            self.act(site, async move |replicator| replicator.start_switch(&request).await).await?;
         }
         Ok(())
     }
@@ -229,7 +238,7 @@ impl Sites {
             }
             let old = [false, true]
                 .into_iter()
-                .find(|site| self.phase(*site).is_some_and(|own| (Closed..=HandedOver).contains(&own)));
+                .find(|site| self.phase(*site).is_some_and(|phase| (Closed..=HandedOver).contains(&phase)));
             if old.is_some_and(|old| self.writable_disks(old) > 0) {
                 return Err("the old site is writable after it has closed".to_owned());
             }
@@ -240,8 +249,12 @@ impl Sites {
         }
         let all = (0..=THIRD).filter_map(|place| self.replicator(place));
         let jobs = Vec::from_iter(
-            all.flat_map(|own| own.site().state(|state| jobs(state, own.site().node(), own.activities())))
-                .map(|job| (job.phase, job.wait)),
+            all.flat_map(|replicator| {
+                replicator
+                    .site()
+                    .state(|state| jobs(state, replicator.site().node(), replicator.activities()))
+            })
+            .map(|job| (job.phase, job.wait)),
         );
         Err(format!("the switch does not reach {phase:?}: {jobs:?}"))
     }
@@ -253,7 +266,7 @@ impl Sites {
     fn writable_disks(&self, site: bool) -> usize {
         self.state_of(site, |state| {
             labelled(state)
-                .filter(|own| !state.is_replica(own.id) && !state.is_closed_by_switch(own.id))
+                .filter(|record| !state.is_replica(record.id) && !state.is_closed_by_switch(record.id))
                 .count()
         })
     }

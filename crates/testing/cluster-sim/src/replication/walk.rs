@@ -49,7 +49,9 @@ impl Walk {
     async fn act(&self, (is_third, act): (bool, Act)) -> Result<(), String> {
         let written = [self.write(false).await, self.write(true).await];
         let roles = |is_third: bool| {
-            let role = |id| self.replication(is_third, id).map(|own| std::mem::discriminant(&own.role));
+            let role = |id| {
+                self.replication(is_third, id).map(|replication| std::mem::discriminant(&replication.role))
+            };
             self.volumes[usize::from(is_third)].map(role)
         };
         let (id, before) = (self.volumes[usize::from(is_third)][0], roles(is_third));
@@ -134,7 +136,7 @@ impl Walk {
     fn next_step(&self) -> Option<Step> {
         VOLUMES.into_iter().find_map(|id| {
             let record = self.record(false, id)?;
-            let act = match self.replication(false, id).map(|own| own.role) {
+            let act = match self.replication(false, id).map(|replication| replication.role) {
                 _ if record.is_deleted() => Act::Undelete,
                 Some(ReplicationRole::Replica(_)) => Act::Promote,
                 Some(ReplicationRole::Promoted) => Act::Reverse,
@@ -174,12 +176,17 @@ impl Walk {
             groups.push(group);
         }
         // The copy of a volume that its sender has purged is all that is left of that data.
-        let is_sent =
-            |id| VOLUMES.into_iter().any(|own| self.replication(false, own).is_some_and(|own| own.id == id));
+        let is_sent = |id| {
+            VOLUMES
+                .into_iter()
+                .any(|volume| self.replication(false, volume).is_some_and(|replication| replication.id == id))
+        };
         let has_copy = |is_third: bool| {
             let copies: Vec<_> = self.sites.state_of(is_third, |state| {
                 let copies = state.live_volumes().filter(|record| record.origin.is_some());
-                copies.map(|record| state.replication(record.id).and_then(|own| own.id)).collect()
+                copies
+                    .map(|record| state.replication(record.id).and_then(|replication| replication.id))
+                    .collect()
             });
             copies.into_iter().any(|id| !is_third || id.is_none() || is_sent(id))
         };
@@ -199,12 +206,13 @@ impl Walk {
     async fn settle(&self) -> Result<(), String> {
         let is_settled = |is_third: bool| {
             self.sites.state_of(is_third, |state| {
-                let is_refused = |own: &Replication| {
-                    let mut group = state.replications().filter(|(_, other)| own.is_in_group_with(other));
+                let is_refused = |replication: &Replication| {
+                    let mut group =
+                        state.replications().filter(|(_, other)| replication.is_in_group_with(other));
                     group.any(|(member, _)| self.problem(is_third, member.id).is_some())
                 };
-                state.replications().all(|(record, own)| match &own.role {
-                    ReplicationRole::Source(source) => !source.is_requested || is_refused(own),
+                state.replications().all(|(record, replication)| match &replication.role {
+                    ReplicationRole::Source(source) => !source.is_requested || is_refused(replication),
                     ReplicationRole::Replica(replica) => {
                         !replica.has_unsaved_contents && !is_taking_copy(state, record.id)
                     }
@@ -252,7 +260,7 @@ impl Walk {
 
     fn is_writable(&self, is_third: bool, id: VolumeId) -> bool {
         self.record(is_third, id).is_some_and(|record| !record.is_deleted())
-            && !self.replication(is_third, id).is_some_and(|own| own.is_read_only())
+            && !self.replication(is_third, id).is_some_and(|replication| replication.is_read_only())
     }
 
     fn record(&self, is_third: bool, id: VolumeId) -> Option<VolumeRecord> {

@@ -51,7 +51,7 @@ fn a_node_that_is_behind_gets_the_rest_from_the_other_when_the_source_is_lost() 
         cluster.source.bad_blocks.replace(UNTOUCHED.start..UNTOUCHED.start + 1);
         lose_replica(cluster).await;
         reach(cluster, |state| {
-            state.migrations()[&VOLUME].positions.values().any(|own| own.block == SIZE_BLOCKS)
+            state.migrations()[&VOLUME].positions.values().any(|position| position.block == SIZE_BLOCKS)
         })
         .await;
         cluster.source.is_away.set(true);

@@ -106,7 +106,9 @@ pub(super) async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
     data.store.array().let_go(Slot(0));
     let medium = &cluster.rooms[node].media[1];
     let (array, mut start) = (data.store.array(), 1 << 20);
-    for (table, _) in data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table) {
+    for (table, _) in
+        data.store.segments().into_iter().filter(|(_, segment)| segment.state == SegmentState::Table)
+    {
         medium.rot(start..array.offset(table, 0).max(start));
         start = start.max(array.offset(table, 0) + u64::from(array.geometry().rows) * 4096);
     }

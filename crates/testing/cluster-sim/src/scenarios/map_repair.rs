@@ -146,7 +146,8 @@ async fn until_repaired(cluster: &Rc<Cluster>, data: &DataPlane) {
 /// Destroys the first row of each table of a node's map, and has a scrub find that.
 async fn damage_tables(cluster: &Cluster, node: usize) {
     let store = cluster.incarnation(node).unwrap().data().unwrap().store.clone();
-    for (table, _) in store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table) {
+    for (table, _) in store.segments().into_iter().filter(|(_, segment)| segment.state == SegmentState::Table)
+    {
         let start = store.array().offset(table, 0);
         cluster.rooms[node].media.iter().for_each(|medium| medium.rot(start..start + 4096));
         let _ = store.scrub_segment(table).await;

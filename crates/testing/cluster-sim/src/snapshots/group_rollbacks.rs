@@ -128,11 +128,13 @@ impl DataPlane {
 
     async fn advance_member(&self, volume: VolumeId, due: (u64, Phase)) -> Option<Result<u32, Wait>> {
         let state = self.suspending.borrow().clone()?;
-        let (rollback, node) =
-            (state.group_rollbacks().get(&due.0).filter(|own| own.phase == due.1)?, self.incarnation().index);
+        let (rollback, node) = (
+            state.group_rollbacks().get(&due.0).filter(|rollback| rollback.phase == due.1)?,
+            self.incarnation().index,
+        );
         rollback.due_on(&state, &name(node)).any(|record| record.id == volume).then_some(())?;
         let (unit, served) =
-            (self.unit(volume)?, self.cluster.served(volume).filter(|own| own.node == node)?);
+            (self.unit(volume)?, self.cluster.served(volume).filter(|served| served.node == node)?);
         let step = carry_out_phase(&state, &served.volume, self.cluster.unix_ms(node));
         Some(unit.while_suspended(step).await?.map_err(|error| match error {
             SnapshotError::Closed | SnapshotError::Store(StoreError::Offline) => Wait::default(),

@@ -146,7 +146,7 @@ impl ScheduledVolume for Served<'_> {
     type Error = ();
 
     fn clocks(&self) -> Result<Clocks, ()> {
-        self.cluster.served(self.volume).filter(|own| own.period == self.period).ok_or(())?;
+        self.cluster.served(self.volume).filter(|served| served.period == self.period).ok_or(())?;
         self.cluster.clocks(self.node).ok_or(())
     }
 
@@ -156,7 +156,7 @@ impl ScheduledVolume for Served<'_> {
 
     async fn list(&self) -> Result<Vec<ListedSnapshot>, ()> {
         let (taken, _) =
-            self.cluster.listed(self.volume).await.filter(|own| own.1 == self.period).ok_or(())?;
+            self.cluster.listed(self.volume).await.filter(|listed| listed.1 == self.period).ok_or(())?;
         self.taken.replace(taken.clone());
         Ok(taken)
     }

@@ -46,7 +46,7 @@ pub(crate) fn run_workload(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, wo
 /// Rollbacks and schedules take snapshots beyond [`MAX_SNAPSHOTS`], so a long run can come to this.
 pub(crate) fn fill_both_pools(cluster: &Cluster) -> bool {
     let usage = |node| Some(cluster.incarnation(node)?.data()?.store.usage());
-    (0..2).all(|node| usage(node).is_some_and(|own| own.snapshot_bytes > own.capacity_bytes / 10 * 9))
+    (0..2).all(|node| usage(node).is_some_and(|used| used.snapshot_bytes > used.capacity_bytes / 10 * 9))
 }
 
 /// Deletes the older snapshots, as the alert of a full pool advises.

@@ -217,7 +217,7 @@ fn formatting_ends_when_anything_else_may_write() {
     let set = |owner: Option<&str>| {
         Command::Hosts(HostCommand::SetFormatting {
             volume: volume(),
-            owner: owner.map(|own| own.parse().unwrap()),
+            owner: owner.map(|text| text.parse().unwrap()),
         })
     };
     let publish = |keeps_formatting| {
@@ -253,7 +253,7 @@ fn former_credentials_are_bounded_and_last_until_every_node_has_seen_the_last_ch
         step(FormerChapCommand::Await { initiator, since_index, node, sessions: 0 })
     };
     let kept = |machine: &Machine| -> String {
-        let all = machine.state.former_chap().values().flat_map(|own| &own.credentials);
+        let all = machine.state.former_chap().values().flat_map(|change| &change.credentials);
         all.map(|(_, chap)| &chap.incoming.secret.clear().unwrap()[12..]).collect()
     };
     machine.must(host("h", &[ONE], &[]));

@@ -60,7 +60,7 @@ fn no_way_of_losing_a_policy_shortens_the_window() {
         }
         assert_eq!(ControlState::decode(&machine.state.encode()).unwrap(), machine.state);
         let mut restored = with_volume();
-        machine.state.policy_commands().for_each(|own| _ = restored.must(own));
+        machine.state.policy_commands().for_each(|command| _ = restored.must(command));
         assert_eq!(restored.state.former_policies(), machine.state.former_policies());
     }
     assert!(losses > 100, "{losses}");

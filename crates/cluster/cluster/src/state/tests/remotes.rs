@@ -78,7 +78,7 @@ fn a_late_change_to_a_record_is_rejected_and_a_purge_removes_the_record() {
     let mut machine = paired();
     machine.must(create_replica("db"));
     let id = machine.record("db").id;
-    let expected = machine.state.replication(id).map(|own| own.revision);
+    let expected = machine.state.replication(id).map(|replication| replication.revision);
     let swap = Command::Replicate(ReplicationCommand::Swap([(id, (expected, Some(replica())))].into()));
     machine.must(swap.clone());
     assert!(matches!(machine.apply(swap), Err(Rejection::StaleReplication(_))));

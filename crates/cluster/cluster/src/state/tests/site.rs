@@ -182,8 +182,10 @@ fn no_sequence_of_deletions_purges_a_held_volume() {
         let mut held = BTreeSet::new();
         for _ in 0..60 {
             let id = random.random_range(1..=machine.state.last_volume_id());
-            let name =
-                machine.state.volume_by_id(VolumeId(id)).map_or("x".to_owned(), |own| own.name.to_string());
+            let name = machine
+                .state
+                .volume_by_id(VolumeId(id))
+                .map_or("x".to_owned(), |record| record.name.to_string());
             let (kind, exists) =
                 (random.random_range(0..10), machine.state.volume_by_id(VolumeId(id)).is_some());
             let next = match kind {
@@ -203,9 +205,12 @@ fn no_sequence_of_deletions_purges_a_held_volume() {
                 (true, 1 | 2) => _ = held.remove(&VolumeId(id)),
                 _ => {}
             }
-            let in_use = BTreeSet::from_iter(machine.state.volumes_in_use().map(|own| own.id));
+            let in_use = BTreeSet::from_iter(machine.state.volumes_in_use().map(|record| record.id));
             assert!(held.is_subset(&in_use), "seed {seed}");
-            assert!(machine.state.disposable_volumes().all(|own| !in_use.contains(&own.id)), "seed {seed}");
+            assert!(
+                machine.state.disposable_volumes().all(|record| !in_use.contains(&record.id)),
+                "seed {seed}"
+            );
         }
         purged_count += machine.state.tombstones().count();
     }
@@ -231,8 +236,8 @@ fn scoped_chain() -> (Machine, scope::Scope) {
 fn a_quota_counts_the_data_of_deleted_volumes_that_no_clone_pays_for() {
     let (mut machine, scope) = scoped_chain();
     let charged_mib = |machine: &Machine, used_mib: [u64; 3]| {
-        let usage = |own: &VolumeRecord| Usage {
-            used_bytes: used_mib[own.id.0 as usize - 1] << 20,
+        let usage = |record: &VolumeRecord| Usage {
+            used_bytes: used_mib[record.id.0 as usize - 1] << 20,
             snapshot_bytes: 0,
         };
         (machine.state.scope_bytes(&scope) + machine.state.scope_extra_bytes(&scope, None, usage)) >> 20
