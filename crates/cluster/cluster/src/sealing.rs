@@ -104,7 +104,7 @@ mod tests {
             assert_eq!(secret.clear(), is_open.then_some(SECRET));
             is_open
         };
-        chap.secrets_mut(&initiator).into_iter().map(&mut open).collect()
+        chap.secrets_of(&initiator).into_iter().map(&mut open).collect()
     }
 
     #[test]
@@ -113,7 +113,7 @@ mod tests {
         let initiator: InitiatorName = "iqn.2026-01.org:one".parse().unwrap();
         let clear = Secret::new(SECRET.to_owned());
         let mut sealed = chap("host", &clear, &clear);
-        for (number, (place, secret)) in (0..).zip(sealed.secrets_mut(&initiator)) {
+        for (number, (place, secret)) in (0..).zip(sealed.secrets_of(&initiator)) {
             key.seal(&place, secret, [number; NONCE_BYTES]);
             let once = secret.clone();
             key.seal(&place, secret, [9; NONCE_BYTES]);
@@ -159,7 +159,7 @@ mod tests {
         let initiator: InitiatorName = "iqn.2026-01.org:one".parse().unwrap();
         let clear = Secret::new(SECRET.to_owned());
         let mut chap = chap("host", &clear, &clear);
-        let (place, secret) = chap.secrets_mut(&initiator).remove(0);
+        let (place, secret) = chap.secrets_of(&initiator).remove(0);
         key.seal(&place, secret, [1; NONCE_BYTES]);
         let Secret::Sealed { sealed } = secret else { panic!("it is sealed") };
         let bytes = STANDARD_NO_PAD.decode(&*sealed).unwrap();
@@ -188,7 +188,7 @@ mod tests {
         };
         let initiator: InitiatorName = "iqn.2026-01.org:one".parse().unwrap();
         let mut chap = chap("host", &secret, &secret);
-        let (place, _) = chap.secrets_mut(&initiator).remove(0);
+        let (place, _) = chap.secrets_of(&initiator).remove(0);
         SealingKey::derive(&[7; 32]).open(&place, &mut secret).unwrap();
         assert_eq!(secret.clear(), Some(SECRET));
     }

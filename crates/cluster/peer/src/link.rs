@@ -37,20 +37,17 @@ use gemel_message::message;
 use gemel_store_api::outlook::UnmirroredUsage;
 use gemel_store_api::space::Headroom;
 
-pub(crate) use LinkEvent::Heard as Received;
-
 /// An event that a link reports to the quorum thread.
 pub enum LinkEvent {
     /// A link was established.
     Up(Link),
     /// A message or a ping was received.
-    Heard {
+    Received {
         /// The sender.
         name: NodeName,
         /// The link's number.
         link: u64,
-        /// The inbound message or ping.
-        heard: InboundMessage,
+        inbound: InboundMessage,
     },
     /// A link was closed.
     Down {
@@ -135,10 +132,9 @@ pub enum InboundMessage {
         sees_other_node: bool,
         /// The capacity and free space of the sender's pool, if reported.
         room: Option<Headroom>,
+        /// The rest of the pool's figures, which count only with `room`.
+        usage: UnmirroredUsage,
     },
-    /// The rest of the pool's figures. It precedes the [`Self::Ping`] of the same frame.
-    #[doc(hidden)]
-    Usage(UnmirroredUsage),
 }
 
 /// The sending side of a link.
@@ -158,12 +154,7 @@ impl Link {
 
     /// Sends a keepalive with the store's health, whether this member has a link to a node other than the receiver, and
     /// the pool's free space.
-    pub fn ping(&self, store: StoreHealth, sees_other_node: bool, room: Option<Headroom>) {
-        self.ping_with_usage(store, sees_other_node, room, UnmirroredUsage::default());
-    }
-
-    /// Like [`Self::ping`], with the rest of the pool's figures.
-    pub(crate) fn ping_with_usage(
+    pub fn ping(
         &self,
         store: StoreHealth,
         sees_other_node: bool,
@@ -328,18 +319,12 @@ impl Links {
                     break;
                 }
             }
-            if let Some(Content::Ping(ping)) = &frame.content
-                && room_of(ping).is_some()
-            {
-                let inbound = InboundMessage::Usage(usage_of(ping));
-                // If the receiver is gone, so that this fails, the ping ends the loop.
-                let _ = self.events.send(Received { name: name.clone(), link, heard: inbound }).await;
-            }
             let inbound = match frame.content {
                 Some(Content::Ping(ping)) => InboundMessage::Ping {
                     store: store_of(&ping),
                     sees_other_node: ping.sees_other_node(),
                     room: room_of(&ping),
+                    usage: usage_of(&ping),
                 },
                 Some(Content::Message(bytes)) => match Message::decode(&bytes) {
                     Ok(message) => InboundMessage::Message(message),
@@ -350,7 +335,7 @@ impl Links {
                 },
                 Some(Content::Hello(_)) | None => break,
             };
-            let event = Received { name: name.clone(), link, heard: inbound };
+            let event = LinkEvent::Received { name: name.clone(), link, inbound };
             if self.events.send(event).await.is_err() {
                 break;
             }

@@ -332,7 +332,6 @@ impl QuorumHandle {
     }
 
     /// Whether the other node's pool needs the space of this node's recovery points.
-    #[doc(hidden)]
     pub fn is_peer_short_of_space(&self) -> bool {
         self.peer_room.borrow().is_some() && self.peer_usage.borrow().local_bytes & SHORT_OF_SPACE != 0
     }
@@ -498,7 +497,7 @@ pub fn clock_ms() -> u64 {
     u64::try_from(milliseconds).unwrap_or(0)
 }
 
-/// Set in the reported space of local volumes. That figure is whole blocks, and the released message cannot gain a field.
+/// Set in the reported space of local volumes. That figure is whole blocks, and 1.1.0 expects the flag there.
 const SHORT_OF_SPACE: u64 = 2;
 /// Values of [`SharedLease::store`].
 const STUCK: u8 = 1;

@@ -159,12 +159,6 @@ impl Keys {
             .timeout(super::link::HANDSHAKE_TIMEOUT)
     }
 
-    /// A server configuration that also admits clients without a certificate; each service must accept or reject them
-    /// itself. A certificate from another CA is still rejected.
-    pub fn server_with_guests(&self) -> ServerTlsConfig {
-        self.server().client_auth_optional(true)
-    }
-
     /// The client configuration for connecting to `member`. It does not check the key against the control state.
     pub fn client(&self, member: &NodeName) -> ClientTlsConfig {
         ClientTlsConfig::new()

@@ -22,7 +22,6 @@ pub enum AllowedInitiator {
     /// The members of a host group: written `group:NAME`.
     Group(HostGroupName),
     /// The initiators of a host: written `host:NAME`.
-    #[doc(hidden)]
     Host(HostName),
 }
 

@@ -231,7 +231,6 @@ pub enum Rejection {
         limit: usize,
     },
     /// A reason that the message's identifier names.
-    #[doc(hidden)]
     Other(Category, Message),
 }
 

@@ -14,7 +14,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
+use super::access::{ChapCredentials, InitiatorChap};
 use super::alert::{AlertTarget, Channel};
 use super::host::HostCommand;
 use super::legacy::Rule;
@@ -87,7 +87,6 @@ impl SecretContext {
     }
 
     /// The context of a user's TOTP secret.
-    #[doc(hidden)]
     pub fn second_factor(user: &UserName) -> Self {
         Self::new(&["totp", user.as_str()])
     }
@@ -107,14 +106,8 @@ pub fn authority_key_context() -> SecretContext {
 pub type SecretWithContext<'a> = (SecretContext, &'a mut Secret);
 
 impl InitiatorChap {
-    /// The secrets with their contexts. `initiator` owns these credentials.
-    pub fn secrets_mut(&mut self, initiator: &InitiatorName) -> Vec<SecretWithContext<'_>> {
-        chap_secrets(initiator.as_str(), &mut self.incoming, self.mutual.as_mut())
-    }
-
-    /// Like [`Self::secrets_mut`], for an initiator, a host or a group.
-    #[doc(hidden)]
-    pub fn secrets_of(&mut self, owner: &AllowedInitiator) -> Vec<SecretWithContext<'_>> {
+    /// The secrets with their contexts. `owner` is the initiator, host or group that has these credentials.
+    pub fn secrets_of(&mut self, owner: &impl fmt::Display) -> Vec<SecretWithContext<'_>> {
         chap_secrets(&owner.to_string(), &mut self.incoming, self.mutual.as_mut())
     }
 
@@ -207,7 +200,7 @@ impl ControlState {
     }
 
     pub(super) fn change_secrets(&mut self, mut change: impl FnMut(SecretWithContext<'_>)) {
-        let chap = self.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_mut(initiator));
+        let chap = self.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_of(initiator));
         let shared = self.hosts.chap.iter_mut().flat_map(|(owner, chap)| chap.secrets_of(owner));
         let former = self.hosts.former_chap.values_mut().flat_map(|change| &mut change.credentials);
         chap.chain(shared)
@@ -252,7 +245,7 @@ impl ControlState {
         let mut chap: BTreeMap<_, _> =
             clear.take(MAX_SEALED_AT_ONCE).map(|(name, chap)| (name.clone(), chap.clone())).collect();
         for (initiator, chap) in &mut chap {
-            chap.secrets_mut(initiator).into_iter().try_for_each(&mut seal)?;
+            chap.secrets_of(initiator).into_iter().try_for_each(&mut seal)?;
         }
         let clear = self.alerts.iter().filter(|(_, target)| self.has_clear_secret(target));
         let mut alerts: BTreeMap<_, _> = clear.map(|(name, target)| (name.clone(), target.clone())).collect();

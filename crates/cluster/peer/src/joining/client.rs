@@ -34,6 +34,8 @@ pub struct Joined {
     pub own: PeerAddress,
     /// The other members.
     pub peers: Vec<PeerAddress>,
+    /// How the pool of the node that answered is protected.
+    pub protection: PoolProtection,
 }
 
 /// Why a machine could not join. The text says what to do.
@@ -64,17 +66,6 @@ pub enum JoinError {
 /// # Errors
 /// [`JoinError`].
 pub async fn join(token: &JoinToken, key: &MemberKey) -> Result<Joined, JoinError> {
-    Ok(join_with_protection(token, key).await?.0)
-}
-
-/// Like [`join`], and also returns how that node's pool is protected.
-///
-/// # Errors
-/// [`JoinError`].
-pub async fn join_with_protection(
-    token: &JoinToken,
-    key: &MemberKey,
-) -> Result<(Joined, PoolProtection), JoinError> {
     let mut client = JoiningClient::new(connect(token).await?).max_decoding_message_size(MAX_ANSWER_BYTES);
     let kind = match token.kind {
         SeatKind::Node => WireKind::Node,
@@ -99,7 +90,7 @@ pub async fn join_with_protection(
         _ => JoinError::Refused(status.message().to_owned()),
     })?;
     let protection = PoolProtection::read(answer.metadata());
-    Ok((read(token, answer.into_inner())?, protection))
+    read(token, answer.into_inner(), protection)
 }
 
 async fn connect(token: &JoinToken) -> Result<Channel, JoinError> {
@@ -130,7 +121,7 @@ async fn connect(token: &JoinToken) -> Result<Channel, JoinError> {
 }
 
 /// Validates the response of a node that has been authenticated as part of the cluster.
-fn read(token: &JoinToken, answer: JoinResponse) -> Result<Joined, JoinError> {
+fn read(token: &JoinToken, answer: JoinResponse, protection: PoolProtection) -> Result<Joined, JoinError> {
     let bad = |what: &'static str| move || JoinError::BadAnswer(what);
     if answer.cluster_uuid != token.cluster.to_string() {
         return Err(JoinError::BadAnswer("it is from a different cluster"));
@@ -159,6 +150,7 @@ fn read(token: &JoinToken, answer: JoinResponse) -> Result<Joined, JoinError> {
         authority_key: Some(answer.authority_key).filter(|key| !key.is_empty()),
         own,
         peers: seats,
+        protection,
     })
 }
 

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::hello::LocalIdentity;
 use crate::incoming::{ConnectionLimiter, Incoming};
-use crate::link::{HANDSHAKE_TIMEOUT, InboundMessage, Link, LinkEvent, LinkFailure, Links, Received};
+use crate::link::{HANDSHAKE_TIMEOUT, InboundMessage, Link, LinkEvent, LinkFailure, Links};
 use crate::log_file::LogFile;
 use crate::probe;
 use crate::settings::PeerAddress;
@@ -183,7 +183,7 @@ impl Worker {
                 let sees_other_node = self.quorum.sees_node_beside(name);
                 // The usage is read first. Otherwise deleted volumes that were just freed could be in neither figure.
                 let (usage, room) = (self.lease.unmirrored_usage(), self.lease.room());
-                links.iter().for_each(|(link, _)| link.ping_with_usage(store, sees_other_node, room, usage));
+                links.iter().for_each(|(link, _)| link.ping(store, sees_other_node, room, usage));
             }
             self.record_a_key();
         }
@@ -234,17 +234,16 @@ impl Worker {
     fn take_event(&mut self, event: LinkEvent) {
         match event {
             LinkEvent::Up(link) => self.add(link),
-            Received { name, link, heard: inbound } => {
+            LinkEvent::Received { name, link, inbound } => {
                 let links = self.links.entry(name.clone()).or_default();
                 let Some(known) = links.iter_mut().find(|(known, _)| known.number == link) else { return };
                 known.1 = Instant::now();
                 let message = match inbound {
                     InboundMessage::Message(message) => message,
-                    InboundMessage::Usage(usage) => {
-                        self.peer_usage.send_replace(usage);
-                        return;
-                    }
-                    InboundMessage::Ping { store, sees_other_node, room } => {
+                    InboundMessage::Ping { store, sees_other_node, room, usage } => {
+                        if room.is_some() {
+                            self.peer_usage.send_replace(usage);
+                        }
                         if let Some(peer) = self.peers.get_mut(&name) {
                             peer.store = store;
                             if peer.kind == SeatKind::Node {

@@ -60,9 +60,11 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
     let setting_up = places.begin(true)?;
     // The key is saved before it is sent, so that a retry after a lost response uses the same key.
     let key = MemberKeyPair::load_or_create(&places.tls_dir.join(KEY_NAME)).map_err(failed)?;
-    let (joined, other) = client::join_with_protection(&token, &key.public_key()).await?;
+    let joined = client::join(&token, &key.public_key()).await?;
     let pool = match kind {
-        SeatKind::Node => protection::adopt(other, local, places.configuration.with_file_name("pool.key"))?,
+        SeatKind::Node => {
+            protection::adopt(joined.protection, local, places.configuration.with_file_name("pool.key"))?
+        }
         SeatKind::Witness => PoolSettings::default(),
     };
     write_public(&places.tls_dir.join(CA_NAME), &joined.authority_certificate).map_err(failed)?;
