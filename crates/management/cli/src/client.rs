@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint};
 
-use super::error::CliError;
+use super::error::{CliError, connection_error};
 use super::local_socket;
 use gemel_peer::link::root_cause;
 use gemel_peer::settings::with_port;
@@ -49,7 +49,10 @@ pub async fn connect(endpoints: &[String], identity: Option<&Path>) -> Result<Cl
             None => local_socket::find(endpoint),
         };
         let connected = match &file {
-            Some(path) => connect_locally(path).await,
+            Some(path) => match connect_locally(path).await {
+                Ok(channel) => Ok((channel.clone(), probe_locally(channel).await?)),
+                Err(failure) => Err(failure),
+            },
             None => connect_remotely(endpoint, identity).await?,
         };
         match connected {
@@ -94,7 +97,7 @@ struct Failure {
     is_distrust: bool,
 }
 
-async fn connect_locally(path: &Path) -> Result<Connection, Failure> {
+async fn connect_locally(path: &Path) -> Result<Channel, Failure> {
     let failure = |error: &dyn std::error::Error| {
         let cause = root_cause(error);
         Failure { text: format!("{} ({cause})", path.display()), is_distrust: false }
@@ -105,11 +108,17 @@ async fn connect_locally(path: &Path) -> Result<Connection, Failure> {
     }
     let endpoint =
         Endpoint::from_shared(format!("unix:{}", path.display())).map_err(|error| failure(&error))?;
-    let channel =
-        endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.map_err(|error| failure(&error))?;
-    // A local node that is still starting says so to the command itself.
-    let cluster = probe(&channel).await.unwrap_or_default();
-    Ok((channel, cluster))
+    endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.map_err(|error| failure(&error))
+}
+
+/// Fails only if the node dies meanwhile. One that is still starting says so to the command itself.
+async fn probe_locally(channel: Channel) -> Result<Option<Cluster>, CliError> {
+    let mut client = ManagementClient::new(channel);
+    match tokio::time::timeout(CONNECT_TIMEOUT, client.get_cluster(GetClusterRequest {})).await {
+        Ok(Ok(cluster)) => Ok(Some(cluster.into_inner())),
+        Ok(Err(status)) if connection_error(&status).is_some() => Err(status.into()),
+        _ => Ok(None),
+    }
 }
 
 /// The outer error is fatal: trying another endpoint would not help.
