@@ -236,7 +236,7 @@ rollback-volume-has-sessions =
        *[other] volume { $volume } is in use by { $sessions } sessions, and a rollback may corrupt the hosts' file systems: log out the initiators first, or use --force to roll back anyway
     }
 volume-rolled-back = volume { $volume } was rolled back to snapshot { $volume }@{ $snapshot }; its previous contents are saved in { $volume }@{ $previous }
-volume-rollback-in-progress = volume { $volume } is being rolled back: until that completes, no protected snapshot can be taken, and no snapshot at all while a member runs an older release. `gemel volume show { $volume }` shows the progress
+volume-rollback-in-progress = volume { $volume } is being rolled back: until that completes, no protected snapshot can be taken. `gemel volume show { $volume }` shows the progress
 volume-cloned = volume { $clone } was cloned from { $volume }@{ $snapshot }
 clone-source-ambiguous = specify either a snapshot or a time as the source of a clone, not both
 snapshot-clone-pending = a clone of { $volume }@{ $snapshot } may still be in progress: `gemel volume list` will show whether it was created

@@ -236,7 +236,7 @@ rollback-volume-has-sessions =
        *[other] le volume { $volume } est utilisé par { $sessions } sessions, et une restauration peut corrompre les systèmes de fichiers des hôtes : déconnecter d’abord les initiateurs, ou utiliser --force pour restaurer quand même
     }
 volume-rolled-back = le volume { $volume } a été restauré à l’instantané { $volume }@{ $snapshot } ; son contenu précédent est conservé dans { $volume }@{ $previous }
-volume-rollback-in-progress = le volume { $volume } est en cours de restauration : d’ici la fin, aucun instantané protégé ne peut être pris, ni aucun autre tant qu’un membre exécute une version antérieure. `gemel volume show { $volume }` indique l’avancement
+volume-rollback-in-progress = le volume { $volume } est en cours de restauration : d’ici la fin, aucun instantané protégé ne peut être pris. `gemel volume show { $volume }` indique l’avancement
 volume-cloned = le volume { $clone } a été cloné à partir de { $volume }@{ $snapshot }
 clone-source-ambiguous = indiquer soit un instantané, soit un instant comme source du clone, mais pas les deux
 snapshot-clone-pending = un clonage de { $volume }@{ $snapshot } est peut-être encore en cours : `gemel volume list` indiquera s’il a abouti

@@ -68,8 +68,8 @@ pub struct VolumeSpec {
     pub tier: TierPolicy,
     /// Persistent reservations, as they were last saved.
     pub reservations: Option<Vec<u8>>,
-    /// The label to store in the pool. `None` while a member runs a release that cannot read labels.
-    pub label: Option<VolumeLabel>,
+    /// The label to store in the pool.
+    pub label: VolumeLabel,
 }
 
 /// Which initiators may log in to which volumes. The data plane receives the complete rules after each change.

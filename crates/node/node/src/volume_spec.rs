@@ -32,6 +32,6 @@ pub fn volume_spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
             .map(|origin| (origin.volume, origin.version()))
             .or_else(|| state.source_origin(record.id)),
         reservations: if encoded.is_empty() { None } else { Some(encoded.clone()) },
-        label: Some(state.label(record)),
+        label: state.label(record),
     }
 }

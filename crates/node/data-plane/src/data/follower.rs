@@ -46,7 +46,7 @@ pub(super) struct Follower {
 struct Applied {
     quota_bytes: u64,
     record: Arc<VolumeRecord>,
-    label: Option<VolumeLabel>,
+    label: VolumeLabel,
     settings: VolumeSettings,
     is_served: bool,
 }
@@ -191,7 +191,7 @@ impl Follower {
             }
             _ => is_served,
         };
-        let new_label = spec.label.clone().filter(|_| is_new).map(|label| (label, settings.clone()));
+        let new_label = is_new.then(|| (spec.label.clone(), settings.clone()));
         applied.insert(
             record.id,
             Applied { record: record.clone(), label: spec.label, settings, is_served, quota_bytes },

@@ -442,7 +442,7 @@ impl Mirrored {
         record: &Arc<VolumeRecord>,
     ) -> Result<(), Message> {
         let spec = (self.spec)(state, record);
-        if let Err(error) = self.pool.check_label(record.id, spec.label.as_ref()) {
+        if let Err(error) = self.pool.check_label(record.id, &spec.label) {
             self.node.exclude(record.id);
             return Err(error.to_message());
         }
@@ -477,9 +477,7 @@ impl Mirrored {
             is_moved_by_hosts: self.explicit_alua,
             mirrored: Rc::downgrade(self),
         };
-        if let Some(label) = spec.label.clone() {
-            self.pool.set_label(record.id, label).await.map_err(|error| error.to_message())?;
-        }
+        self.pool.set_label(record.id, spec.label.clone()).await.map_err(|error| error.to_message())?;
         let (unit, saver_epoch) = self.volumes.begin_mirrored_service(spec, Rc::new(authority));
         saver_epoch.set(record.epoch);
         let mirrored = Rc::downgrade(self);

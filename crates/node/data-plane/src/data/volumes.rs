@@ -162,11 +162,9 @@ impl Volumes {
 
     /// Returns the first sequence number for the volume's writes.
     async fn open_in_pool(&self, spec: &VolumeSpec) -> Result<u64, PoolError> {
-        self.pool.check_label(spec.id, spec.label.as_ref())?;
+        self.pool.check_label(spec.id, &spec.label)?;
         let first_sequence = self.pool.open_volume(spec.id, spec.is_new, spec.origin).await?;
-        if let Some(label) = spec.label.clone() {
-            self.pool.set_label(spec.id, label).await?;
-        }
+        self.pool.set_label(spec.id, spec.label.clone()).await?;
         Ok(first_sequence)
     }
 

@@ -143,9 +143,9 @@ impl DiskPool {
     }
 
     /// Fails if the pool holds a different volume with the same ID.
-    pub(crate) fn check_label(&self, volume: VolumeId, label: Option<&VolumeLabel>) -> Result<(), PoolError> {
-        match self.label(volume).zip(label) {
-            Some((stored, label)) if !stored.is_same_volume(label) => Err(id_conflict(&stored).into()),
+    pub(crate) fn check_label(&self, volume: VolumeId, label: &VolumeLabel) -> Result<(), PoolError> {
+        match self.label(volume) {
+            Some(stored) if !stored.is_same_volume(label) => Err(id_conflict(&stored).into()),
             _ => Ok(()),
         }
     }

@@ -63,7 +63,7 @@ impl Mirrored {
     ) -> Result<(), Message> {
         let (id, links) = (record.id, &self.outdated_links);
         let store = self.pool.store();
-        if store.source_link(id).is_none() || self.pool.check_label(id, Some(&state.label(record))).is_err() {
+        if store.source_link(id).is_none() || self.pool.check_label(id, &state.label(record)).is_err() {
             links.borrow_mut().forget(id);
             return Ok(());
         }
