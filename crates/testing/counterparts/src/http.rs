@@ -111,3 +111,28 @@ static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
 /// Shorter than the console keeps an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{BufRead, BufReader, Write};
+
+    #[tokio::test]
+    async fn a_response_is_read_inside_a_runtime_and_a_silent_server_is_an_error() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let http = Http::plain(listener.local_addr().unwrap(), Duration::from_secs(20));
+        let server = std::thread::spawn(move || {
+            let (stream, _) = listener.accept().unwrap();
+            let mut lines = BufReader::new(&stream).lines();
+            lines.find(|line| line.as_ref().unwrap().is_empty());
+            let response = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
+            (&stream).write_all(response.as_bytes()).unwrap();
+            (listener, stream)
+        });
+        let Response { status, head, body } = http.get("/").unwrap();
+        assert_eq!((status, &*head, &*body), (200, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked", "hi"));
+        let _silent = server.join().unwrap();
+        let impatient = Http { timeout: Duration::from_millis(50), ..http };
+        assert!(impatient.get("/").unwrap_err().is::<tokio::time::error::Elapsed>());
+    }
+}
