@@ -87,7 +87,6 @@ array-expand-nothing-to-add = the disks have no unused space: the smallest, { $p
 array-expand-too-often = the fast tier has been enlarged { $max } times, or the pool has used all of its 32 slots, which is the maximum
 array-expand-timed-out = a new disk does not respond. The pool was not changed
 array-expand-interrupted = the pool went offline while it was being expanded. No data is lost. After a restart, `gemel pool show` tells whether it was expanded
-array-shrink-old-format = disks can be removed once all members are upgraded
 array-shrink-degraded = a disk is missing, being rebuilt or being replaced: wait until all disks are ok
 array-shrink-busy = the pool is still shrinking or gaining parity: wait until `gemel pool show` reports no restriping
 array-shrink-part-of-fast-tier = the fast tier is removed as a whole: name all of its disks

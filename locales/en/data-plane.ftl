@@ -201,5 +201,4 @@ host-reason-path-limit = the node has reached its limit of paths to LUNs
 host-action-free-paths = Give hosts only the LUNs that they use, or fewer sessions
 host-action-check-initiator = Check the initiator settings on the host
 pool-former-copy-not-freed = the pool has not freed its former copy of the volume yet
-pool-takes-no-migration = the pool's format does not support migrations yet
 volume-mirror-changing = the volume's commands have not ended yet, so its mirroring cannot change

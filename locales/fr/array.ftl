@@ -87,7 +87,6 @@ array-expand-nothing-to-add = les disques n’ont pas d’espace inutilisé : le
 array-expand-too-often = le niveau rapide a été agrandi { $max } fois, ou le pool a utilisé ses 32 emplacements, ce qui est le maximum
 array-expand-timed-out = un nouveau disque ne répond pas. Le pool n’a pas été modifié
 array-expand-interrupted = le pool est passé hors ligne pendant son agrandissement. Aucune donnée n’est perdue. Après un redémarrage, `gemel pool show` indique s’il a été agrandi
-array-shrink-old-format = des disques peuvent être retirés une fois tous les membres mis à niveau
 array-shrink-degraded = un disque est absent, en reconstruction ou en cours de remplacement : attendez que tous les disques soient en bon état
 array-shrink-busy = le pool est encore en cours de réduction ou d’ajout de parité : attendez que `gemel pool show` n’indique plus de redistribution
 array-shrink-part-of-fast-tier = le niveau rapide se retire en entier : nommez tous ses disques

@@ -201,5 +201,4 @@ host-reason-path-limit = le nœud a atteint sa limite de chemins vers des LUN
 host-action-free-paths = Ne présenter aux hôtes que les LUN qu’ils utilisent, ou réduire leurs sessions
 host-action-check-initiator = Vérifier les réglages de l’initiateur sur l’hôte
 pool-former-copy-not-freed = le pool n’a pas encore libéré son ancienne copie du volume
-pool-takes-no-migration = le format du pool ne permet pas encore les migrations
 volume-mirror-changing = les commandes du volume ne sont pas terminées ; son miroir ne peut pas encore changer

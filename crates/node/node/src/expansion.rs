@@ -30,10 +30,6 @@ pub struct ExpansionPlan {
     pub restripe_bytes: u64,
     /// Space on the disks beyond the size of the smallest one.
     pub unused_bytes: u64,
-    /// Whether the map moves from memory to the disks, which pauses writes for a few seconds.
-    pub moves_map: bool,
-    /// Whether older releases can no longer open the pool afterwards.
-    pub raises_format: bool,
 }
 
 /// The state of a pool's fast tier, which adds no capacity for volumes. Counts are totals since startup.

@@ -17,7 +17,7 @@ use super::layout::{Layout, Tier};
 use super::membership::{Membership, OpenDisk};
 use super::replacement::Replacement;
 pub use super::status::{DiskState, DiskStatus};
-use super::superblock::{Cause, FORMAT_VERSION, LogKey, PoolRecord, Uuid};
+use super::superblock::{Cause, LogKey, PoolRecord, Uuid};
 
 /// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
@@ -36,7 +36,6 @@ struct Shared {
     failed_reads: Cell<u64>,
     replacement: Replacement,
     stall_limit: Cell<Duration>,
-    allowed_format: Cell<u32>,
     is_read_only: bool,
 }
 
@@ -125,7 +124,6 @@ impl Array {
             failed_reads,
             replacement,
             stall_limit: Cell::new(STALL_LIMIT),
-            allowed_format: Cell::new(FORMAT_VERSION),
             is_read_only,
         };
         Self { shared: Rc::new(shared), fallback: None }
@@ -182,20 +180,9 @@ impl Array {
         self.membership().with_record(|record| record.format)
     }
 
-    /// Sets the newest format version that may be written: the one that all members of the cluster read. The default is
-    /// [`FORMAT_VERSION`].
-    pub fn allow_format(&self, format: u32) {
-        self.shared.allowed_format.set(format);
-    }
-
-    /// Whether the features of a format version may be written, after [`Array::require_format`].
-    pub fn allows(&self, format: u32) -> bool {
-        format <= self.shared.allowed_format.get()
-    }
-
     /// Returns once the superblocks lock out releases that do not support `format`. Await it before writing anything in
-    /// that format.
-    pub async fn require_format(&self, format: u32) -> Result<(), ArrayError> {
+    /// that format. It is one generation, so a crash leaves the pool in the former format or in this one.
+    pub async fn raise_format(&self, format: u32) -> Result<(), ArrayError> {
         if self.format_version() >= format {
             return Ok(());
         }

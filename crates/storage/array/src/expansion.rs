@@ -17,7 +17,7 @@ use super::layout::{Layout, MAX_FAST_RANGES, Tier};
 use super::membership::OpenDisk;
 use super::redundancy::Parity;
 use super::replacement::{ReplaceError, write_first_superblock};
-use super::superblock::{DiskRecord, EXPANSION_FORMAT, LARGE_FORMAT, PoolRecord, Uuid};
+use super::superblock::{DiskRecord, PoolRecord, Uuid};
 
 /// What to add to a pool. Without disks, both tiers take the space that all of their disks have.
 #[derive(Clone)]
@@ -109,7 +109,6 @@ impl Array {
         self.remeasure();
         let before = self.membership().record();
         let mut record = before.clone();
-        record.format = before.format.max(EXPANSION_FORMAT);
         add_slots(&mut record.geometry, &mut record.layout, tier, new.len(), before.removal.removed)?;
         let members = |tier| before.slots(tier).iter().filter_map(|slot| self.membership().disk(slot));
         let unused = |disk: &DiskProperties| if disk.is_encrypted { 0 } else { unused_bytes };
@@ -143,7 +142,6 @@ impl Array {
             if slots.width() < Parity::min_disks(tier) {
                 return Err(ExpandError::DiskCount(tier, slots.width()));
             }
-            record.format = record.format.max(LARGE_FORMAT);
             record.parity = before.parity.doubled(former, slots.difference(former));
         }
         Ok(record)
@@ -173,7 +171,7 @@ impl Array {
             }
             record.disks.extend(new.disks.iter().map(|(_, uuid)| DiskRecord { uuid: *uuid, member: true }));
             let was_single = record.slots(Tier::Capacity).width() == 1;
-            (record.format, record.geometry) = (record.format.max(planned.format), planned.geometry);
+            record.geometry = planned.geometry;
             let layout = &mut record.layout;
             (layout.fast, layout.added_from) = (planned.layout.fast, planned.layout.added_from);
             layout.fast_segments.clone_from(&planned.layout.fast_segments);

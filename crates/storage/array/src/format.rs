@@ -18,12 +18,11 @@ use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
 use super::layout::{Layout, Tier};
 use super::redundancy::Parity;
 use super::superblock::{
-    DiskRecord, EXPANSION_FORMAT, FORMAT_VERSION, LARGE_FORMAT, LogKey, MIN_FORMAT, PoolRecord,
-    SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset,
+    DiskRecord, FORMAT_VERSION, LogKey, PoolRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset,
 };
 
 /// How to format.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct FormatOptions {
     /// Segment size on each disk, a multiple of 4096. `None` chooses it from the size of the disks.
     pub segment_bytes: Option<u64>,
@@ -35,23 +34,6 @@ pub struct FormatOptions {
     pub fast_disks: usize,
     /// By tier.
     pub has_double_parity: [bool; 2],
-    /// The pool's format version, unless its tiers or its parity need a later one.
-    pub format: u32,
-}
-
-impl Default for FormatOptions {
-    fn default() -> Self {
-        let (segment_bytes, overwrite_foreign, unused_bytes, fast_disks, has_double_parity) =
-            Default::default();
-        Self {
-            segment_bytes,
-            overwrite_foreign,
-            unused_bytes,
-            fast_disks,
-            has_double_parity,
-            format: FORMAT_VERSION,
-        }
-    }
 }
 
 impl Array {
@@ -141,7 +123,7 @@ impl Array {
             successor: None,
             pool,
             log_key,
-            format: options.format.max(if fast.is_empty() { MIN_FORMAT } else { EXPANSION_FORMAT }),
+            format: FORMAT_VERSION,
             generation: 1,
             geometry,
             layout,
@@ -155,9 +137,6 @@ impl Array {
         };
         for tier in Tier::ALL.into_iter().filter(|tier| is_double[*tier as usize]) {
             record.parity = record.parity.doubled(MemberSet::EMPTY, record.slots(tier));
-        }
-        if record.parity != Parity::default() {
-            record.format = record.format.max(LARGE_FORMAT);
         }
         for (slot, disk) in (0u8..).map(Slot).zip(disks) {
             let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();

@@ -15,7 +15,6 @@ use gemel_disk::{DiskError, DiskErrorKind, Operation};
 use super::geometry::{MAX_SLOTS, MemberSet, SegmentIndex, Slot};
 use super::mutant::{self, Mutant};
 use super::stripe::{Part, Stripe};
-use super::superblock::EXPANSION_FORMAT;
 use super::watch::Ticket;
 use super::{Array, ArrayError};
 
@@ -86,8 +85,6 @@ impl Operations {
     pub fn flush(&mut self, has_all: bool, now: Instant) {
         let array = self.array.clone();
         let (membership, live, mut done) = (array.membership(), array.live(), MemberSet::EMPTY);
-        // In the earlier formats, every stripe is on every disk.
-        let has_all = has_all || array.format_version() < EXPANSION_FORMAT;
         for slot in live.iter() {
             let watch = membership.watch(slot);
             self.covered[slot.index()] = watch.written.get();

@@ -9,7 +9,7 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 use super::disks::{Array, ArrayError};
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout, data_columns};
 use super::layout::Tier;
-use super::superblock::{LARGE_FORMAT, PoolRecord};
+use super::superblock::{DOUBLE_PARITY_FORMAT, PoolRecord};
 use crate::mutant::{self, Mutant, own};
 
 /// The parity of a pool's segments. The default is single parity everywhere.
@@ -100,7 +100,7 @@ impl Parity {
         let is_within = self.double.union(self.unconverted).is_within(record.geometry.all_slots());
         is_within
             && Tier::ALL.into_iter().all(fits)
-            && (record.format >= LARGE_FORMAT || self == Self::default())
+            && (record.format >= DOUBLE_PARITY_FORMAT || self == Self::default())
     }
 }
 

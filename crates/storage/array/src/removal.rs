@@ -11,7 +11,7 @@ use gemel_message::{Message, message};
 
 use crate::layout::Tier;
 use crate::record::PoolRecord;
-use crate::superblock::KEYED_FORMAT;
+use crate::superblock::SHRINK_FORMAT;
 use crate::{Array, ArrayError, MemberSet, Parity};
 
 /// The size of the superblock's last field, the cancelled removals. It is sure to fit only if the root is that much below its limit.
@@ -50,7 +50,7 @@ impl Removal {
     pub(crate) fn fits(self, record: &PoolRecord) -> bool {
         let vacant = record.geometry.all_slots().difference(record.members()).difference(record.layout.fast);
         self == Self::default()
-            || record.format >= KEYED_FORMAT
+            || record.format >= SHRINK_FORMAT
                 && self.removed.is_within(vacant)
                 && self.leaving.is_within(record.all_slots())
                 && self.cancelled().all(|slots| slots.is_within(record.slots(Tier::Capacity)))
@@ -79,9 +79,7 @@ impl PoolRecord {
         // The cleaner's reserve holds a full segment's data at half its width, and no less.
         let halved = self.parity.data_columns(all).div_ceil(2) + self.parity.columns(all);
         let min = if is_double { Parity::min_disks(Tier::Capacity) } else { all.width().min(2) };
-        if self.format < KEYED_FORMAT {
-            return Err(message!("array-shrink-old-format"));
-        } else if self.members().union(leaving).difference(self.rebuilding()) != self.all_slots()
+        if self.members().union(leaving).difference(self.rebuilding()) != self.all_slots()
             || self.active_successor().is_some()
         {
             return Err(message!("array-shrink-degraded"));

@@ -24,28 +24,23 @@ use crate::removal::Removal;
 /// Bytes of one copy.
 pub const SUPERBLOCK_BYTES: usize = 8192;
 
-/// Format version of the superblock and of the whole pool. A disk with a newer one is rejected.
+/// Format version of the superblock and of the whole pool. A disk with a newer one is rejected, and an older pool is
+/// raised to it when it is opened for writing.
 ///
 /// Version 1 has no [`LogKey`]; such pools use a key of zeros. Version 2 has no rebuild record; such pools have no disk
 /// that is being rebuilt.
 pub const FORMAT_VERSION: u32 = 8;
 
-/// The version that a pool moves to with its first entry for shared or unreadable blocks.
-pub const SHARING_FORMAT: u32 = 4;
+/// The first version with narrow stripes.
+pub const NARROW_FORMAT: u32 = 5;
 
-/// The version that a pool moves to when it is expanded, or with its first narrow stripe.
-pub const EXPANSION_FORMAT: u32 = 5;
+/// The first version with double parity.
+pub(crate) const DOUBLE_PARITY_FORMAT: u32 = 7;
 
-/// The version that a pool moves to with its first shared row, staged batch, or table whose rows may be runs.
-pub const DENSE_FORMAT: u32 = 6;
+/// The first version with removed disks.
+pub(crate) const SHRINK_FORMAT: u32 = 8;
 
-/// The version that a pool moves to with double parity.
-pub const LARGE_FORMAT: u32 = 7;
-
-/// The first format version with keyed checksums.
-pub const KEYED_FORMAT: u32 = 8;
-
-/// The oldest version that is written.
+/// The oldest version that a release has written. Earlier ones are read as this one.
 pub const MIN_FORMAT: u32 = 3;
 
 /// Maximum size of the store's root.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::parity::{self, Reconstruction};
-use gemel_array::superblock::{EXPANSION_FORMAT, LogKey};
+use gemel_array::superblock::{LogKey, NARROW_FORMAT};
 use gemel_array::{Array, ArrayError, Location, MemberSet, Slot};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
@@ -34,7 +34,7 @@ const MIN_SEGMENT_WIDTH: usize = 5;
 
 /// Whether the pool's format has narrow stripes.
 pub(crate) fn are_allowed(array: &Array) -> bool {
-    array.format_version() >= EXPANSION_FORMAT
+    array.format_version() >= NARROW_FORMAT
 }
 
 /// Whether a segment across `members` can have narrow stripes.

@@ -40,8 +40,6 @@ impl PageDecoder {
 /// Turns the tree's entries into pages.
 #[derive(Default)]
 pub struct PageEncoder {
-    /// Whether every release that may read the pages supports packed ones.
-    pub may_pack: bool,
     /// The incomplete page, and its entries.
     page: Option<(VolumeId, u64)>,
     entries: Vec<(usize, MapEntry)>,
@@ -79,7 +77,7 @@ impl PageEncoder {
         if let Some((volume, number)) =
             std::mem::replace(&mut self.page, page).filter(|last| Some(*last) != page)
         {
-            record::encode(bytes, volume, number, self.entries.iter().copied(), self.may_pack);
+            record::encode(bytes, volume, number, self.entries.iter().copied());
             self.entries.clear();
         }
     }

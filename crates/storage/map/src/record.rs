@@ -6,8 +6,7 @@
 //! of versions of its blocks.
 //!
 //! A packed record has the same header, followed by each field's minimum and the entries' offsets from it, as in
-//! SSTable blocks. An entry then takes about 12 bytes instead of 29. Only releases that write packed records can read
-//! them.
+//! SSTable blocks. An entry then takes about 12 bytes instead of 29.
 
 use gemel_array::{Geometry, Location, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
@@ -42,24 +41,28 @@ const WHOLE_BLOCK: u8 = (BLOCK_SIZE / 512) as u8;
 const ORIGIN_OWN: u8 = 0;
 
 /// Appends a record of `entries`, each with its position in the page. Of several entries for a block, the last is the
-/// newest. The record is packed if that is allowed and makes it shorter.
+/// newest. The record is packed if that makes it shorter.
 pub fn encode(
     bytes: &mut Vec<u8>,
     volume: VolumeId,
     page: u64,
     entries: impl Iterator<Item = (usize, MapEntry)> + Clone,
-    may_pack: bool,
 ) {
-    let count = entries.clone().count();
-    let columns = may_pack.then(|| columns_of(entries.clone()));
-    let columns = columns.filter(|columns| packed_bytes(columns, count) < count * ENTRY_BYTES);
-    bytes.put_u8(if columns.is_some() { TAG_PACKED_PAGE } else { TAG_PAGE });
-    bytes.put_u32(volume.0);
-    bytes.put_u64(page);
-    bytes.put_u32(count as u32);
-    if let Some(columns) = columns {
-        return pack(bytes, &columns, entries);
+    let (count, columns) = (entries.clone().count(), columns_of(entries.clone()));
+    if packed_bytes(&columns, count) >= count * ENTRY_BYTES {
+        return encode_plain(bytes, volume, page, entries);
     }
+    put_head(bytes, TAG_PACKED_PAGE, volume, page, count);
+    pack(bytes, &columns, entries);
+}
+
+fn encode_plain(
+    bytes: &mut Vec<u8>,
+    volume: VolumeId,
+    page: u64,
+    entries: impl Iterator<Item = (usize, MapEntry)> + Clone,
+) {
+    put_head(bytes, TAG_PAGE, volume, page, entries.clone().count());
     for (index, entry) in entries {
         let (kind, place, checksum) = entry.value.parts();
         bytes.put_u8(index as u8);
@@ -72,6 +75,13 @@ pub fn encode(
         bytes.put_u32(checksum.0);
         bytes.put_u64(place.bits());
     }
+}
+
+fn put_head(bytes: &mut Vec<u8>, tag: u8, volume: VolumeId, page: u64, count: usize) {
+    bytes.put_u8(tag);
+    bytes.put_u32(volume.0);
+    bytes.put_u64(page);
+    bytes.put_u32(count as u32);
 }
 
 fn stored_sectors(kind: u8) -> u8 {
@@ -256,7 +266,7 @@ mod tests {
 
     fn encoded() -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode(&mut bytes, VolumeId(4), 2, entries().into_iter(), false);
+        encode_plain(&mut bytes, VolumeId(4), 2, entries().into_iter());
         bytes
     }
 
@@ -295,11 +305,9 @@ mod tests {
             };
             let entries: Vec<_> =
                 (0..PAGE_BLOCKS).filter(|_| random.below(4) > seed % 4).map(entry).collect();
-            let [plain, packed] = [false, true].map(|may_pack| {
-                let mut bytes = Vec::new();
-                encode(&mut bytes, VolumeId(4), 2, entries.iter().copied(), may_pack);
-                bytes
-            });
+            let (mut plain, mut packed) = (Vec::new(), Vec::new());
+            encode_plain(&mut plain, VolumeId(4), 2, entries.iter().copied());
+            encode(&mut packed, VolumeId(4), 2, entries.iter().copied());
             assert!(packed.len() <= plain.len(), "seed {seed}");
             let format = if packed[0] == TAG_PACKED_PAGE { PACKED } else { 3 };
             assert_eq!(decoded(&packed, format), decoded(&plain, 3), "seed {seed}");
@@ -321,7 +329,7 @@ mod tests {
             (index, MapEntry { version: Version { epoch: 7, sequence: random.below(1 << 26) }, value })
         };
         let (mut bytes, entries) = (Vec::new(), (0..PAGE_BLOCKS).map(entry).collect::<Vec<_>>());
-        encode(&mut bytes, VolumeId(4), 2, entries.into_iter(), true);
+        encode(&mut bytes, VolumeId(4), 2, entries.into_iter());
         assert!(bytes.len() * 2 < PAGE_BLOCKS * ENTRY_BYTES, "{} bytes", bytes.len());
     }
 

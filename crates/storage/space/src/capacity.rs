@@ -75,12 +75,6 @@ impl PoolShape {
             as usize
     }
 
-    /// Whether an earlier release may keep the whole map of such a pool in memory. With tables, it offers less capacity.
-    pub fn had_map_in_memory(&self) -> bool {
-        let segments = self.segments.saturating_sub(RESERVED_SEGMENTS + TREE_SEGMENTS);
-        u64::from(segments) * self.segment_blocks(self.slots) <= max_paged_blocks(self.map_memory_bytes)
-    }
-
     /// The maximum number of segments that copies may pin. The argument at [`USABLE_PERCENT`] relies on this limit.
     pub fn max_pinned_segments(&self) -> usize {
         (self.segments as usize / if self.is_very_large() { 128 } else { 16 }).max(3)

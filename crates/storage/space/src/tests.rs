@@ -49,7 +49,6 @@ fn no_pool_has_less_capacity_than_a_release_gave_it_and_growth_never_reduces_it(
                     usable == released || !was_in_memory && bytes(shape.raw_blocks()) < 1 << 40,
                     "{case:?}"
                 );
-                assert!(shape.had_map_in_memory() || !was_in_memory, "{case:?}");
             }
         }
     }

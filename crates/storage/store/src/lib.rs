@@ -20,8 +20,7 @@ mod services;
 mod state;
 
 pub use base::mutant;
-pub use base::options::IdleThreshold;
-pub use base::options::StoreOptions;
+pub use base::options::{IdleThreshold, StoreOptions, Stripes};
 pub use base::statistics::Statistics;
 pub use gemel_array::RebuildProgress;
 pub use gemel_format::{batch, root};

@@ -250,7 +250,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let bytes = match self.rollback()?.filter(|_| !mutant::is(Mutant::SnapshotDuringRollback)) {
             None => record.encode(),
             // A replica keeps a protected snapshot that the volume has lost (`gemel_mirror::aside`), but not its target.
-            Some(_) if !self.shared.allows_overlays.get() || record.protected_until_unix_ms.is_some() => {
+            Some(_) if record.protected_until_unix_ms.is_some() => {
                 return Err(SnapshotError::RollingBack);
             }
             Some(rollback) => overlay_record(rollback.to, rollback.mark, &record.encode()),

@@ -121,7 +121,6 @@ impl<S: BlockStore + 'static> Volume<S> {
                 rollback_cursor: Default::default(),
                 renewal: Default::default(),
                 deleted_snapshots: RefCell::default(),
-                allows_overlays: Cell::default(),
                 is_superseded: Cell::default(),
                 pin: RefCell::default(),
                 gate: Rc::default(),
@@ -274,8 +273,6 @@ struct Shared<S> {
     renewal: rollback_renewal::Renewal,
     /// The IDs of snapshots that are deleted but still needed. Their names are free.
     deleted_snapshots: RefCell<std::collections::BTreeSet<u64>>,
-    /// Snapshots may be taken during a rollback.
-    allows_overlays: Cell<bool>,
     /// A rollback has begun after the rewrite that is in progress.
     is_superseded: Cell<bool>,
     /// The snapshot that hosts read instead of the current contents.

@@ -35,7 +35,7 @@ use super::history::SnapshotError;
 use super::mutant::{self, Mutant};
 use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
-use super::{HOLE_BLOCKS, Shared, Volume, VolumeControl};
+use super::{HOLE_BLOCKS, Shared, Volume};
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
@@ -49,13 +49,6 @@ pub struct Rollback {
     pub to: Version,
     /// The rollback marker.
     pub mark: Version,
-}
-
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
-    /// Allows snapshots and further rollbacks during a rollback, which releases before control state format 21 misread.
-    pub fn allow_snapshots_during_rollback(&self) {
-        self.shared.allows_overlays.set(true);
-    }
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
@@ -188,7 +181,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// unreadable blocks.
     async fn restore_once(shared: &Weak<Shared<S>>, unreadable_rounds: &mut u32) -> Option<Duration> {
         let volume = Self { shared: shared.upgrade()? };
-        // Never mark blocks unreadable for a node that is out of sync or may run an older release.
+        // Never mark blocks unreadable for a node that is out of sync.
         let knows_lost = volume.shared.services.store.reach() != WriteScope::Unequal;
         let restored = volume.restore(knows_lost && *unreadable_rounds >= MAX_UNREADABLE_ROUNDS).await;
         volume.shared.rollback_cursor.error.replace(restored.as_ref().err().cloned());
@@ -486,7 +479,7 @@ mod tests {
             runtime.sleep(UNREADABLE_PAUSE * (MAX_UNREADABLE_ROUNDS - 1)).await;
             assert!(volume.rollback().unwrap().is_some(), "a disk may still come back");
             runtime.sleep(UNREADABLE_PAUSE * 2).await;
-            assert!(volume.rollback().unwrap().is_some(), "an older release could not open the pool");
+            assert!(volume.rollback().unwrap().is_some(), "the other node may still have the block");
             store.set_reach(WriteScope::Here);
             runtime.sleep(UNREADABLE_PAUSE * 2).await;
             assert_eq!(volume.rollback(), Ok(None));

@@ -282,10 +282,6 @@ impl TableStorage for Files {
         ready(Ok(()))
     }
 
-    fn allows_runs(&self) -> bool {
-        true
-    }
-
     fn abandon(&self, table: TableId) {
         if self.open.borrow_mut().remove(&table).is_some() {
             std::fs::remove_file(self.path(table)).unwrap();

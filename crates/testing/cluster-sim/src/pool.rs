@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::room::{Incarnation, Room};
 use super::{Feature, NAMES};
-use gemel_array::superblock::{FORMAT_VERSION, LogKey, MIN_FORMAT, Uuid};
+use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions, pool_of};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::Event;
@@ -30,7 +30,6 @@ impl Room {
                 segment_bytes: Some(if self.options.map_memory_bytes == 0 { 1 << 17 } else { 1 << 20 }),
                 overwrite_foreign: true,
                 has_double_parity: [cluster.has(Feature::DoubleParity); 2],
-                format: if cluster.has(Feature::Upgrade) { MIN_FORMAT } else { FORMAT_VERSION },
                 ..FormatOptions::default()
             };
             let uuid = Uuid([index as u8 + 1; 16]);
@@ -51,10 +50,8 @@ impl Room {
         let opened = Array::open(found, world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
         let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
         let is_stale = incarnation.verify_pool(&array)?;
-        if cluster.has(Feature::OlderMember) {
-            array.allow_format(gemel_array::superblock::LARGE_FORMAT);
-        }
-        let opened = Store::open(array, world.clone(), self.options.clone(), sink).await;
+        let options = StoreOptions { keeps_pages: cluster.has(Feature::OlderMember), ..self.options.clone() };
+        let opened = Store::open(array, world.clone(), options, sink).await;
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
         self.is_formatted.set(true);
         incarnation.claim_pool(&store, is_stale).await?;

@@ -27,8 +27,6 @@ pub struct MemoryMap {
     entry_count: u64,
     mapped_blocks: BTreeMap<VolumeId, u64>,
     total_mapped_blocks: u64,
-    /// Whether it is saved in packed records, which older releases do not read.
-    may_pack: bool,
 }
 
 /// A page's key: volume and address divided by [`PAGE_BLOCKS`].
@@ -76,11 +74,6 @@ impl Slot {
 impl MemoryMap {
     /// Memory per block, excluding older versions.
     pub const BLOCK_BYTES: u64 = size_of::<Slot>() as u64;
-
-    /// Sets whether every release that may have to read a checkpoint supports packed records.
-    pub fn allow_packing(&mut self, is_allowed: bool) {
-        self.may_pack = is_allowed;
-    }
 
     fn get(&self, volume: VolumeId, address: BlockAddress) -> Option<MapEntry> {
         let (key, index) = locate(volume, address);
@@ -598,7 +591,7 @@ impl Map for MemoryMap {
             let older = older.map(|(block, entry)| ((block.0 - first.0) as usize, entry));
             let newest = page.iter().enumerate();
             let newest = newest.filter_map(|(index, slot)| Some((index, slot.unpack()?)));
-            record::encode(bytes, key.0, key.1, older.chain(newest), self.may_pack);
+            record::encode(bytes, key.0, key.1, older.chain(newest));
         }
         Some(SavePosition(key.0, key.1 + 1))
     }

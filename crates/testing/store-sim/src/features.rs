@@ -7,7 +7,7 @@ use super::{Report, Theme};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     TinyTree,
-    OlderMember,
+    Pages,
     Encryption,
     Compression,
     DoubleParity,
@@ -42,7 +42,7 @@ impl Feature {
 
     const CHANCES: [(Self, u64); 18] = [
         (Self::TinyTree, 30),
-        (Self::OlderMember, 20),
+        (Self::Pages, 20),
         (Self::Encryption, 20),
         (Self::Compression, 30),
         (Self::DoubleParity, 40),
@@ -92,7 +92,7 @@ const EXERCISED: &[(&str, Condition)] = &[
     ("forgeries", |plan, _| plan.forges),
     ("scaled tree", |plan, _| plan.tree.is_none()),
     ("tiny tree", |plan, _| plan.tree.is_some()),
-    ("older member", |plan, _| plan.has_older_member),
+    ("pages", |plan, _| plan.keeps_pages),
     ("encryption", |plan, _| plan.encrypts),
     ("compression", |_, report| report.saved_blocks > 0),
     ("double parity", |plan, _| plan.is_double),

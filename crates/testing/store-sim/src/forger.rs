@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use super::LOG_KEY;
 use super::client::SharedState;
-use gemel_array::superblock::{DENSE_FORMAT, DiskRecord, LogKey, PoolRecord, Superblock};
+use gemel_array::superblock::{DiskRecord, FORMAT_VERSION, LogKey, PoolRecord, Superblock};
 use gemel_array::{Array, MemberSet, Slot, parity};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
@@ -115,7 +115,7 @@ fn superblock(array: &Array, random: &Random) -> Vec<u8> {
         successor: None,
         pool: array.pool(),
         log_key: guess_key(random),
-        format: DENSE_FORMAT,
+        format: FORMAT_VERSION,
         generation: 1 << 40,
         geometry: array.geometry(),
         layout: array.layout(),

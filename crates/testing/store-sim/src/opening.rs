@@ -10,7 +10,7 @@ use super::{
     Audit, LOG_KEY, PoolUnderTest, SEGMENT_BYTES, Theme, VOLUMES, executor_sleep, faults, forger, keying,
     plan, trace,
 };
-use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, LARGE_FORMAT, MIN_FORMAT, Uuid};
+use gemel_array::superblock::Uuid;
 use gemel_array::{Array, FormatOptions, MemberSet, OpenError};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::Event;
@@ -18,7 +18,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
 use gemel_disk::Disk;
 use gemel_store::root::Root;
-use gemel_store::{IdleThreshold, PoolError, RecoveryError, Store, StoreOptions};
+use gemel_store::{IdleThreshold, PoolError, RecoveryError, Store, StoreOptions, Stripes};
 use gemel_store_api::StoreError;
 use gemel_store_api::outlook::Compression;
 use gemel_testkit::executor::{Executor, World};
@@ -42,7 +42,6 @@ impl PoolUnderTest {
                 overwrite_foreign: attempt > 1,
                 fast_disks: self.plan.fast_disks,
                 has_double_parity: [self.plan.is_double; 2],
-                format: if self.plan.keyed_from == 0 { FORMAT_VERSION } else { MIN_FORMAT },
                 ..FormatOptions::default()
             };
             let format = Box::pin(Array::format(&disks, &again, Uuid([attempt; 16]), LOG_KEY));
@@ -144,14 +143,15 @@ impl PoolUnderTest {
         if let Some(tree) = &self.plan.tree {
             options.tree = tree.clone();
         }
-        if self.plan.has_older_member {
-            // A release without MACs reads at most format 5.
-            array.allow_format(if self.plan.upgrades { EXPANSION_FORMAT } else { LARGE_FORMAT });
+        options.keeps_pages = self.plan.keeps_pages;
+        if self.plan.upgrades {
+            // A release without MACs shares no rows.
+            options.stripes = Stripes::Narrow;
         }
         let (store, recovery) = Store::open(array, world.clone(), options, sink).await?;
         self.note(|report| {
             report.converted_maps +=
-                u64::from(self.plan.has_older_member && store.statistics().checkpoints.get() > 0)
+                u64::from(self.plan.keeps_pages && store.statistics().checkpoints.get() > 0)
         });
         store.confirm_unkeyed_reads(true);
         if self.plan.keyed_from == 0 {

@@ -135,7 +135,7 @@ pub(super) struct Plan {
     /// The volumes are compressed.
     pub(super) compresses: bool,
     /// Until the pool gets its key, checkpoints have pages, which each opening converts.
-    pub(super) has_older_member: bool,
+    pub(super) keeps_pages: bool,
     /// Expansions may add the second parity.
     pub(super) converts: bool,
     /// One more disk that gets faults, as soon as all data has double parity.
@@ -175,7 +175,7 @@ impl Plan {
         plan.shares_flushes = has(Feature::SharedFlushes) && !theme.has_faults() && theme != Theme::Healing;
         plan.encrypts = has(Feature::Encryption);
         plan.compresses = has(Feature::Compression) && may_read && !plan.upgrades;
-        plan.has_older_member = has(Feature::OlderMember) || plan.upgrades;
+        plan.keeps_pages = has(Feature::Pages) || plan.upgrades;
         if has(Feature::TinyTree) {
             with_tree(&mut plan, random);
         }
@@ -187,7 +187,7 @@ impl Plan {
         if has(Feature::DoubleParity) && !plan.upgrades {
             with_double_parity(&mut plan, random);
         }
-        if has(Feature::LateKey) || plan.has_older_member {
+        if has(Feature::LateKey) || plan.keeps_pages {
             plan.keyed_from = if may_read { 1 + (seed / 7) as u32 % plan.incarnations } else { u32::MAX };
         }
         plan
@@ -260,7 +260,7 @@ impl Plan {
             has_hard_disks: false,
             is_double: false,
             compresses: false,
-            has_older_member: false,
+            keeps_pages: false,
             converts: false,
             extra_victim: None,
         }

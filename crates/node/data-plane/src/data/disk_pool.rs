@@ -22,11 +22,9 @@ use super::encryption::Encryption;
 pub use super::new_pool::format;
 use super::ownership::{self, Verified};
 use super::pool::PoolError;
-use super::pool_format;
 use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
 use crate::memory;
-use gemel_array::superblock::{KEYED_FORMAT, SHARING_FORMAT};
 use gemel_array::{Array, Tier};
 use gemel_base::block_key::BlockSecret;
 use gemel_base::buffer::BufferPool;
@@ -56,8 +54,6 @@ pub struct DiskPool {
     pub(super) damage: Rc<DamageWatch>,
     pub(super) scrubber: Rc<Scrubber>,
     pub(super) encryption: Rc<Encryption>,
-    /// For the keyed checksums, until the cluster's format allows them.
-    block_secret: Cell<Option<BlockSecret>>,
     records: VolumeRecords,
     /// Whether the pool is an older copy of itself.
     is_rolled_back: bool,
@@ -146,7 +142,6 @@ impl DiskPool {
         if has_peer {
             // Keep all holes until the version up to which the peer is in sync is known.
             options.forget_holes_through = Version::default();
-            array.allow_format(pool_format::of_cluster(state));
         }
         let (store, report) = Store::open(array, runtime, options, sink)
             .await
@@ -156,7 +151,7 @@ impl DiskPool {
             discarded_batches = report.discarded_batches,
             "the pool is open"
         );
-        store.allow_sharing(store.array().allows(SHARING_FORMAT));
+        set_block_key(&store, node).await?;
         store.set_rebuild_priority(known.rebuild_priority.into());
         let available_bytes = memory::available_bytes();
         store.set_cache_bytes(memory::cache_bytes(node, available_bytes).min(available_bytes));
@@ -191,7 +186,6 @@ impl DiskPool {
             registry,
             departures: Rc::new(Departures::load(&node.state_dir).await),
             encryption,
-            block_secret: Cell::new(prepare_block_key(&store, node).await?),
             records: VolumeRecords::new(store.clone()),
             is_rolled_back: verified.staleness.is_some(),
             is_rotational,
@@ -357,9 +351,9 @@ fn sink(events: EventReporter) -> EventSink {
     })
 }
 
-/// Gives the pool keyed checksums, or else returns the secret for when all members can read them. It is the same on
-/// both nodes, unless the key of the certificate authority is missing.
-async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockSecret>, Message> {
+/// Gives the pool keyed checksums, unless it has them. The secret is the same on both nodes, unless the key of the certificate
+/// authority is missing.
+async fn set_block_key(store: &Store, node: &Config) -> Result<(), Message> {
     store.confirm_unkeyed_reads(!gemel_service::trusts_old_crcs());
     let mut own = BlockSecret::default();
     getrandom::fill(&mut own).map_err(|error| message!("pool-no-random-bytes", error))?;
@@ -367,11 +361,8 @@ async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockS
         Some(pair) => share_block_secret(store, pair).await.unwrap_or(own),
         None => own,
     };
-    if !store.array().allows(KEYED_FORMAT) {
-        return Ok(Some(secret));
-    }
     store.use_keyed_checksums(secret).await;
-    Ok(None)
+    Ok(())
 }
 
 /// Tells the store the secret with which the nodes compare checksums. It changes with the certificate authority.

@@ -143,11 +143,10 @@ impl Follower {
         self.newest.borrow().clone()
     }
 
-    /// Tells a volume which snapshot names are free, and how often a rollback saves its progress.
+    /// Tells a volume which snapshot names are free, and how often a rollback renews its marker.
     pub(super) fn prepare_snapshot(&self, volume: &Volume<impl SnapshotStore + 'static>) {
         let Some(state) = self.newest.borrow().clone() else { return };
         VolumeControl(volume).set_deleted_snapshots(state.deleted_snapshots(volume.id()));
-        VolumeControl(volume).allow_snapshots_during_rollback();
         // After each sixty-fourth of the volume, but between 2 MiB and 1 GiB.
         VolumeControl(volume)
             .allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);

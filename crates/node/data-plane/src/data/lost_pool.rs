@@ -228,8 +228,7 @@ impl<'a> PoolRecreator<'a> {
         let (fast, capacity): (Vec<_>, Vec<_>) = disks.into_iter().partition(is_fast);
         // A single fast disk cannot be a tier, and stays unused.
         let tiers = (&capacity[..], if fast.len() > 1 { &fast[..] } else { &[] });
-        let format = super::pool_format::of_cluster(&self.pair.quorum.state());
-        make_pool(tiers, (pool, shape, format), &self.encryption, true).await?;
+        make_pool(tiers, (pool, shape), &self.encryption, true).await?;
         self.registry.change(|old| *old = pages).await?;
         lease.set_store_health(StoreHealth::Well);
         Ok(())

@@ -388,7 +388,6 @@ impl Mirrored {
                 }
             }
         }
-        self.pool.allow_format(state.format());
         let groups: Vec<_> =
             state.nodes().map(|(name, node)| (name.clone(), node.portal_group_tag)).collect();
         let changed = &self.without_locally_served(state, changed);

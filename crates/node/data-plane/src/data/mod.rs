@@ -31,7 +31,6 @@ mod ownership;
 mod peer_space;
 pub mod pool;
 pub mod pool_check;
-mod pool_format;
 mod promises;
 mod recreated_tiers;
 mod replica_records;
@@ -609,7 +608,7 @@ pub fn erase(config: &Config, disks: &[PathBuf]) -> Result<(usize, Vec<Message>)
 /// Creates a new pool on the configured disks.
 pub fn format(config: &Config, force: bool) -> Result<(), Message> {
     let engine = start_engine(config)?;
-    disk_pool::format(&engine, &config.pool, pool_format::of_stopped_node(config), force)?;
+    disk_pool::format(&engine, &config.pool, force)?;
     // Disks that were added to the old pool do not belong to the new one.
     disk_registry::DiskRegistry::begin_anew(&config.state_dir)
 }

@@ -21,9 +21,9 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::PoolConfig;
 use gemel_node::parity;
 
-/// Creates an empty pool of version `format` on the configured disks, which must be blank unless `force` is set.
+/// Creates an empty pool on the configured disks, which must be blank unless `force` is set.
 #[expect(clippy::disallowed_methods, reason = "the service is stopped")]
-pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) -> Result<(), Message> {
+pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), Message> {
     let refusal = parity::double_refusal(config.disks.len(), config.fast_disks.len());
     if let Some(refusal) = refusal.filter(|_| config.has_double_parity()) {
         return Err(Message::plain(format!("nothing was formatted: pool.parity is 2, but {refusal}")));
@@ -57,10 +57,7 @@ pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) ->
     }
     let pool = new_uuid().map_err(|error| error.to_message())?;
     let shape = PoolShape::configured(config);
-    block_on(
-        engine,
-        make_pool(disks.split_at(config.disks.len()), (pool, shape, format), &encryption, force),
-    )?;
+    block_on(engine, make_pool(disks.split_at(config.disks.len()), (pool, shape), &encryption, force))?;
     used.iter().for_each(|contents| tracing::warn!("overwritten: {contents}"));
     Ok(())
 }
@@ -129,7 +126,7 @@ pub(super) fn check_size(geometry: &gemel_array::Geometry, data_disks: usize) ->
 /// Creates a new, empty pool on disks from `Encryption::open_new`: those of the capacity tier, and those of the fast one.
 pub(super) async fn make_pool(
     (capacity, fast): (&Disks, &Disks),
-    (pool, shape, format): (Uuid, PoolShape, u32),
+    (pool, shape): (Uuid, PoolShape),
     encryption: &Encryption,
     force: bool,
 ) -> Result<(), Message> {
@@ -142,7 +139,6 @@ pub(super) async fn make_pool(
         segment_bytes: None,
         fast_disks: fast.len(),
         has_double_parity: shape.has_double_parity,
-        format,
     };
     let rows = Array::plan(capacity, &options).map_err(|error| error.to_message())?.rows;
     options.segment_bytes =

@@ -1,6 +1,5 @@
 //! The entries of a batch header: one log record each, in 64 bytes.
 
-use gemel_array::superblock::{MIN_FORMAT, SHARING_FORMAT};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
@@ -86,13 +85,6 @@ pub enum Content {
         /// Checksum of the whole block.
         checksum: Crc32,
     },
-}
-
-impl Content {
-    /// The format version that a release must support to read this.
-    pub fn format(&self) -> u32 {
-        if matches!(self, Self::Shared { .. } | Self::Unreadable) { SHARING_FORMAT } else { MIN_FORMAT }
-    }
 }
 
 impl Entry {

@@ -88,22 +88,15 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
         }
     }
     let tagged = |tag: u8| move |bytes: Vec<u8>| [&[TAG_TREE, tag][..], &bytes].concat();
-    records.extend(
-        state
-            .hints
-            .encode()
-            .filter(|_| state.saves_hints)
-            .map(tagged(HINT))
-            .chain(state.damage.encode().map(tagged(SUSPECT))),
-    );
+    records.extend(state.hints.encode().map(tagged(HINT)).chain(state.damage.encode().map(tagged(SUSPECT))));
     records
 }
 
-/// An upper bound on the bytes of the records that only pool format 7 has, beyond those that [`History::saved_bytes`] includes.
+/// An upper bound on the bytes of the gaps, hints and suspect ranges, beyond those that [`History::saved_bytes`] includes.
 pub(super) fn extended_bytes(state: &State) -> u64 {
     let gaps = state.runs.iter().map(|run| run.gaps().len()).sum::<usize>();
-    let others = usize::from(state.saves_hints) * state.hints.len() * (2 + HINT_BYTES)
-        + state.damage.suspect_volumes().count() * (2 + SUSPECT_BYTES);
+    let others =
+        state.hints.len() * (2 + HINT_BYTES) + state.damage.suspect_volumes().count() * (2 + SUSPECT_BYTES);
     (gaps * 26 + others) as u64
 }
 

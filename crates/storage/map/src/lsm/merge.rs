@@ -377,7 +377,7 @@ pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
 ) -> Result<MergeOutput, StoreError> {
     let TreeOptions { table_blocks, block_rows, .. } = rules.state.borrow().options;
     let begin = || {
-        let block = BlockBuilder::new(block_rows, storage.allows_runs());
+        let block = BlockBuilder::new(block_rows);
         let builder = TableBuilder::new(new_table(rules.state), rules.has_presence, block);
         let table = Some(builder.id());
         if rules.kind != Kind::Flush {

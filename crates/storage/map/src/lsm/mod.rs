@@ -163,11 +163,6 @@ impl<S: TableStorage> LsmMap<S> {
         change(&mut self.tree.state.borrow_mut().options);
     }
 
-    /// Sets whether manifests have the hints for range merges, which need pool format 7.
-    pub fn allow_hints(&self, is_allowed: bool) {
-        self.tree.state.borrow_mut().saves_hints = is_allowed;
-    }
-
     /// Sets whether holes stay split where they have replaced a record. If that holds from the start, an entry for several blocks
     /// is a hole over blocks that were never written.
     pub fn split_holes(&self, is_split: bool) {
@@ -381,14 +376,8 @@ impl<S: TableStorage> LsmMap<S> {
     }
 }
 
-/// Compression, range merges and the repair of tables, which need pool format 7.
+/// Compression, range merges and the repair of tables.
 impl<S: TableStorage> LsmMap<S> {
-    /// Whether its manifest needs that format.
-    pub fn is_extended(&self) -> bool {
-        let state = self.tree.state.borrow();
-        state.totals().savings > 0 || manifest::extended_bytes(&state) > 0
-    }
-
     /// The [savings](crate::savings) of a volume, or of all. They count once a merge has found that the blocks are live.
     pub fn savings(&self, volume: Option<VolumeId>) -> u64 {
         let state = self.tree.state.borrow();

@@ -50,11 +50,6 @@ pub trait TableStorage: 'static {
         ready(())
     }
 
-    /// Whether new tables may store runs of blocks as one row, which earlier releases cannot read.
-    fn allows_runs(&self) -> bool {
-        false
-    }
-
     /// Discards an unfinished table, which may not have been created yet.
     fn abandon(&self, table: TableId);
 

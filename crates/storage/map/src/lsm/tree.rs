@@ -231,8 +231,6 @@ pub(super) struct State {
     pub(super) table_bytes: u64,
     /// The data blocks of all tables.
     pub(super) data_blocks: u64,
-    /// Whether every release that may open the pool reads hints.
-    pub(super) saves_hints: bool,
     /// Whether tables keep a row for each block of a hole that has had a record of its own.
     pub(super) splits_holes: bool,
     /// The replayed records that wait for an import, and are older than the memtable.
@@ -271,7 +269,6 @@ impl State {
             retired: Retired::default(),
             table_bytes: 0,
             data_blocks: 0,
-            saves_hints: false,
             splits_holes: false,
             spilled: Vec::new(),
             inexact_changes: 0,

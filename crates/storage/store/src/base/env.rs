@@ -5,7 +5,6 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use gemel_array::superblock::DENSE_FORMAT;
 use gemel_array::{Array, MemberSet, Tier};
 use gemel_base::event::{Event, EventSink, Severity};
 use gemel_base::runtime::RuntimeHandle;
@@ -113,10 +112,5 @@ impl Env {
     /// The working disks of a tier.
     pub(crate) fn live(&self, tier: Tier) -> MemberSet {
         self.array.live().intersection(self.array.slots(tier))
-    }
-
-    /// Whether the pool may use shared rows, staged batches and tables with runs.
-    pub(crate) fn allows_dense_format(&self) -> bool {
-        self.array.allows(DENSE_FORMAT)
     }
 }

@@ -30,6 +30,19 @@ pub struct StoreOptions {
     /// Whether the capacity tier's disks have to seek. The store then reads ahead, writes tall stripes, and does its
     /// background work in large pieces.
     pub has_hard_disks: bool,
+    /// Only tests change it, to get the logs that earlier releases have left.
+    pub stripes: Stripes,
+    /// For tests: until the pool has keyed checksums, its checkpoints have pages, as if it had no space for tables.
+    pub keeps_pages: bool,
+}
+
+/// The stripes that the log writes. Each kind includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stripes {
+    Full,
+    Narrow,
+    /// Shared rows and staged batches.
+    Shared,
 }
 
 impl StoreOptions {
@@ -58,6 +71,8 @@ impl Default for StoreOptions {
             map_memory_bytes: DEFAULT_MAP_MEMORY_BYTES,
             tree: TreeOptions::within(DEFAULT_MAP_MEMORY_BYTES),
             has_hard_disks: false,
+            stripes: Stripes::Shared,
+            keeps_pages: false,
         }
     }
 }

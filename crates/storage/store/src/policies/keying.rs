@@ -14,7 +14,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use gemel_array::ArrayError;
-use gemel_array::superblock::KEYED_FORMAT;
 use gemel_base::block_key::BlockSecret;
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
@@ -64,7 +63,6 @@ impl Keying {
     }
 
     async fn set_key(&self, secret: BlockSecret) -> Result<(), ArrayError> {
-        self.env.array.require_format(KEYED_FORMAT).await?;
         let _no_checkpoint = self.checkpoints.lock().await;
         let _paused = self.log.pause();
         self.env.progress.until(|| !self.log.has_batches_in_flight() || self.env.is_stopped()).await;

@@ -96,7 +96,7 @@ pub fn abandon_lost_rows(store: &Store, volume: VolumeId) -> LocalBoxFuture<'_, 
     Box::pin(async move {
         let (parts, array) = (store.parts(), store.array());
         let has_all_disks = || array.live().difference(array.rebuilding()) == array.all_slots();
-        if has_all_disks() && parts.map_repair.replaceable().iter().any(|rows| rows.volume == volume) {
+        if has_all_disks() && parts.map_repair.lost_rows().iter().any(|rows| rows.volume == volume) {
             let failed_reads = array.failed_reads();
             parts.map_repair.locate().await?;
             let are_corrupt = has_all_disks() && array.failed_reads() == failed_reads;

@@ -36,10 +36,6 @@ pub struct Expansion {
     pub restripe_bytes: u64,
     /// The space of all disks that stays unused, because another disk of their tier is smaller.
     pub unused_bytes: u64,
-    /// Always false: the map is on the disks at every size.
-    pub moves_map: bool,
-    /// Whether earlier releases can open the pool before, but not after.
-    pub raises_format: bool,
 }
 
 impl Store {
@@ -92,8 +88,6 @@ impl Store {
             ),
             restripe_bytes: if disks.1 > disks.0 { usage.used_bytes } else { 0 },
             unused_bytes: sizes.iter().map(|(tier, bytes)| bytes - smallest(*tier).unwrap_or(*bytes)).sum(),
-            moves_map: false,
-            raises_format: array.format_version() < record.format,
         })
     }
 

@@ -48,13 +48,10 @@ pub fn checkpoint(data: &[u8]) {
     let Some((choice, stream)) = data.split_first() else { return };
     let (in_pieces, at_once) =
         (contents(stream, 1 + usize::from(*choice) * 16), contents(stream, stream.len().max(1)));
-    for is_packed in [false, true] {
-        let encode = |decoded: &Decoded| encode(decoded, is_packed);
-        let encoded = at_once.as_ref().map(encode);
-        assert_eq!(in_pieces.as_ref().map(encode), encoded);
-        let Some(encoded) = encoded else { return };
-        assert!(contents(&encoded, BLOCK_SIZE).is_some_and(|again| encode(&again) == encoded));
-    }
+    let encoded = at_once.as_ref().map(encode);
+    assert_eq!(in_pieces.as_ref().map(encode), encoded);
+    let Some(encoded) = encoded else { return };
+    assert!(contents(&encoded, BLOCK_SIZE).is_some_and(|again| encode(&again) == encoded));
     // Only a stream with pages has entries. The rows of the others are on the disks.
     let Some((found, mut segments, entries)) = at_once.filter(|(.., entries)| !entries.is_empty()) else {
         return;
@@ -119,10 +116,9 @@ fn contents(stream: &[u8], piece_bytes: usize) -> Option<Decoded> {
     decoder.finish().map(|(contents, segments)| (contents, segments, entries))
 }
 
-fn encode((contents, segments, entries): &Decoded, is_packed: bool) -> Vec<u8> {
+fn encode((contents, segments, entries): &Decoded) -> Vec<u8> {
     let mut bytes = Vec::from_iter(CapturedTable::of(contents, segments, &[]).for_pages().pieces().flatten());
     let (mut encoder, mut next) = (PageEncoder::default(), Some(ALL_KEYS.start));
-    encoder.may_pack = is_packed;
     while let Some(from) = next {
         let rest = entries
             .iter()

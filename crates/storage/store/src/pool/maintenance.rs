@@ -27,8 +27,7 @@ impl Store {
         self.parts.map_repair.map_damage()
     }
 
-    /// Sets whether a volume's cold blocks are compressed. The setting is not stored on disk. Earlier releases cannot open a pool
-    /// in which it has taken effect, so it does only while [`gemel_array::Array::allow_format`] allows that.
+    /// Sets whether a volume's cold blocks are compressed. The setting is not stored on disk.
     pub fn set_compression(&self, volume: VolumeId, compression: Compression) {
         self.parts.compressor.set_compression(volume, compression);
     }
@@ -95,7 +94,7 @@ impl Store {
     }
 
     /// Gives the pool keyed checksums, unless it has them or another call is doing so. Older blocks are then converted in the
-    /// background. Earlier releases cannot open the pool afterwards.
+    /// background.
     pub fn use_keyed_checksums(&self, secret: BlockSecret) -> LocalBoxFuture<'_, ()> {
         Box::pin(async move {
             self.parts.keying.use_keyed_checksums(secret).await;

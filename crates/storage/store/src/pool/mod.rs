@@ -18,7 +18,7 @@ mod shrink;
 pub(crate) mod space;
 mod views;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::future::Future;
 use std::rc::Rc;
 
@@ -73,7 +73,6 @@ use gemel_segments::Segments;
 pub struct Store {
     parts: Rc<Parts>,
     salvage: Salvage,
-    may_share: Rc<Cell<bool>>,
     // Serializes expansions: each is planned on the result of the previous one.
     expanding: Rc<Mutex<()>>,
 }
@@ -131,11 +130,6 @@ impl Store {
     /// The damage that was passed over when a read-only array was opened.
     pub fn salvage(&self) -> Salvage {
         self.salvage
-    }
-
-    /// Sets whether volumes may share blocks and mark unreadable ones, as they may at first. An older member may support neither.
-    pub fn allow_sharing(&self, is_allowed: bool) {
-        self.may_share.set(is_allowed);
     }
 
     /// Replaces the read cache by an empty one that takes at most `bytes` of memory. A store opens without one.
@@ -363,9 +357,6 @@ impl BlockStore for Store {
         from: BlockAddress,
         count: u64,
     ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
-        if !self.may_share.get() {
-            return Ok(None);
-        }
         let found = self
             .parts
             .sharing
@@ -375,7 +366,7 @@ impl BlockStore for Store {
     }
 
     fn reach(&self) -> WriteScope {
-        if self.may_share.get() { WriteScope::Here } else { WriteScope::Unequal }
+        WriteScope::Here
     }
 
     fn may_be_elsewhere(&self) -> bool {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::superblock::KEYED_FORMAT;
+use gemel_array::superblock::FORMAT_VERSION;
 use gemel_array::{Array, SegmentIndex};
 use gemel_base::event::EventSink;
 use gemel_base::runtime::LocalBoxFuture;
@@ -45,8 +45,8 @@ use crate::state::tiers::Tiers;
 use gemel_segments::{Segment, SegmentState, SegmentTable, Segments};
 
 impl Store {
-    /// Recovers the pool on an open array and starts its tasks. On a read-only array it starts none and writes nothing,
-    /// and the store may only be read.
+    /// Recovers the pool on an open array, raises it to the current format, and starts its tasks. On a read-only array it
+    /// starts none and writes nothing, and the store may only be read.
     pub fn open(
         array: Array,
         runtime: RuntimeHandle,
@@ -55,6 +55,9 @@ impl Store {
     ) -> LocalBoxFuture<'static, Result<(Self, RecoveryReport), PoolError>> {
         Box::pin(async move {
             let mut recovered = recovery::recover(&array, &*runtime, &options).await?;
+            if !array.is_read_only() {
+                array.raise_format(FORMAT_VERSION).await.map_err(|_| RecoveryError::Offline)?;
+            }
             let (report, mut root) = (recovered.report, recovered.root);
             let segments = &mut recovered.segments;
             let create =
@@ -87,6 +90,9 @@ impl Store {
                 root.joints.push(recovered.position);
             }
             let replay_from = root.replay.map_or(0, |start| start.last_number);
+            let may_have_pages = recovered.pages.is_some()
+                || root.checkpoint.is_none()
+                    && (has_unkeyed_batches(&array, &recovered.position) || options.keeps_pages);
             let env = Env::new(array, runtime, options, events);
             let parts =
                 Rc::new(Parts::connect(env, recovered.contents, recovered.segments, chain, replay_from));
@@ -94,18 +100,12 @@ impl Store {
             parts.log.add_log_bytes(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
             parts.contents.borrow().map.tables().attach(&parts.compaction);
             parts.rebuilder.resume();
-            let may_have_pages = root.checkpoint.is_none() && parts.env.array.format_version() < KEYED_FORMAT;
-            parts.checkpoints.set_pages_bytes((may_have_pages || recovered.pages.is_some()).then_some(0));
+            parts.checkpoints.set_pages_bytes(may_have_pages.then_some(0));
             if must_import {
                 let importing = recovery::import_pages(&parts.env.array, &parts.checkpoints, recovered.pages);
                 recovered.salvage.is_map_inconsistent = Box::pin(importing).await?;
             }
-            let store = Self {
-                parts: parts.clone(),
-                salvage: recovered.salvage,
-                may_share: Rc::new(true.into()),
-                expanding: Rc::default(),
-            };
+            let store = Self { parts: parts.clone(), salvage: recovered.salvage, expanding: Rc::default() };
             if parts.env.array.is_read_only() {
                 return Ok((store, report));
             }
@@ -138,6 +138,12 @@ impl Store {
             Ok((store, report))
         })
     }
+}
+
+/// Whether a release that reserved no space for tables may have written the log that ends at `end`. The format version cannot
+/// tell, because a crash may come between its raising and the first checkpoint.
+fn has_unkeyed_batches(array: &Array, end: &LogPosition) -> bool {
+    KeyRecord::of(array).map_or(end.last_number, |record| record.last_number) > 0
 }
 
 /// Blocks of the log between two positions, headers and padding included.

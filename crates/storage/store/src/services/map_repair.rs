@@ -70,15 +70,15 @@ impl MapRepair {
 
     pub(crate) fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
         let mut all = self.contents.borrow().tree().suspect_volumes();
-        all.extend(self.replaceable().iter().map(|rows| rows.volume));
+        all.extend(self.lost_rows().iter().map(|rows| rows.volume));
         all.sort_unstable();
         all.dedup();
         all
     }
 
-    /// The unreadable rows that may be discarded. Earlier releases cannot read a map with discarded rows.
-    pub(crate) fn replaceable(&self) -> Vec<LostRows> {
-        if self.env.allows_dense_format() { self.lost.borrow().clone() } else { Vec::new() }
+    /// The rows that are known to be unreadable.
+    pub(crate) fn lost_rows(&self) -> Vec<LostRows> {
+        self.lost.borrow().clone()
     }
 
     /// Whether any rows are known to be unreadable.
@@ -150,9 +150,7 @@ impl MapRepair {
             self.failed_reads.take();
         }
         self.set_lost(lost);
-        if self.env.allows_dense_format() {
-            self.discard_if(|rows| !self.contents.borrow().volumes.contains_key(&rows.volume));
-        }
+        self.discard_if(|rows| !self.contents.borrow().volumes.contains_key(&rows.volume));
         Ok(())
     }
 
@@ -177,9 +175,7 @@ impl MapRepair {
     /// Implements [`LocalStore::suspect_blocks`](gemel_store_api::LocalStore::suspect_blocks).
     pub(crate) fn suspect_blocks(&self, volume: VolumeId) -> Vec<Range<u64>> {
         let mut all = self.contents.borrow().tree().suspect_blocks(volume);
-        all.extend(
-            self.replaceable().into_iter().filter(|rows| rows.volume == volume).map(|rows| rows.blocks),
-        );
+        all.extend(self.lost_rows().into_iter().filter(|rows| rows.volume == volume).map(|rows| rows.blocks));
         all
     }
 

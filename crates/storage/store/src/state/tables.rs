@@ -15,7 +15,6 @@ use futures::future::Either;
 
 use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::superblock::DENSE_FORMAT;
 use gemel_array::{Array, Geometry, Location, MemberSet, Parity, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::runtime::{Runtime, compute};
@@ -496,10 +495,6 @@ impl TableStorage for PoolTables {
         }
     }
 
-    fn allows_runs(&self) -> bool {
-        self.0.array.as_ref().is_none_or(|array| array.allows(DENSE_FORMAT))
-    }
-
     fn abandon(&self, table: TableId) {
         let Some(begun) = self.0.begun.borrow_mut().remove(&table) else {
             return self.0.in_memory.abandon(table);
@@ -515,9 +510,6 @@ impl TableStorage for PoolTables {
                 return this.0.in_memory.finish(table).await;
             }
             this.write(table, true).await?;
-            if this.allows_runs() {
-                this.array().require_format(DENSE_FORMAT).await.map_err(|_| StoreError::Offline)?;
-            }
             let begun = this.0.begun.borrow_mut().remove(&table).unwrap_or_default();
             this.0.whole.borrow_mut().insert(table, begun.layout);
             Ok(())

@@ -223,7 +223,7 @@ fn a_late_move_of_the_plain_block_does_not_undo_compression() {
 
 #[test]
 fn a_block_with_the_same_checksum_in_a_reused_segment_is_not_moved() {
-    let pool = Pool::with_format((4, 32, 150), StoreOptions::default(), true);
+    let pool = Pool::unkeyed((4, 32, 150), StoreOptions::default());
     write(&pool, VOLUME, 0..1000, MIXED).unwrap();
     let parts = pool.store.parts();
     let found_at = LookupTime::now(&parts.relocator);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join;
 
 use gemel_array::geometry::StripeLayout;
-use gemel_array::superblock::{DENSE_FORMAT, EXPANSION_FORMAT, Uuid};
+use gemel_array::superblock::Uuid;
 use gemel_array::{SegmentIndex, Slot};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
@@ -27,21 +27,21 @@ use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use super::removal::RemoveDisk;
 use super::{compression, discarded, double_parity, keying, large_pool};
 use crate::base::mutant::{Mutant, with};
-use crate::base::options::StoreOptions;
+use crate::base::options::{StoreOptions, Stripes};
 use crate::io::image::SegmentImage;
 use crate::services::scrub::ScrubReport;
 
 #[test]
 fn lone_writes_share_the_rows_of_a_wide_pool() {
-    let rows_for_80_writes = |is_dense| {
-        let mut pool = Pool::with_format((24, 128, 30), StoreOptions::default(), is_dense);
+    let rows_for_80_writes = |stripes| {
+        let mut pool = Pool::earlier(stripes, (24, 128, 30), StoreOptions::default());
         write_alone(&pool, 0..80);
         let rows = pool.store.parts().log.position().heads[0].free_row();
         pool.restart();
         pool.read(0..80);
-        (rows, pool.store.array().format_version())
+        rows
     };
-    assert_eq!([true, false].map(rows_for_80_writes), [(12, DENSE_FORMAT), (82, EXPANSION_FORMAT)]);
+    assert_eq!([Stripes::Shared, Stripes::Narrow].map(rows_for_80_writes), [12, 82]);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn an_old_block_beside_a_stripe_is_not_taken_for_the_next_header() {
 /// A disk drops part of the payload that was written ahead of its header, and has a host's block with the same checksum.
 #[test]
 fn an_old_block_in_a_staged_batch_is_repaired_by_recovery() {
-    let mut pool = Pool::with_format((4, 128, 40), StoreOptions::default(), true);
+    let mut pool = Pool::unkeyed((4, 128, 40), StoreOptions::default());
     pool.write(VOLUME, 0..400).unwrap();
     let before = pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 400)).unwrap().concat();
     let segment = pool.store.parts().log.position().heads[1].current.unwrap().segment;
@@ -175,13 +175,13 @@ fn these_attacks_succeed_without_the_macs() {
 
 #[test]
 fn hosts_do_not_wait_for_the_payload_of_moves() {
-    assert!(longest_write_beside_slow_moves(true) < SLOW / 10);
-    assert!(longest_write_beside_slow_moves(false) > SLOW / 2);
+    assert!(longest_write_beside_slow_moves(Stripes::Shared) < SLOW / 10);
+    assert!(longest_write_beside_slow_moves(Stripes::Narrow) > SLOW / 2);
 }
 
 /// Also checks that the moves survive a power cut at the moment when they are acknowledged.
-fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
-    let mut pool = Pool::with_format((4, 128, 40), StoreOptions::default(), is_dense);
+fn longest_write_beside_slow_moves(stripes: Stripes) -> Duration {
+    let mut pool = Pool::earlier(stripes, (4, 128, 40), StoreOptions::default());
     pool.write(VOLUME, 0..400).unwrap();
     let victim = pool.full_segments()[0];
     // The cleaner's segment is slow below the rows of its first header.

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use gemel_array::mutant::own::{FOUND_BY_SCENARIOS, Mutant, with};
-use gemel_array::superblock::{KEYED_FORMAT, Uuid};
+use gemel_array::superblock::Uuid;
 use gemel_array::{ExpandError, Geometry, NewDisks, OpenError, Slot, Tier};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
@@ -28,7 +28,7 @@ use gemel_segments::SegmentState;
 fn any_two_disks_are_lost_and_rebuilt_in_one_pass() {
     for (disks, lost) in [4, 7].into_iter().flat_map(|disks| pairs(disks).map(move |lost| (disks, lost))) {
         let mut pool = filled(disks);
-        assert_eq!((pool.store.array().redundancy(), pool.store.array().format_version()), (2, KEYED_FORMAT));
+        assert_eq!(pool.store.array().redundancy(), 2);
         for (slot, left) in lost.into_iter().zip([1, 0]) {
             pool.block_on(pool.store.array().remove_disk(slot, "test")).unwrap();
             assert_eq!(pool.store.array().redundancy(), left);
@@ -198,7 +198,7 @@ fn a_conversion_to_three_disks_is_refused() {
 #[test]
 pub(super) fn a_narrow_stripe_without_its_header_is_not_read_as_a_full_one() {
     // A keyed checksum would catch it by itself.
-    let features = Features { is_dense: true, is_double: true, is_keyed: false };
+    let features = Features { is_double: true, is_keyed: false };
     let pool = Pool::formatted((6, 16, 40), StoreOptions::default(), features);
     let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
     let (array, payload) = (pool.store.array(), AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze());

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures::future::join;
 
 use gemel_array::geometry::StripeLayout;
-use gemel_array::superblock::{COPY_OFFSETS, LogKey, SHARING_FORMAT, SUPERBLOCK_BYTES, Superblock};
+use gemel_array::superblock::{
+    COPY_OFFSETS, LogKey, MIN_FORMAT, NARROW_FORMAT, SUPERBLOCK_BYTES, Superblock,
+};
 use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot, parity};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::checksum::Crc32;
@@ -24,7 +26,7 @@ use gemel_testkit::fault::{Effect, Fault};
 
 use super::pool::{Pool, options_with_tree};
 use super::removal::RemoveDisk;
-use crate::base::options::StoreOptions;
+use crate::base::options::{StoreOptions, Stripes};
 use crate::io::image::SegmentImage;
 use crate::pool::Store;
 use gemel_segments::SegmentState;
@@ -232,9 +234,10 @@ fn the_log_of_an_earlier_release_is_replayed_only_once() {
 /// The other disks in a narrow stripe's row still hold the attacker's blocks.
 #[test]
 pub(super) fn a_narrow_stripe_is_reconstructed_without_the_blocks_beside_it() {
-    let kinds = [(Era::Macs, 6, false), (Era::Legacy, 6, false), (Era::Macs, 7, true)];
-    for ((era, disks, is_dense), slot) in (0..6).flat_map(|slot| kinds.map(|kind| (kind, Slot(slot)))) {
-        let mut pool = Pool::with_format((disks, 16, 40), StoreOptions::default(), is_dense);
+    let kinds =
+        [(Era::Macs, 6, Stripes::Narrow), (Era::Legacy, 6, Stripes::Narrow), (Era::Macs, 7, Stripes::Shared)];
+    for ((era, disks, stripes), slot) in (0..6).flat_map(|slot| kinds.map(|kind| (kind, Slot(slot)))) {
+        let mut pool = Pool::earlier(stripes, (disks, 16, 40), StoreOptions::default());
         for round in 0..40 {
             let blocks = (0..200).map(|address| data(address, &invisible_difference(round * 200 + address)));
             pool.append(ATTACKER, blocks.collect()).unwrap();
@@ -316,13 +319,12 @@ pub(super) fn a_superblock_needs_the_log_key() {
 
 /// A pool and the contents of its victim.
 pub(super) fn with_victim(disks: u64, options: StoreOptions) -> (Pool, Vec<u8>) {
-    // In format 5, a host can tell where its next batch goes, and any release can have written the pool.
-    add_victim(Pool::with_format((disks, 16, 120), options, false))
+    // Without shared rows, a host can tell where its next batch goes, and any release can have written the pool.
+    add_victim(Pool::earlier(Stripes::Narrow, (disks, 16, 120), options))
 }
 
 fn with_victim_in_full_stripes() -> (Pool, Vec<u8>) {
-    let features = super::pool::Features { is_dense: false, is_double: false, is_keyed: false };
-    add_victim(Pool::up_to_format(SHARING_FORMAT, (5, 16, 120), StoreOptions::default(), features))
+    add_victim(Pool::earlier(Stripes::Full, (5, 16, 120), StoreOptions::default()))
 }
 
 fn add_victim(pool: Pool) -> (Pool, Vec<u8>) {
@@ -331,11 +333,18 @@ fn add_victim(pool: Pool) -> (Pool, Vec<u8>) {
     (pool, contents)
 }
 
-/// For [`Era::Legacy`], drops the MAC key, as an earlier release does when it opens the pool.
+/// For [`Era::Legacy`], leaves the superblocks as such a release does: without the MAC key, and in its format.
 pub(super) fn end_era(pool: &Pool, era: Era) {
     let array = pool.store.array();
     if era == Era::Legacy {
         pool.block_on(array.commit(Root::decode(&array.root()).unwrap().encode())).unwrap();
+        let format = if narrow::are_possible(array, array.all_slots()) { NARROW_FORMAT } else { MIN_FORMAT };
+        for (slot, at) in array.all_slots().iter().flat_map(|slot| COPY_OFFSETS.map(|at| (slot, at))) {
+            let copy = pool.media[slot.index()].peek(at..at + SUPERBLOCK_BYTES as u64);
+            let mut superblock = Superblock::decode(&copy).unwrap();
+            superblock.record.format = format;
+            overwrite(pool, slot, at, &superblock.encode());
+        }
     }
 }
 

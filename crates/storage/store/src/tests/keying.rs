@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 
-use gemel_array::superblock::{KEYED_FORMAT, Uuid};
+use gemel_array::superblock::Uuid;
 use gemel_array::{NewDisks, Slot, Tier};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
@@ -154,7 +154,7 @@ fn a_full_pool_is_converted() {
 /// A second disk adds redundancy, but no space.
 #[test]
 pub(super) fn a_pool_without_spare_segments_is_converted_and_restriped() {
-    let pool = Pool::with_format((1, 16, 60), options_with_tree(), true);
+    let pool = Pool::unkeyed((1, 16, 60), options_with_tree());
     write_all(&pool, 0);
     assert!((0..1000).any(|address| pool.write(OTHER, address..address + 1).is_err()));
     convert(&pool);
@@ -318,11 +318,10 @@ fn moves_from_before_the_key_leave_no_block_unconverted() {
 
 /// Pools without a key: with the default tree, and with small memtables.
 fn pools() -> [Pool; 2] {
-    [StoreOptions::default(), options_with_tree()]
-        .map(|options| Pool::with_format((4, 16, 120), options, true))
+    [StoreOptions::default(), options_with_tree()].map(|options| Pool::unkeyed((4, 16, 120), options))
 }
 
-/// The same with all blocks written, as a node has them while another member runs an earlier release.
+/// The same with all blocks written, whose reads are checked like those of unconverted blocks.
 fn confirming_pools() -> [Pool; 2] {
     pools().map(|pool| {
         pool.store.confirm_unkeyed_reads(true);
@@ -350,7 +349,7 @@ fn unreadable(pool: &Pool) -> Vec<u64> {
 fn convert(pool: &Pool) {
     pool.block_on(pool.store.use_keyed_checksums(SECRET));
     pool.wait(Duration::from_secs(60));
-    assert_eq!((pool.store.conversion_progress(), pool.store.array().format_version()), (None, KEYED_FORMAT));
+    assert_eq!(pool.store.conversion_progress(), None);
     pool.block_on(pool.store.audit()).unwrap();
 }
 

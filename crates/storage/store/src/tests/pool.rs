@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 
-use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, KEYED_FORMAT, LogKey, MIN_FORMAT, Uuid};
+use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions, SegmentIndex};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::event::Event;
@@ -21,7 +21,7 @@ use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::SimulatedMedium;
 
-use crate::base::options::StoreOptions;
+use crate::base::options::{StoreOptions, Stripes};
 use crate::pool::{PoolError, Store};
 use gemel_segments::{Segment, SegmentState};
 
@@ -40,48 +40,38 @@ pub(super) struct Pool {
     pub(super) store: Store,
     events: Rc<RefCell<Vec<Event>>>,
     sequence: Cell<u64>,
-    pub(super) max_format: u32,
 }
 
 /// What a new pool uses.
 pub(super) struct Features {
-    pub(super) is_dense: bool,
     pub(super) is_double: bool,
     pub(super) is_keyed: bool,
 }
 
 impl Pool {
     pub(super) fn new(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
-        Self::formatted(
-            (disks, rows, segments),
-            options,
-            Features { is_dense: true, is_double: false, is_keyed: true },
-        )
+        Self::formatted((disks, rows, segments), options, Features { is_double: false, is_keyed: true })
     }
 
-    /// A pool without keyed checksums. Unless it `is_dense`, it stays in format 5 until it is reopened.
-    pub(super) fn with_format(shape: (u64, u64, u64), options: StoreOptions, is_dense: bool) -> Self {
-        Self::formatted(shape, options, Features { is_dense, is_double: false, is_keyed: false })
+    /// A pool without keyed checksums.
+    pub(super) fn unkeyed(shape: (u64, u64, u64), options: StoreOptions) -> Self {
+        Self::formatted(shape, options, Features { is_double: false, is_keyed: false })
+    }
+
+    /// The same, with pages and only these `stripes` until it is reopened, as an earlier release writes it.
+    pub(super) fn earlier(stripes: Stripes, shape: (u64, u64, u64), options: StoreOptions) -> Self {
+        let first = StoreOptions { stripes, keeps_pages: true, ..options.clone() };
+        Self { options, ..Self::unkeyed(shape, first) }
     }
 
     pub(super) fn with_double_parity(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
-        Self::formatted(
-            (disks, rows, segments),
-            options,
-            Features { is_dense: true, is_double: true, is_keyed: true },
-        )
+        Self::formatted((disks, rows, segments), options, Features { is_double: true, is_keyed: true })
     }
 
-    pub(super) fn formatted(shape: (u64, u64, u64), options: StoreOptions, features: Features) -> Self {
-        Self::up_to_format(FORMAT_VERSION, shape, options, features)
-    }
-
-    /// A pool that is never written in a newer format.
-    pub(super) fn up_to_format(
-        max_format: u32,
+    pub(super) fn formatted(
         (disks, rows, segments): (u64, u64, u64),
         options: StoreOptions,
-        Features { is_dense, is_double, is_keyed }: Features,
+        Features { is_double, is_keyed }: Features,
     ) -> Self {
         let executor = Executor::new(7);
         let world = executor.world("node");
@@ -93,14 +83,12 @@ impl Pool {
         let format = FormatOptions {
             segment_bytes: Some(segment_bytes),
             has_double_parity: [is_double; 2],
-            format: if is_keyed { KEYED_FORMAT } else { MIN_FORMAT },
             ..FormatOptions::default()
         };
         let opening = async {
             let disks = disks_of(&media, &world);
             Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
-            let store = open(&media, &world, (&options, max_format), &events).await.unwrap();
-            store.array().allow_format(if is_dense { max_format } else { max_format.min(EXPANSION_FORMAT) });
+            let store = open(&media, &world, &options, &events).await.unwrap();
             if is_keyed {
                 store.use_keyed_checksums(SECRET).await;
             }
@@ -110,7 +98,7 @@ impl Pool {
             store
         };
         let store = executor.block_on(opening).unwrap();
-        Self { executor, world, media, options, store, events, sequence: Cell::new(0), max_format }
+        Self { executor, world, media, options, store, events, sequence: Cell::new(0) }
     }
 
     /// Simulates a power failure and reopens the pool.
@@ -121,7 +109,7 @@ impl Pool {
     /// Like `restart`, but opening may fail.
     pub(super) fn reopen(&mut self) -> Result<(), PoolError> {
         self.cut_power();
-        let opening = open(&self.media, &self.world, (&self.options, self.max_format), &self.events);
+        let opening = open(&self.media, &self.world, &self.options, &self.events);
         self.store = self.executor.block_on(opening).unwrap()?;
         Ok(())
     }
@@ -130,8 +118,7 @@ impl Pool {
     pub(super) fn interrupt_opening(&mut self, after: Duration) {
         self.cut_power();
         self.within(after, async {
-            let _store =
-                open(&self.media, &self.world, (&self.options, self.max_format), &self.events).await.unwrap();
+            let _store = open(&self.media, &self.world, &self.options, &self.events).await.unwrap();
             std::future::pending::<()>().await;
         });
     }
@@ -265,14 +252,13 @@ fn disks_of(media: &[Rc<SimulatedMedium>], world: &Rc<World>) -> Vec<Rc<dyn Disk
 async fn open(
     media: &[Rc<SimulatedMedium>],
     world: &Rc<World>,
-    (options, max_format): (&StoreOptions, u32),
+    options: &StoreOptions,
     events: &Rc<RefCell<Vec<Event>>>,
 ) -> Result<Store, PoolError> {
     let recorded = events.clone();
     let sink = Rc::new(move |event| recorded.borrow_mut().push(event));
     let (disks, buffers) = (disks_of(media, world), BufferPool::new(1 << 20));
     let (array, _) = Array::open(disks, world.clone(), buffers, sink.clone()).await?;
-    array.allow_format(max_format);
     super::removal::RemoveDisk::remove_former_disks(&array);
     Ok(Store::open(array, world.clone(), options.clone(), sink).await?.0)
 }

@@ -1,9 +1,8 @@
-//! Pools whose checkpoints have pages: those of earlier releases, and those that an older member may get back.
+//! Pools whose checkpoints have pages: those of earlier releases, until they have space for tables.
 
 use std::time::Duration;
 
-use gemel_array::superblock::{FORMAT_VERSION, LARGE_FORMAT, MIN_FORMAT};
-use gemel_array::{SegmentIndex, Tier};
+use gemel_array::{SegmentIndex, Slot, Tier};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::root::Root;
 use gemel_map::Lineage;
@@ -13,7 +12,8 @@ use gemel_store_api::{BlockWrite, ChangeLog};
 use gemel_testkit::random::Random;
 
 use super::audit::Audit;
-use super::pool::{Features, Pool, SECRET, VOLUME};
+use super::pool::{Pool, SECRET, VOLUME};
+use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::services::relocation::{self, LookupTime};
 use crate::services::{checkpoint, recovery};
@@ -25,11 +25,11 @@ pub(super) fn a_pool_converts_with_the_fewest_free_segments_and_a_power_cut_at_a
     for (shape, spare) in
         [((2, 32, 24), 0), ((3, 16, 31), 0), ((3, 16, 31), 1), ((4, 16, 100), 0), ((4, 16, 100), 2)]
     {
-        let mut pool = paged(LARGE_FORMAT, shape, StoreOptions::default());
+        let mut pool = paged(shape, StoreOptions::default());
         let blocks = pool.capacity_blocks();
         pool.write(VOLUME, 0..blocks).unwrap();
         let free = use_up_segments(&pool, 1 + spare);
-        pool.max_format = FORMAT_VERSION;
+        pool.options.keeps_pages = false;
         for delay_us in (0..).step_by(700).take(60) {
             pool.interrupt_opening(Duration::from_micros(delay_us));
         }
@@ -55,7 +55,7 @@ pub(super) fn a_long_log_is_replayed_within_the_memory_of_the_map() {
             index_bytes: 0,
             ..TreeOptions::default()
         };
-        let mut pool = paged(LARGE_FORMAT, (4, 32, 100), StoreOptions { tree, ..StoreOptions::default() });
+        let mut pool = paged((4, 32, 100), StoreOptions { tree, ..StoreOptions::default() });
         let parts = pool.store.parts().clone();
         parts.contents.borrow().tree().resize(|tree| tree.memtable_statements = usize::MAX);
         pool.write(VOLUME, 0..1000).unwrap();
@@ -87,7 +87,7 @@ pub(super) fn pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others() 
     const CLONES: [VolumeId; 2] = [VolumeId(3), VolumeId(4)];
     const TRIMMED: u64 = 1 << 18;
     let options = StoreOptions { forget_holes_through: Version::default(), ..StoreOptions::default() };
-    let mut pool = paged(LARGE_FORMAT, (4, 32, 200), options);
+    let mut pool = paged((4, 32, 200), options);
     let written = Vec::from_iter((10..5000).chain((1..50).map(|turn| turn * 5000)));
     pool.write(VOLUME, written.iter().copied()).unwrap();
     for (origin, clone) in [(VOLUME, CLONES[0]), (CLONES[0], CLONES[1])] {
@@ -122,7 +122,7 @@ pub(super) fn pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others() 
 
 #[test]
 pub(super) fn the_cleaner_leaves_the_space_for_pages() {
-    let mut pool = paged(MIN_FORMAT, (2, 16, 900), StoreOptions::default());
+    let mut pool = paged((2, 16, 900), StoreOptions::default());
     pool.write(VOLUME, 0..pool.capacity_blocks()).unwrap();
     use_up_segments(&pool, 0);
     pool.restart();
@@ -131,8 +131,8 @@ pub(super) fn the_cleaner_leaves_the_space_for_pages() {
 
 #[test]
 fn a_full_pool_keeps_its_pages_and_the_reserve_of_an_earlier_release() {
-    for (format, shape) in [(LARGE_FORMAT, (2, 32, 24)), (MIN_FORMAT, (2, 16, 400))] {
-        let mut pool = paged(format, shape, StoreOptions::default());
+    for shape in [(2, 32, 24), (2, 16, 400)] {
+        let mut pool = paged(shape, StoreOptions::default());
         let (blocks, random) = (pool.capacity_blocks(), Random::new(1));
         let segment_bytes = pool.store.parts().space.segment_blocks() * 4096 * 9 / 10;
         let reserve = (blocks * ENTRY_BYTES as u64 + (1 << 16)).div_ceil(segment_bytes) as usize + 1;
@@ -148,9 +148,22 @@ fn a_full_pool_keeps_its_pages_and_the_reserve_of_an_earlier_release() {
     }
 }
 
-/// A pool of a node whose peer reads formats up to `format`.
-fn paged(format: u32, shape: (u64, u64, u64), options: StoreOptions) -> Pool {
-    Pool::up_to_format(format, shape, options, Features { is_dense: true, is_double: false, is_keyed: false })
+#[test]
+fn a_log_without_a_checkpoint_may_get_pages_after_a_crash_that_follows_the_raising() {
+    let may_get_pages = |mut pool: Pool| {
+        pool.write(VOLUME, 0..100).unwrap();
+        pool.block_on(pool.store.array().remove_disk(Slot(0), "this pauses the conversion")).unwrap();
+        pool.block_on(pool.store.use_keyed_checksums(SECRET));
+        pool.restart();
+        assert_eq!(Root::decode(&pool.store.array().root()).unwrap().checkpoint, None);
+        pool.store.parts().space.pool.pages_bytes.get().is_some()
+    };
+    assert!(may_get_pages(Pool::unkeyed((4, 16, 100), StoreOptions::default())));
+    assert!(!may_get_pages(Pool::new(4, 16, 100, StoreOptions::default())));
+}
+
+fn paged(shape: (u64, u64, u64), options: StoreOptions) -> Pool {
+    Pool::unkeyed(shape, StoreOptions { keeps_pages: true, ..options })
 }
 
 fn has_pages(pool: &Pool) -> bool {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use gemel_array::superblock::LARGE_FORMAT;
 use gemel_base::units::BlockAddress;
 use gemel_map::lsm::TreeOptions;
 use gemel_store_api::BlockWrite;
@@ -10,7 +9,7 @@ use gemel_store_api::outlook::Compression;
 
 use super::compression;
 use super::pool::{OTHER, Pool, VOLUME};
-use crate::base::options::StoreOptions;
+use crate::base::options::{StoreOptions, Stripes};
 
 #[test]
 fn the_smallest_pools_flush_merge_and_take_overwrites_when_full() {
@@ -74,8 +73,8 @@ fn a_compressed_map_stays_within_its_memory_also_when_it_is_converted() {
         mixed_regions: 4,
         ..TreeOptions::default()
     };
-    let mut pool = Pool::with_format((3, 64, 64), StoreOptions { tree, ..StoreOptions::default() }, true);
-    pool.store.array().allow_format(LARGE_FORMAT);
+    let mut pool =
+        Pool::earlier(Stripes::Shared, (3, 64, 64), StoreOptions { tree, ..StoreOptions::default() });
     pool.store.set_compression(VOLUME, Compression::On);
     let (blocks, limit) = (12_800, pool.options.tree.max_bytes(0));
     assert!(blocks > 2 * pool.capacity_blocks() && blocks * 24 > 2 * limit);

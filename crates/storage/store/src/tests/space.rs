@@ -143,7 +143,7 @@ fn writes_go_on_in_the_space_of_a_dropped_volume_that_lies_everywhere() {
 
 #[test]
 fn a_full_pool_goes_on_after_its_pages_are_converted() {
-    let mut pool = Pool::with_format((3, 16, 1500), StoreOptions::default(), false);
+    let mut pool = Pool::earlier(crate::Stripes::Narrow, (3, 16, 1500), StoreOptions::default());
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     while pool.store.statistics().stalls.get() < 100 {
         pool.overwrite(VOLUME, 1024);

@@ -97,7 +97,6 @@ fn the_name_of_a_deleted_target_is_free_during_its_rollback() {
     let work = async {
         let store = Rc::new(store(&world, StoreOptions::default().map_memory_bytes).await);
         let volume = open_on(&store, &world, 1);
-        VolumeControl(&volume).allow_snapshots_during_rollback();
         volume.write(0, vec![Bytes::from(vec![1; 4096 * 4096])]).await.unwrap();
         let to = volume.take_snapshot(&record("good", 1)).await.unwrap();
         volume.unmap(0, 4096).await.unwrap();
@@ -213,7 +212,6 @@ async fn random_operations(world: &Rc<World>, seed: u64) -> u32 {
     };
     let below = |limit: u64| world.random() % limit;
     let (volume, mut now, mut size) = (open(VOLUME), vec![0; MODEL_BLOCKS as usize], MODEL_BLOCKS);
-    VolumeControl(&volume).allow_snapshots_during_rollback();
     let (mut snapshots, mut overlays) = (Vec::<(Version, Contents)>::new(), 0);
     for step in 1..=70u8 {
         let record = record(&format!("s{step}"), step.into());

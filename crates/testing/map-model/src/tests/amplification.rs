@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 
-use super::{MemoryStorage, new_tree};
+use super::MemoryStorage;
 use gemel_array::{Location, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -43,7 +43,7 @@ fn measure(blocks: u64, memtable: usize) {
         cache_bytes: 0,
         ..TreeOptions::default()
     };
-    let tree = new_tree(storage.clone(), options);
+    let tree = LsmMap::new(storage.clone(), options);
     let random = Random::new(1);
     let mut order: Vec<u64> = (0..blocks).collect();
     random.shuffle(&mut order);

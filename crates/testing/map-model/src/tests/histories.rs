@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use self::lookups::{changed_since, history_since, look_up};
 use self::records::Op;
-use super::{MemoryStorage, new_tree};
+use super::MemoryStorage;
 use crate::{HoleContext, Map, MemoryMap};
 use gemel_array::Location;
 use gemel_base::checksum::Crc32;
@@ -310,7 +310,7 @@ async fn checkpoint(world: &Rc<World_>, max_steps: u64) -> Saved {
 fn restart(world: &Rc<World_>, saved: Option<&Saved>) {
     *world.incarnation.borrow_mut() += 1;
     let first = TableId(u64::from(*world.incarnation.borrow()) << 32);
-    let tree = new_tree(world.storage.clone(), world.options.clone());
+    let tree = LsmMap::new(world.storage.clone(), world.options.clone());
     let mut volumes: Volumes = [1, 2, 3].map(|id| (VolumeId(id), Volume::default())).into();
     let mut log_index = 0;
     *world.counts.borrow_mut() = Counts::default();
@@ -393,7 +393,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
         index_bytes: random.index(2000),
         mixed_regions: random.index(4),
     };
-    let tree = new_tree(storage.clone(), options.clone());
+    let tree = LsmMap::new(storage.clone(), options.clone());
     let world = Rc::new(World_ {
         has_late_snapshots: seed % 4 == 3 && features & 1 != 0,
         merges_ranges: !seed.is_multiple_of(3),
@@ -591,7 +591,7 @@ pub(super) fn overwriting_a_compressed_block_needs_space() {
     let (volume, address) = (VolumeId(1), BlockAddress(0));
     let plain = Location::of_row(gemel_array::SegmentIndex(1), gemel_array::Slot(0), 0);
     let has_space = [plain, plain.packed(0, 3)].map(|place| {
-        let map = new_tree(MemoryStorage::default(), TreeOptions::default());
+        let map = LsmMap::new(MemoryStorage::default(), TreeOptions::default());
         let entry = MapEntry { version: version(1), value: MapValue::Data { place, checksum: Crc32(1) } };
         map.apply(volume, address, entry, &[], &mut Counts::default());
         map.has_space(volume, address, None)

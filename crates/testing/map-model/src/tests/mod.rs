@@ -16,16 +16,9 @@ use bytes::Bytes;
 
 use gemel_base::runtime::{RuntimeHandle, yield_now};
 use gemel_base::units::BLOCK_SIZE;
-use gemel_map::lsm::{LsmMap, TableId, TableStorage, TreeOptions};
+use gemel_map::lsm::{TableId, TableStorage};
 use gemel_store_api::StoreError;
 use gemel_testkit::random::Random;
-
-/// An empty tree that uses the newest format.
-fn new_tree(storage: MemoryStorage, options: TreeOptions) -> LsmMap<MemoryStorage> {
-    let tree = LsmMap::new(storage, options);
-    tree.allow_hints(true);
-    tree
-}
 
 /// Tables in memory.
 #[derive(Clone, Default)]
@@ -98,10 +91,6 @@ impl TableStorage for MemoryStorage {
             wait.await;
             Ok(())
         }
-    }
-
-    fn allows_runs(&self) -> bool {
-        true
     }
 
     fn abandon(&self, table: TableId) {

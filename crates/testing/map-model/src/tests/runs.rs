@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 
-use super::{MemoryStorage, new_tree};
+use super::MemoryStorage;
 use gemel_array::Location;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -13,7 +13,7 @@ use gemel_testkit::executor::Executor;
 const VOLUME: VolumeId = VolumeId(1);
 
 fn tree() -> LsmMap<MemoryStorage> {
-    new_tree(MemoryStorage::default(), TreeOptions::default())
+    LsmMap::new(MemoryStorage::default(), TreeOptions::default())
 }
 
 fn version(sequence: u64) -> Version {
@@ -109,7 +109,7 @@ fn a_merge_that_forgets_holes_ends_though_old_versions_come_all_the_time() {
     for (is_move, turns, rows) in [(true, 1, 1), (false, 2, 2)] {
         let executor = Executor::new(1);
         let storage = MemoryStorage { is_slow: true, ..MemoryStorage::default() };
-        let tree = new_tree(storage, TreeOptions::default());
+        let tree = LsmMap::new(storage, TreeOptions::default());
         punch(&tree, 100..200, 1);
         write(&tree, 7, 9, &[]);
         tree.freeze();
@@ -155,7 +155,7 @@ fn discarding_a_table_during_a_range_merge_loses_no_other() {
         index_bytes: 0,
         ..TreeOptions::default()
     };
-    let tree = new_tree(storage.clone(), options);
+    let tree = LsmMap::new(storage.clone(), options);
     let flush = |tree: &LsmMap<MemoryStorage>| {
         tree.freeze();
         while executor.block_on(tree.flush()).unwrap().unwrap().is_some() {}

@@ -2,17 +2,17 @@
 
 use futures::FutureExt;
 
-use super::{MemoryStorage, new_tree};
+use super::MemoryStorage;
 use gemel_array::Location;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_map::lsm::{TreeOptions, VisibleBlock};
+use gemel_map::lsm::{LsmMap, TreeOptions, VisibleBlock};
 use gemel_map::{Lineage, MapEntry, MapValue, Uncounted};
 
 #[test]
 fn a_result_saves_the_search_of_its_table_and_hides_nothing_newer() {
     let (tree, lineage) =
-        (new_tree(MemoryStorage::default(), TreeOptions::default()), Lineage::newest(VolumeId(1)));
+        (LsmMap::new(MemoryStorage::default(), TreeOptions::default()), Lineage::newest(VolumeId(1)));
     let write = |address, sequence| {
         let value = MapValue::Data { place: Location::from_bits(sequence * 8), checksum: Crc32(0) };
         let entry = MapEntry { version: Version { epoch: 1, sequence }, value };

@@ -52,7 +52,7 @@ fn pools_that_change_their_disks_survive_a_second_accident() {
 
 #[test]
 fn an_outdated_disk_of_another_slot_does_not_hide_the_one_that_was_failed_by_mistake() {
-    run_features(225_519_346, Theme::Healing, &[Feature::OlderMember, Feature::Encryption]).unwrap();
+    run_features(225_519_346, Theme::Healing, &[Feature::Pages, Feature::Encryption]).unwrap();
 }
 
 #[test]
@@ -106,8 +106,7 @@ fn an_old_header_in_a_full_stripe_does_not_prevent_a_reconstruction() {
 #[test]
 fn two_faults_can_strike_the_map_of_a_snapshot_whose_blocks_are_readable() {
     use Feature::*;
-    let features =
-        [OlderMember, Compression, DoubleParity, Growth, Rollbacks, Upgrade, LateKey, Defragmentation];
+    let features = [Pages, Compression, DoubleParity, Growth, Rollbacks, Upgrade, LateKey, Defragmentation];
     run_features(1611, Theme::TwoFaults, &features).unwrap();
 }
 

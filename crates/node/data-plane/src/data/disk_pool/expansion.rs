@@ -90,8 +90,6 @@ impl DiskPool {
             fast_bytes: plan.fast_bytes,
             restripe_bytes: plan.restripe_bytes,
             unused_bytes: plan.unused_bytes,
-            moves_map: plan.moves_map,
-            raises_format: plan.raises_format,
         };
         Ok((plan, parity))
     }

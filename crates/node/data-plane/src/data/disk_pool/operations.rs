@@ -7,9 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::pool::{PoolError, id_conflict};
-use super::super::{labels, ownership, pool_format};
+use super::super::{labels, ownership};
 use super::DiskPool;
-use gemel_array::superblock::{KEYED_FORMAT, SHARING_FORMAT};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
@@ -19,7 +18,6 @@ use gemel_node::disks::DiskChange;
 use gemel_store::Store;
 use gemel_store_api::StoreError;
 use gemel_store_api::pool::TierPolicy;
-use gemel_store_api::source::SourceLink;
 use gemel_store_api::space::SpaceRule;
 
 impl DiskPool {
@@ -159,19 +157,6 @@ impl DiskPool {
         self.is_rotational
     }
 
-    /// Enables the features of a control state format that all members support. Older releases cannot open a pool that
-    /// uses them.
-    pub(crate) fn allow_format(&self, format: u32) {
-        self.store.array().allow_format(pool_format::of_control_format(format));
-        self.store.allow_sharing(self.store.array().allows(SHARING_FORMAT));
-        if self.store.array().allows(KEYED_FORMAT)
-            && let Some(secret) = self.block_secret.take()
-        {
-            let store = self.store.clone();
-            gemel_threads::spawn_local(async move { store.use_keyed_checksums(secret).await });
-        }
-    }
-
     /// The settings that are stored with a volume's label.
     pub(crate) fn settings(&self, volume: VolumeId) -> VolumeSettings {
         self.records.settings(volume)
@@ -240,10 +225,6 @@ impl DiskPool {
     ) -> Result<(), PoolError> {
         if self.store.has_remains_of(volume) {
             return Err(message!("pool-former-copy-not-freed").into());
-        }
-        // Earlier releases, which would show uncopied blocks as zeros, cannot open a pool that has its key.
-        if origin.and_then(SourceLink::of_origin).is_some() && !self.store.array().block_key().is_set() {
-            return Err(message!("pool-takes-no-migration").into());
         }
         let version = Version::default();
         let created = match origin {

@@ -16,7 +16,6 @@ use crate::bits::{BitWriter, Column};
 pub(in crate::lsm) struct BlockBuilder {
     rows: Rows,
     max_entries: u64,
-    may_have_runs: bool,
     entries: u64,
     /// Those of them without data.
     bare_entries: u64,
@@ -132,12 +131,11 @@ fn bits_of(columns: &[Column; COLUMNS]) -> (u64, u64) {
 }
 
 impl BlockBuilder {
-    pub(in crate::lsm) fn new(max_entries: usize, may_have_runs: bool) -> Self {
+    pub(in crate::lsm) fn new(max_entries: usize) -> Self {
         let max_entries = max_entries.clamp(1, MAX_ROWS) as u64;
         Self {
             rows: Rows::default(),
             max_entries,
-            may_have_runs,
             entries: 0,
             bare_entries: 0,
             layout: Layout::EMPTY,
@@ -212,8 +210,7 @@ impl BlockBuilder {
     fn has_room(&self, layout: &Layout, rows: usize, entries: u64) -> bool {
         let with_runs =
             || rows as u64 * layout.run_bits.1 + (entries - self.bare_entries) * 8 * CHECKSUM_BYTES as u64;
-        entries <= self.max_entries
-            && (entries <= layout.room || self.may_have_runs && with_runs() <= layout.run_bits.0)
+        entries <= self.max_entries && (entries <= layout.room || with_runs() <= layout.run_bits.0)
     }
 
     /// Makes the columns hold `row`, if these numbers of rows and entries then fit.

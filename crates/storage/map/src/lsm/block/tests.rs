@@ -43,30 +43,27 @@ fn successor(last: &Row, random: &Random) -> Option<Row> {
 
 #[test]
 fn data_written_in_sequence_takes_little_more_than_its_checksums() {
-    let entries = |may_have_runs| {
-        let (random, mut builder) = (Random::new(1), BlockBuilder::new(MAX_ROWS, may_have_runs));
-        // Writes of 1 MiB, in columns of 86 rows.
-        let row = |address: u64| {
-            let (write, block) = (address / 256, address as u32 % 256);
-            let row = write as u32 * 88 + block % 86;
-            let place = Location::of_row(SegmentIndex(77), Slot((block / 86) as u8), row);
-            let value = MapValue::Data { place, checksum: Crc32(random.next() as u32) };
-            let record = LogRecord::of(MapEntry { version: Version { epoch: 1, sequence: write }, value });
-            Row { volume: VolumeId(7), start: address, end: address + 1, order: 0, record }
-        };
-        let count = (0..).take_while(|address| builder.push(&Stored::of(&row(*address), false), &[])).count();
-        let (bytes, rows) = finish(&mut builder);
-        assert_eq!((bytes[4] == RUNS_FORMAT, decode(&bytes)), (may_have_runs, Some(rows)));
-        count
+    let (random, mut builder) = (Random::new(1), BlockBuilder::new(MAX_ROWS));
+    // Writes of 1 MiB, in columns of 86 rows.
+    let row = |address: u64| {
+        let (write, block) = (address / 256, address as u32 % 256);
+        let row = write as u32 * 88 + block % 86;
+        let place = Location::of_row(SegmentIndex(77), Slot((block / 86) as u8), row);
+        let value = MapValue::Data { place, checksum: Crc32(random.next() as u32) };
+        let record = LogRecord::of(MapEntry { version: Version { epoch: 1, sequence: write }, value });
+        Row { volume: VolumeId(7), start: address, end: address + 1, order: 0, record }
     };
-    assert!(entries(true) > 980 && entries(false) < 650, "{} and {}", entries(true), entries(false));
+    let count = (0..).take_while(|address| builder.push(&Stored::of(&row(*address), false), &[])).count();
+    let (bytes, rows) = finish(&mut builder);
+    assert_eq!((bytes[4], decode(&bytes)), (RUNS_FORMAT, Some(rows)));
+    assert!(count > 980, "{count}");
 }
 
 #[test]
 fn rows_come_back_and_blocks_are_full() {
     for seed in 0..600 {
         let random = Random::new(seed);
-        let (mut builder, mut expected) = (BlockBuilder::new(MAX_ROWS, seed % 3 > 0), Vec::new());
+        let (mut builder, mut expected) = (BlockBuilder::new(MAX_ROWS), Vec::new());
         let mut address = random.next() >> 20;
         let mean_run = 1 << random.below(10);
         loop {
@@ -95,8 +92,8 @@ fn rows_come_back_and_blocks_are_full() {
             head.rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
             assert_eq!(found, about, "seed {seed}, {addresses:?}");
         }
-        // A merge passes runs on whole, also to a block that may have none.
-        let (runs, mut copy) = (super::decode(&bytes).unwrap(), BlockBuilder::new(MAX_ROWS, seed % 5 > 0));
+        // A merge passes runs on whole.
+        let (runs, mut copy) = (super::decode(&bytes).unwrap(), BlockBuilder::new(MAX_ROWS));
         let taken = runs.stored.iter().take_while(|run| copy.push(run, &runs.checksums));
         let entries = taken.map(Stored::entries).sum::<u64>() as usize;
         assert_eq!(decode(&finish(&mut copy).0).unwrap(), expected[..entries], "seed {seed}");

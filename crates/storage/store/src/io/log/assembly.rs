@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use gemel_array::Location;
 use gemel_array::geometry::StripeLayout;
-use gemel_array::superblock::{LARGE_FORMAT, MIN_FORMAT};
 use gemel_base::checksum::Crc32;
 use gemel_format::batch::{
     BatchHeader, Content, Entry, block_place, header_blocks, is_directory, put_data_entries, put_entry,
@@ -44,8 +43,6 @@ pub(super) struct Assembly<'a> {
     /// Its location, and the rows from there to the end of its column, unless it begins a column.
     next: Option<(Location, u32)>,
     pub(super) settling: Vec<Settling>,
-    /// The format version that its records need.
-    pub(super) format: u32,
 }
 
 impl<'a> Assembly<'a> {
@@ -57,14 +54,8 @@ impl<'a> Assembly<'a> {
         settling: Vec<Settling>,
         bytes: &mut Vec<u8>,
     ) -> (Self, Crc32) {
-        let mut assembly = Self {
-            header,
-            layout: header.layout(),
-            position: header_blocks(entries),
-            next: None,
-            settling,
-            format: MIN_FORMAT,
-        };
+        let mut assembly =
+            Self { header, layout: header.layout(), position: header_blocks(entries), next: None, settling };
         let checksum = gemel_format::batch::encode_with(header, entries, bytes, |bytes| {
             put_entry(bytes, &header.entries[0]);
             for record in records {
@@ -79,7 +70,6 @@ impl<'a> Assembly<'a> {
 
     fn add_item(&mut self, Item { entry, payload: record, new_blocks }: Item, bytes: &mut Vec<u8>) {
         put_entry(bytes, &entry);
-        self.format = self.format.max(entry.content.format());
         let place = entry.has_payload().then(|| self.place(1));
         let Some(directory) = record.as_ref().filter(|_| is_directory(&entry)) else {
             let checksums = match entry.content {
@@ -88,7 +78,6 @@ impl<'a> Assembly<'a> {
             };
             return self.settling.push(Settling { entry, place, payload: record, new_blocks, checksums });
         };
-        self.format = LARGE_FORMAT;
         let settling = |block: Block| Settling {
             entry: block.as_move(),
             place: Some(block.place),

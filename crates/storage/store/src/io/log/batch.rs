@@ -28,8 +28,8 @@ pub(super) struct Batch {
 
 enum StripeState {
     Here(Box<NewStripe>),
-    /// An I/O thread computes it, or the pool's format must be raised first.
-    Preparing(LocalBoxFuture<'static, Result<Box<NewStripe>, ArrayError>>),
+    /// An I/O thread computes it.
+    Preparing(LocalBoxFuture<'static, Box<NewStripe>>),
     /// Only within [`Batch::start`].
     Taken,
 }
@@ -55,25 +55,19 @@ impl Batch {
     ) {
         self.built = Some(built);
         let bytes = if built.part == Part::Head { 0 } else { self.stripe().stripe.bytes() };
-        if (bytes < MIN_OFFLOAD_BYTES || !env.runtime.offloads(bytes))
-            && env.array.format_version() >= built.format
-        {
+        if bytes < MIN_OFFLOAD_BYTES || !env.runtime.offloads(bytes) {
             self.stripe().compute(built.part, authenticator, env.array.buffers());
             return self.write(env, now);
         }
         let StripeState::Here(mut stripe) = std::mem::replace(&mut self.stripe, StripeState::Taken) else {
             unreachable!("the batch is being prepared")
         };
-        let (authenticator, buffers, array) =
-            (authenticator.clone(), env.array.buffers().clone(), env.array.clone());
+        let (authenticator, buffers) = (authenticator.clone(), env.array.buffers().clone());
         let computing = compute(&*env.runtime, bytes, move || {
             stripe.compute(built.part, &authenticator, &buffers);
             stripe
         });
-        self.stripe = StripeState::Preparing(Box::pin(async move {
-            array.require_format(built.format).await?;
-            Ok(computing.await)
-        }));
+        self.stripe = StripeState::Preparing(Box::pin(computing));
     }
 
     /// Ready when it is written. After an error, the array is offline.
@@ -84,7 +78,7 @@ impl Batch {
         now: Instant,
     ) -> Poll<Result<(), ArrayError>> {
         if let StripeState::Preparing(preparing) = &mut self.stripe {
-            self.stripe = StripeState::Here(ready!(preparing.poll_unpin(context))?);
+            self.stripe = StripeState::Here(ready!(preparing.poll_unpin(context)));
             self.write(env, now);
         }
         self.writes.poll(context, now)

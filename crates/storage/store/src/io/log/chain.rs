@@ -32,6 +32,7 @@ use super::pending::{Pending, Tracker};
 use super::placement::Placement;
 use super::queue::{AppendQueue, SMALL_BLOCKS};
 use super::{MAX_BATCH_BLOCKS, PROMOTION};
+use crate::base::options::Stripes;
 
 /// The sequence of batches, and what waits to join it.
 pub(crate) struct Chain {
@@ -103,8 +104,6 @@ struct InFlight {
 /// A batch to be written.
 #[derive(Clone, Copy)]
 pub(super) struct Built {
-    /// The format version that a release must support to read it.
-    pub(super) format: u32,
     pub(super) number: u64,
     /// Its segment and its first row.
     pub(super) place: (SegmentIndex, u32),
@@ -134,8 +133,7 @@ pub(super) struct BatchResources<'a> {
     /// Selects the volumes whose writes bypass the fast tier.
     pub(super) bypasses: &'a dyn Fn(VolumeId) -> bool,
     pub(super) has_hard_disks: bool,
-    pub(super) allows_narrow_stripes: bool,
-    pub(super) allows_dense_format: bool,
+    pub(super) stripes: Stripes,
     /// Whether a batch of moves beside host writes is limited to [`SHORT_MOVE_BLOCKS`].
     pub(super) has_short_moves: bool,
     /// Whether a head may take a free segment, or has to leave them for others.
@@ -406,7 +404,7 @@ impl Chain {
         contents.lay_out(placement.shape.layout(placement.members, 0), stripe);
         self.staged = Some((placement, contents));
         let (place, is_linked) = ((open.segment_use.segment, placement.first_row), self.has_lone_writes());
-        Some(Built { format: 0, number: 0, place, part: Part::Body, is_linked, blocks: 0 })
+        Some(Built { number: 0, place, part: Part::Body, is_linked, blocks: 0 })
     }
 
     /// Appends the staged batch to the chain, unless all appends have failed in the meantime.
@@ -483,7 +481,7 @@ impl Chain {
             entries: std::mem::take(&mut self.spares.entries),
         };
         let settling = self.spares.settling.pop().unwrap_or_default();
-        let (Assembly { settling: items, format, .. }, checksum) =
+        let (Assembly { settling: items, .. }, checksum) =
             Assembly::of(&header, (entries, records.drain(..)), settling, &mut stripe.header);
         self.spares.records.push(records);
         let segment = open.segment_use.segment;
@@ -506,9 +504,9 @@ impl Chain {
         self.heads.advance(head, open, &header);
         segments.note_batch(segment, number);
         let blocks = u64::from(first_row + batch_height - open.row) * open.stripe.data_columns() as u64;
-        let (format, part) = (format.max(placement.format()), if is_staged { Part::Head } else { Part::All });
+        let part = if is_staged { Part::Head } else { Part::All };
         self.spares.entries = header.entries;
-        Built { format, number, place: (segment, first_row), part, is_linked, blocks }
+        Built { number, place: (segment, first_row), part, is_linked, blocks }
     }
 }
 

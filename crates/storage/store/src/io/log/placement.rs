@@ -1,7 +1,6 @@
 //! Decides which rows and disks of a head's segment the next batch takes.
 
 use gemel_array::MemberSet;
-use gemel_array::superblock::{DENSE_FORMAT, EXPANSION_FORMAT, MIN_FORMAT};
 use gemel_format::batch::header_blocks;
 use gemel_format::narrow;
 use gemel_format::shape::Shape;
@@ -9,6 +8,7 @@ use gemel_format::shape::Shape;
 use super::chain::BatchResources;
 use super::filling::BatchContents;
 use super::heads::OpenSegment;
+use crate::base::options::Stripes;
 
 /// The place of a batch.
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ impl Placement {
     /// The smallest stripe that holds `contents`.
     pub(super) fn of(open: OpenSegment, contents: &BatchContents, resources: &BatchResources<'_>) -> Self {
         let (full, blocks) = (Self::full(open), 1 + contents.blocks());
-        let may_be_narrow = resources.allows_narrow_stripes
+        let may_be_narrow = resources.stripes >= Stripes::Narrow
             && open.has_batch
             && open.members().is_within(resources.live)
             && header_blocks(contents.entries()) == 1;
@@ -38,7 +38,8 @@ impl Placement {
             return Self { members: stripe.members(), first_row: open.row - 1, shape, ..full };
         }
         let Some(stripe) = narrow::stripe_for(open.stripe, open.row, blocks) else { return full };
-        let shape = Shape { is_shared: resources.allows_dense_format, ..full.shape }.with_layout(stripe);
+        let shape =
+            Shape { is_shared: resources.stripes == Stripes::Shared, ..full.shape }.with_layout(stripe);
         Self { members: stripe.members(), shape, ..full }
     }
 
@@ -47,17 +48,6 @@ impl Placement {
         let (full, next) = (Self::full(open), (open.rotation + 1) % open.members().width() as u64);
         let rotation = full.shape.rotation.or(Some(next as u8));
         Self { shape: Shape { rotation, ..full.shape }, is_staged: true, ..full }
-    }
-
-    /// The format version that a release must support to find the batch.
-    pub(super) fn format(&self) -> u32 {
-        if self.shape != Shape::default() {
-            DENSE_FORMAT
-        } else if self.members != self.open.members() {
-            EXPANSION_FORMAT
-        } else {
-            MIN_FORMAT
-        }
     }
 
     fn full(open: OpenSegment) -> Self {

@@ -2,13 +2,13 @@
 
 use gemel_array::Tier;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::superblock::EXPANSION_FORMAT;
 use gemel_base::runtime::Instant;
 use gemel_format::new_stripe::NewStripe;
 use gemel_space::{CLEANING, FOREGROUND};
 
 use super::chain::{BatchResources, Built};
 use super::{Log, PROMOTION};
+use crate::base::options::Stripes;
 use crate::base::statistics::add;
 
 impl Log {
@@ -112,12 +112,12 @@ impl Log {
             has_fast_room: fast.has_room,
             bypasses: &|volume| may_bypass && self.tiers.is_kept_off(volume),
             has_hard_disks: self.env.options.has_hard_disks,
-            allows_narrow_stripes: self.env.array.allows(EXPANSION_FORMAT),
-            allows_dense_format: self.env.allows_dense_format(),
+            stripes: self.env.options.stripes,
             has_short_moves,
         };
         // On hard disks, going back to write the header would take as long as writing the payload.
-        let may_stage = resources.allows_dense_format && !resources.has_hard_disks && !self.tiers.is_on();
+        let may_stage =
+            resources.stripes == Stripes::Shared && !resources.has_hard_disks && !self.tiers.is_on();
         if queue == CLEANING && may_stage && self.chain.borrow().should_stage() {
             return self.chain.borrow_mut().stage(&resources, may_slow_down, stripe);
         }

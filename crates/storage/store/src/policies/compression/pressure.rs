@@ -165,7 +165,7 @@ impl Compressor {
     /// An upper bound on the blocks that a sweep would free.
     fn expected_blocks(&self) -> u64 {
         let (pressure, contents) = (&self.pressure, self.contents.borrow());
-        let is_possible = self.is_in_use() && self.env.allows_dense_format() && !self.env.is_stopped();
+        let is_possible = self.is_in_use() && !self.env.is_stopped();
         if !is_possible
             || !pressure.is_hopeful(contents.used_blocks(), self.env.runtime.now())
             || mutant::is(Mutant::CompressionNotAwaited)

@@ -93,7 +93,6 @@ impl Compressor {
         let is_on = |own: &Compression| *own == Compression::On || is_urgent;
         self.volumes.borrow().get(&volume).is_some_and(is_on)
             && self.contents.borrow().volumes.get(&volume).is_some_and(|state| !state.is_dropping)
-            && self.env.allows_dense_format()
             && !self.env.is_stopped()
     }
 

@@ -3,14 +3,13 @@
 //! Pages are captured while the log advances, so some are newer than the start of replay. Replay corrects that, because applying
 //! log records is idempotent. Such a checkpoint lists no tables, so an interrupted import leaves nothing behind.
 //!
-//! A pool keeps its pages while an older member may need them, and until it has space for flushes and merges. Pages need neither, so
-//! cleaning works with as few free segments as in those releases.
+//! A pool keeps its pages until it has space for flushes and merges. Pages need neither, so cleaning works with as few free segments
+//! as in those releases.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use gemel_array::superblock::{DENSE_FORMAT, KEYED_FORMAT, SHARING_FORMAT};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_format::root::CheckpointReference;
 use gemel_map::lsm::{ALL_KEYS, Entries, Key};
@@ -70,7 +69,7 @@ impl Checkpoints {
     pub(crate) fn needs_pages(&self) -> bool {
         self.space.pool.pages_bytes.get().is_some()
             && !self.has_suspect_blocks()
-            && (self.has_older_member()
+            && (self.is_told_to_keep_pages()
                 || !self.space.has_room_for_tables() && !mutant::is(Mutant::ConvertedWithoutRoom))
     }
 
@@ -82,12 +81,8 @@ impl Checkpoints {
             && !self.space.has_room_for_step(Step::Range, self.space.pool.tables().for_flush)
     }
 
-    /// Whether the node may still go back to a release that needs pages. Every release reads tables, but then reserves more
-    /// segments than a small pool can spare.
-    pub(super) fn has_older_member(&self) -> bool {
-        !self.env.array.allows(KEYED_FORMAT)
-            && self.env.array.format_version() < KEYED_FORMAT
-            && self.space.shape().had_map_in_memory()
+    pub(super) fn is_told_to_keep_pages(&self) -> bool {
+        self.env.options.keeps_pages && !self.env.array.block_key().is_set()
     }
 
     /// Pages cannot mark them.
@@ -100,8 +95,6 @@ impl Checkpoints {
         let pages = async |writer: &mut CheckpointWriter| {
             writer.put(&Vec::from_iter(table.for_pages().pieces().flatten())).await?;
             let (mut encoder, mut next, mut bytes) = (PageEncoder::default(), Some(ALL_KEYS.start), 0);
-            encoder.may_pack =
-                self.env.array.allows(SHARING_FORMAT) || self.env.array.format_version() >= DENSE_FORMAT;
             while let Some(from) = next {
                 let mut piece = Vec::new();
                 next = encoder.encode(self.paged_entries(from).await?, self.may_forget(), &mut piece);
@@ -112,7 +105,7 @@ impl Checkpoints {
             self.set_pages_bytes(Some(bytes));
             if self.has_suspect_blocks() { Err(DAMAGED) } else { Ok(()) }
         };
-        self.write_around(false, pages).await.inspect_err(|_| self.have_pages_failed.set(true))
+        self.write_around(pages).await.inspect_err(|_| self.have_pages_failed.set(true))
     }
 
     /// The next entries for pages, each for one block. A hole may cover any number of blocks that were never written. As in the

@@ -20,7 +20,6 @@ use futures::lock::{Mutex, MutexLockFuture};
 
 use gemel_array::SegmentIndex;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::superblock::LARGE_FORMAT;
 use gemel_format::batch::SegmentUse;
 use gemel_format::root::{CheckpointReference, Root};
 use gemel_store_api::StoreError;
@@ -190,21 +189,21 @@ impl Checkpoints {
         let table = early.unwrap_or_else(|| CapturedTable::of(&contents, &self.segments.table(), releasable));
         contents.map.tables().save(&contents.tree().tables(), &mut map);
         map.extend(contents.tree().manifest().into_iter().flatten());
-        Head { table, map, is_extended: contents.tree().is_extended() }
+        Head { table, map }
     }
 
     async fn write_stream(self: &Rc<Self>, head: Head, may_use_base: bool) -> Result<Written, StoreError> {
-        if !self.has_older_member() {
+        if !self.is_told_to_keep_pages() {
             self.set_pages_bytes(None);
         }
-        let keeps_base = self.env.array.allows(LARGE_FORMAT) && self.env.array.is_whole();
+        let keeps_base = self.env.array.is_whole();
         let base = self.base.borrow().clone().filter(|base| {
             let is_worthwhile = base.budget_bytes.get() > 0 && self.space.has_room_for_changes();
             may_use_base && keeps_base && is_worthwhile && head.table.is_like(&base.table)
         });
         let mut table_bytes = 0;
         self.space.set_keeps_base(base.is_some());
-        let written = self.write_around(head.is_extended || base.is_some(), async |writer| {
+        let written = self.write_around(async |writer| {
             table_bytes = self.write_table(writer, &head, base.as_deref()).await?;
             writer.put(&head.map).await
         });
@@ -230,7 +229,6 @@ impl Checkpoints {
     /// Writes a stream of what `begin` writes and the volumes. After an error, its segments are free again.
     async fn write_around(
         self: &Rc<Self>,
-        is_extended: bool,
         begin: impl AsyncFnOnce(&mut CheckpointWriter) -> Result<(), StoreError>,
     ) -> Result<Written, StoreError> {
         let (mut writer, mut end) = (CheckpointWriter::new(self.clone()), Vec::new());
@@ -239,9 +237,6 @@ impl Checkpoints {
             encode_volumes(&mut end, &self.contents.borrow());
             encode_sharers(&mut end, &self.segments.table());
             encode_end(&mut end);
-            if is_extended || self.contents.borrow().volumes.values().any(|state| state.backlog.is_some()) {
-                self.env.array.require_format(LARGE_FORMAT).await.map_err(|_| StoreError::Offline)?;
-            }
             writer.put(&end).await?;
             writer.finish().await
         };
@@ -295,8 +290,6 @@ struct Head {
     table: CapturedTable,
     /// The locations of the SSTables, and the manifest.
     map: Vec<u8>,
-    /// Whether the map's records need pool format 7. Compressed blocks have raised the format when they were written.
-    is_extended: bool,
 }
 
 /// A stream that has been written.

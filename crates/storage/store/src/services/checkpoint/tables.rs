@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use gemel_array::superblock::LARGE_FORMAT;
 use gemel_base::units::{Version, VolumeId};
 use gemel_map::lsm::{Key, table_blocks};
 use gemel_space::{PoolState, Step};
@@ -94,10 +93,9 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// The map, set to the format that may be written now, and to tables that fit a new segment, which is narrower after a failure.
+    /// The map, set to tables that fit a new segment, which is narrower after a failure.
     pub(super) fn map(&self) -> StoreMap {
         let map = self.contents.borrow().map.clone();
-        map.tree.allow_hints(self.env.array.allows(LARGE_FORMAT));
         let blocks = table_blocks(&self.env.options.tree, self.space.segment_blocks());
         map.tree.resize(|options| options.table_blocks = blocks);
         map

@@ -9,7 +9,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gemel_array::superblock::LARGE_FORMAT;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_map::lsm::{ALL_KEYS, Effort, Key, keys_of};
@@ -51,8 +50,6 @@ enum Stage {
     New,
     Flushing,
     At(Key),
-    /// An older member could not read the gaps that ranges leave, so the ordinary merge into the bottom does the work.
-    AwaitsBottom,
 }
 
 impl RangeMerges {
@@ -237,15 +234,11 @@ impl Compaction {
 
     async fn step_promising(&self) -> Result<bool, StoreError> {
         let Some(effort) = self.ranges.wanted.get() else { return Ok(false) };
-        match self.tree().reclaimable(effort) {
-            Some(keys) if self.env.array.allows(LARGE_FORMAT) => {
-                self.checkpoints.merge_range(keys).await?;
-                // The cleaner asks again while it is stuck.
-                self.ranges.wanted.update(|wanted| wanted.min(Some(Effort::Thorough)));
-                return Ok(true);
-            }
-            Some(_) if effort > Effort::Cheap => self.request_pass(true),
-            _ => {}
+        if let Some(keys) = self.tree().reclaimable(effort) {
+            self.checkpoints.merge_range(keys).await?;
+            // The cleaner asks again while it is stuck.
+            self.ranges.wanted.update(|wanted| wanted.min(Some(Effort::Thorough)));
+            return Ok(true);
         }
         self.ranges.wanted.take();
         self.ranges.exhausted.set(Some((effort, self.changes())));
@@ -269,12 +262,7 @@ impl Compaction {
                 self.flush().await?;
                 Stage::At(keys.start)
             }
-            Stage::At(next) if self.env.array.allows(LARGE_FORMAT) => {
-                Stage::At(self.checkpoints.merge_range(next..keys.end).await?.min(keys.end))
-            }
-            Stage::At(_) if tree.begin_bottom_merge() => Stage::AwaitsBottom,
-            Stage::AwaitsBottom if !tree.is_merging_oldest() => Stage::At(keys.end),
-            Stage::At(_) | Stage::AwaitsBottom => return Ok(false),
+            Stage::At(next) => Stage::At(self.checkpoints.merge_range(next..keys.end).await?.min(keys.end)),
         };
         let mut passes = ranges.passes.borrow_mut();
         // It may have been restarted meanwhile.

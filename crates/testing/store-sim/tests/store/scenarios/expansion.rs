@@ -74,9 +74,9 @@ pub(super) fn a_discarded_header_does_not_hide_the_batch_beside_it() {
     for writes in 2..10 {
         let mut rig = Rig::with_disk_size(writes, 8, 4 * DISK_BYTES);
         rig.options.map_memory_bytes = 0;
-        let store = rig.open();
         // Each narrow stripe has a row of its own.
-        store.array().allow_format(gemel_array::superblock::EXPANSION_FORMAT);
+        rig.options.stripes = gemel_store::Stripes::Narrow;
+        let store = rig.open();
         // With rows ahead of batch numbers, narrow stripes miss the disk that has a full stripe's header.
         rig.write(&store, 200, 24, 1);
         (0..writes).for_each(|address| rig.write(&store, address, 1, 1));
@@ -97,7 +97,6 @@ pub(super) fn a_discarded_header_does_not_hide_the_batch_beside_it() {
         }
         assert!(!rig.find_block(105, 2).is_empty(), "the second batch was written");
         let store = rig.restart(store);
-        store.array().allow_format(gemel_array::superblock::EXPANSION_FORMAT);
         (20..24).for_each(|address| rig.write(&store, address, 1, 3));
         // A scrub finds blocks by their headers, as the cleaner does.
         let places: Vec<_> = (20..24).map(|address| rig.find_block(address, 3)[0]).collect();

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use gemel_array::superblock::FORMAT_VERSION;
+
 use super::*;
 
 #[test]
@@ -30,7 +32,7 @@ fn a_full_released_pool_converts_with_a_power_cut_at_any_point() {
 
 #[test]
 fn pools_of_every_released_format_convert_with_a_power_cut_at_any_point() {
-    for (name, disks) in [("pool-3", 4), ("pool-5", 7), ("pool-7", 10)] {
+    for (name, disks) in [("pool-3", 4), ("pool-5", 7), ("pool-6", 7), ("pool-7", 10)] {
         convert(name, disks);
     }
 }
@@ -54,6 +56,7 @@ fn convert(name: &str, disks: usize) -> (Rig, Store) {
         };
         rig.cut_power();
         let store = rig.open();
+        assert_eq!(store.array().format_version(), FORMAT_VERSION, "{name}, cut {cuts}");
         conversions += store.statistics().checkpoints.get();
         let data = store.volumes()[0].0;
         let snapshot = store.snapshots(data).unwrap()[0].version;
