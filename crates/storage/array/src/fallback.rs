@@ -14,7 +14,7 @@ use gemel_disk::{Disk, DiskErrorKind, DiskFuture};
 use super::disks::{Array, ArrayError};
 use super::election::read_superblock;
 use super::geometry::{SegmentIndex, Slot};
-use crate::mutant::own::{self, Mutant};
+use crate::mutant::{self, Mutant};
 
 impl Array {
     /// The same array, but reading a segment from other disks where its slots have any. Try each in turn where parity has not
@@ -24,7 +24,7 @@ impl Array {
         let count = slots.map(|slot| self.other_disks(slot, segment).len()).max().unwrap_or(0);
         let together = (0..FIRST_SINGLE).take(count);
         let singly = (FIRST_SINGLE..=u8::MAX).take(self.former_of_whole_slots().len());
-        let (array, is_read) = (self.clone(), !own::is(Mutant::FormerDiskNotRead));
+        let (array, is_read) = (self.clone(), !mutant::is(Mutant::FormerDiskNotRead));
         together.chain(singly).filter(move |_| is_read).map(move |index| array.with_fallback(index))
     }
 

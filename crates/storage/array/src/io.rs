@@ -13,7 +13,7 @@ use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
 
 use super::disks::{Array, ArrayError};
 use super::geometry::{Location, MemberSet, SegmentIndex, Slot};
-use crate::mutant::{self, Mutant, own};
+use crate::mutant::{self, Mutant};
 
 impl Array {
     /// Writes to a slot: to its disk if that is in use, and to its successor. An error fails the disk.
@@ -207,7 +207,7 @@ impl Array {
     /// the writes to the two disks.
     pub async fn repair_successor(&self, first: Location, data: Bytes) {
         let successor = self.membership().successor().filter(|open| open.slot == first.slot());
-        if let Some(successor) = successor.filter(|_| !own::is(own::Mutant::TailNotCopiedToSuccessor)) {
+        if let Some(successor) = successor.filter(|_| !mutant::is(Mutant::TailNotCopiedToSuccessor)) {
             self.membership()
                 .write_on(&successor, self.offset(first.segment(), first.row()), vec![data])
                 .await;

@@ -13,7 +13,7 @@ use gemel_disk::Operation;
 use super::disks::{Array, ArrayError};
 use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::superblock::{PoolRecord, RebuildRecord, Uuid};
-use crate::mutant::own::{self, Mutant};
+use crate::mutant::{self, Mutant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildProgress {
@@ -118,7 +118,7 @@ impl Array {
     /// can destroy a row that is being rewritten, and another disk may not survive that failure.
     pub async fn write_rebuilt_column(&self, (slot, disk): (Slot, Uuid), segment: SegmentIndex, data: Bytes) {
         let may_have_rows =
-            self.may_have(slot, segment, &data).await && !own::is(Mutant::ReturnedDiskRewritten);
+            self.may_have(slot, segment, &data).await && !mutant::is(Mutant::ReturnedDiskRewritten);
         for (first, part) in (0..).step_by(CHUNK_ROWS).zip(data.chunks(CHUNK_ROWS * BLOCK_SIZE)) {
             let stored =
                 if may_have_rows { self.read_unproven(slot, segment, first, part.len()).await } else { None };

@@ -5,7 +5,7 @@ use super::layout::{Layout, Tier};
 use super::owner::Owner;
 use super::redundancy::Parity;
 use super::superblock::{LogKey, Superblock, Uuid};
-use crate::mutant::{self, Mutant, own};
+use crate::mutant::{self, Mutant};
 
 /// The pool's state at one generation, which is the same on all its disks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,7 +117,7 @@ impl PoolRecord {
     /// Whether the capacity disks among `slots` have enough parity to run the pool without the others.
     pub fn could_run_on(&self, slots: MemberSet) -> bool {
         let all = self.slots(Tier::Capacity);
-        all.difference(slots).width() <= self.parity.columns(all) && !own::is(own::Mutant::EitherHalfOpens)
+        all.difference(slots).width() <= self.parity.columns(all) && !mutant::is(Mutant::EitherHalfOpens)
     }
 
     /// The members that are being rebuilt, in the order in which they joined.

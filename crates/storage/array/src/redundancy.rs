@@ -10,7 +10,7 @@ use super::disks::{Array, ArrayError};
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout, data_columns};
 use super::layout::Tier;
 use super::superblock::{DOUBLE_PARITY_FORMAT, PoolRecord};
-use crate::mutant::{self, Mutant, own};
+use crate::mutant::{self, Mutant};
 
 /// The parity of a pool's segments. The default is single parity everywhere.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl PoolRecord {
                 Tier::Fast if self.layout.is_fast_unused => all.width(),
                 Tier::Capacity if is_unprotected && lost.contains(Slot(0)) => 0,
                 _ if lost.intersection(self.parity.unconverted).width() > 1
-                    && !own::is(own::Mutant::SecondParityClaimedTooEarly) =>
+                    && !mutant::is(Mutant::SecondParityClaimedTooEarly) =>
                 {
                     1
                 }

@@ -25,7 +25,7 @@ use super::superblock::{
     Cause, DiskRecord, PoolRecord, RebuildRecord, Successor, Superblock, Uuid, copy_offset,
 };
 use super::watch::IoTracker;
-use crate::mutant::own::{self, Mutant};
+use crate::mutant::{self, Mutant};
 
 /// A successor that gets every write.
 pub(super) struct OpenSuccessor {
@@ -129,7 +129,7 @@ impl Membership {
     pub(super) fn is_successor_failing(&self) -> bool {
         self.with_record(|record| record.active_successor().is_some())
             && self.successor.borrow().is_none()
-            && !own::is(Mutant::SuccessorFailureNotRecorded)
+            && !mutant::is(Mutant::SuccessorFailureNotRecorded)
     }
 
     /// Awaits an operation on a successor. Returns `None` if that fails, which ends the replacement, or if the disk leaves first.
@@ -190,7 +190,7 @@ impl Membership {
 
     /// Makes the completed writes to the successor durable, if there is one.
     pub(super) async fn flush_successor(&self) {
-        let Some(successor) = self.successor().filter(|_| !own::is(Mutant::SuccessorNotFlushed)) else {
+        let Some(successor) = self.successor().filter(|_| !mutant::is(Mutant::SuccessorNotFlushed)) else {
             return;
         };
         let (watch, covered) = (&successor.watch, Some(successor.watch.written.get()));

@@ -18,7 +18,7 @@ pub use super::record::{
     Cause, DiskRecord, Exclusion, MAX_REASON_BYTES, PoolRecord, RebuildRecord, Successor,
 };
 use super::redundancy::Parity;
-use crate::mutant::own;
+use crate::mutant::{self, Mutant};
 use crate::removal::Removal;
 
 /// Bytes of one copy.
@@ -172,7 +172,7 @@ impl Superblock {
         put_owner(&mut bytes, record.owner.as_ref());
         record.layout.encode(&mut bytes);
         put_exclusion(&mut bytes, record.exclusions[1].as_ref());
-        put_rebuild(&mut bytes, record.rebuilds[1].filter(|_| !own::is(own::Mutant::SecondRebuildForgotten)));
+        put_rebuild(&mut bytes, record.rebuilds[1].filter(|_| !mutant::is(Mutant::SecondRebuildForgotten)));
         record.parity.encode(&mut bytes);
         record.removal.encode(&mut bytes);
         bytes.put_u8(u8::from(record.is_paired));

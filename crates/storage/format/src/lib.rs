@@ -11,7 +11,6 @@ pub mod frame;
 pub mod frames;
 pub mod headers;
 pub mod mac;
-pub mod mutant;
 pub mod narrow;
 pub mod new_stripe;
 pub mod pack;

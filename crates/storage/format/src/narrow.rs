@@ -26,7 +26,6 @@ use gemel_base::units::BLOCK_SIZE;
 
 use super::batch::BatchHeader;
 use super::headers::HeaderSearch;
-use super::mutant::{Mutant as OwnMutant, is as is_own};
 use super::shape::Shape;
 
 /// Narrower segments have only full stripes. They would save at most one write of a host's block.
@@ -110,7 +109,7 @@ pub fn may_be_among<'a>(
         others.iter().filter(|slot| column(*slot).is_none()).fold(MemberSet::EMPTY, MemberSet::with);
     let length = others.iter().find_map(&column).map_or(0, <[u8]>::len);
     let mut hidden = stripes_from(full, missing).filter(|stripe| stripe.members().contains(own));
-    !is_own(OwnMutant::HiddenNarrowStripeReadAsFull)
+    !mutant::is(Mutant::HiddenNarrowStripeReadAsFull)
         && hidden.any(|stripe| {
             let beginning = |start| {
                 let column = &column;

@@ -19,13 +19,13 @@
 mod bits;
 mod keyed_since;
 pub mod lsm;
-pub mod mutant;
 pub mod record;
 pub mod savings;
 pub mod snapshots;
 pub mod volume_map;
 
 use gemel_array::Location;
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockIdentity, Version, VolumeId};
 
@@ -69,7 +69,7 @@ impl MapValue {
 
     #[inline]
     fn is_compressed(&self) -> bool {
-        self.place().is_some_and(Location::is_packed) && !mutant::is(mutant::Mutant::CompressedBlockHasSpace)
+        self.place().is_some_and(Location::is_packed) && !mutant::is(Mutant::CompressedBlockHasSpace)
     }
 
     /// Whether `moved` is a move of this value: it has the same data, as far as is known. A block's history can be

@@ -19,7 +19,6 @@ mod pool;
 mod services;
 mod state;
 
-pub use base::mutant;
 pub use base::options::{IdleThreshold, StoreOptions, Stripes};
 pub use base::statistics::Statistics;
 pub use gemel_array::RebuildProgress;

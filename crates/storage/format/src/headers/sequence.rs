@@ -6,7 +6,6 @@ use gemel_array::mutant::{self, Mutant};
 
 use super::HeaderSearch;
 use crate::batch::BatchHeader;
-use crate::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::narrow::taken_after;
 use crate::shape::Shape;
 use crate::stripe::Blocks;
@@ -60,9 +59,11 @@ impl HeaderSearch {
 /// Ends the last row after `taken` members, if it is a shared row. Returns whether all its stripes were found.
 fn end_row(batches: &mut Vec<BatchHeader>, taken: u8) -> bool {
     let is_discarded = |last: &mut BatchHeader| {
-        Shape::of(last).is_beside && taken_after(last) > taken && !is_own(OwnMutant::DiscardedStripeInRowKept)
+        Shape::of(last).is_beside
+            && taken_after(last) > taken
+            && !mutant::is(Mutant::DiscardedStripeInRowKept)
     };
     while batches.pop_if(is_discarded).is_some() {}
     batches.last().is_none_or(|last| taken_after(last) >= taken)
-        || is_own(OwnMutant::LostHeaderInRowUnnoticed)
+        || mutant::is(Mutant::LostHeaderInRowUnnoticed)
 }

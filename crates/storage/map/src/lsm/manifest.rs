@@ -13,7 +13,6 @@ use super::record::{History, Key};
 use super::run::Run;
 use super::table::{MAX_COUNT, Table, TableMeta};
 use super::tree::{Job, State};
-use crate::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::savings::UNITS_PER_BLOCK;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::codec::{CutShort, Reader, Writer};
@@ -73,7 +72,7 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
         bytes.put_u32(run.from.0.0);
         bytes.put_u64(run.from.1);
         records.push(bytes);
-        for gap in run.gaps().iter().filter(|_| !is_own(OwnMutant::GapsLostInManifest)) {
+        for gap in run.gaps().iter().filter(|_| !mutant::is(Mutant::GapsLostInManifest)) {
             let mut bytes = vec![TAG_TREE, GAP];
             for (volume, address) in [gap.start, gap.end] {
                 bytes.put_u32(volume.0);

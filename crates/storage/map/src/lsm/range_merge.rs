@@ -17,7 +17,7 @@ use super::record::{END_OF_KEYS, Key, after};
 use super::run::Run;
 use super::storage::TableStorage;
 use super::tree::{BOTTOM, State};
-use crate::mutant::{self, Mutant};
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::StoreError;
 

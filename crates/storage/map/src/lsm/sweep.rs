@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::VolumeId;
 
 use super::block::Rows;
@@ -17,7 +18,6 @@ use super::index::Index;
 use super::memtable::Memtable;
 use super::record::{END_OF_KEYS, Key, LogRecord, Row, ordinal};
 use super::table::{Table, TableMeta};
-use crate::mutant::{self, Mutant};
 
 pub(super) use plain::PlainSink;
 

@@ -1,7 +1,6 @@
 //! What all layers use: the environment, settings, counters, and the way to declare a part.
 
 pub(crate) mod env;
-pub mod mutant;
 pub(crate) mod options;
 pub(crate) mod statistics;
 

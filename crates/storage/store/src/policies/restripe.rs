@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::lock::Mutex;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{ArrayError, MemberSet, SegmentIndex, Tier};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
@@ -19,7 +20,6 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, message};
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::io::log::Log;
 use crate::io::unkeyed::UnkeyedReads;

@@ -19,7 +19,6 @@ use gemel_store_api::source::{ForeignDisk, SourceLink};
 use gemel_store_api::{BlockStore, BlockWrite, Extent, INHERITED, SnapshotStore, StoreError};
 
 use super::Store;
-use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 
 impl Store {
     /// Copies the next few MiB that a clone inherits at or after `from`. Returns where to continue, or `None` at the
@@ -56,7 +55,7 @@ impl Store {
             }
             if !writes.is_empty() {
                 let count = is_inherited.iter().filter(|is_copied| **is_copied).count();
-                let count = if is_own(OwnMutant::DetachCountsExtents) { writes.len() } else { count } as u64;
+                let count = if mutant::is(Mutant::DetachCountsExtents) { writes.len() } else { count } as u64;
                 self.start(clone, INHERITED, writes)?.await?;
                 self.pace_copy(clone, count, CopyTarget::Volume).await;
             }

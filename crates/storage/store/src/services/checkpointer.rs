@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use gemel_array::Tier;
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::event::Severity;
 use gemel_base::runtime::yield_now;
 use gemel_map::lsm::{Effort, TreeOptions};
@@ -13,7 +14,6 @@ use gemel_message::message;
 use gemel_space::{CLEANING, FOREGROUND, Step};
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::io::log::Log;
 use crate::services::checkpoint::Checkpoints;

@@ -14,6 +14,7 @@ use futures::future::select;
 use futures::lock::Mutex;
 
 use gemel_array::SegmentIndex;
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -26,7 +27,6 @@ use gemel_store_api::StoreError;
 use gemel_store_api::pool::MapDamage;
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::io::log::Log;
 use crate::services::checkpoint::Checkpoints;

@@ -16,7 +16,6 @@ use gemel_format::root::PackedRow;
 use gemel_format::shape::Shape;
 use gemel_format::{mac, narrow};
 use gemel_store_api::BlockStore;
-use gemel_test_support::mutant_search as search;
 use gemel_test_support::mutant_search::Found;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault, Frequency};
@@ -25,8 +24,6 @@ use gemel_testkit::medium::SimulatedMedium;
 use super::hostile::{change, invisible_difference, overwrite};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use super::removal::RemoveDisk;
-use super::{compression, discarded, double_parity, keying, large_pool};
-use crate::base::mutant::{Mutant, with};
 use crate::base::options::{StoreOptions, Stripes};
 use crate::io::image::SegmentImage;
 use crate::services::scrub::ScrubReport;
@@ -76,7 +73,7 @@ fn any_disk_of_shared_rows_is_rebuilt() {
 }
 
 #[test]
-fn the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row() {
+pub(super) fn the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row() {
     let mut pool = Pool::new(12, 8, 120, options_with_tree());
     write_alone(&pool, 0..60);
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
@@ -90,7 +87,7 @@ fn the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row() {
 }
 
 #[test]
-fn a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery() {
+pub(super) fn a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery() {
     let mut pool = Pool::new(12, 16, 40, StoreOptions::default());
     write_alone(&pool, 0..2);
     let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
@@ -174,7 +171,7 @@ fn these_attacks_succeed_without_the_macs() {
 }
 
 #[test]
-fn hosts_do_not_wait_for_the_payload_of_moves() {
+pub(super) fn hosts_do_not_wait_for_the_payload_of_moves() {
     assert!(longest_write_beside_slow_moves(Stripes::Shared) < SLOW / 10);
     assert!(longest_write_beside_slow_moves(Stripes::Narrow) > SLOW / 2);
 }
@@ -212,7 +209,7 @@ fn longest_write_beside_slow_moves(stripes: Stripes) -> Duration {
 }
 
 #[test]
-fn only_work_that_may_yield_waits_for_lone_writes() {
+pub(super) fn only_work_that_may_yield_waits_for_lone_writes() {
     use futures::FutureExt;
     use gemel_budget::Share;
     for (share, yields) in [
@@ -236,96 +233,6 @@ fn only_work_that_may_yield_waits_for_lone_writes() {
         let slices = (0..3).filter_map(|_| env.slices.ration(&*env.runtime).now_or_never()).count();
         assert_eq!(slices, if yields { 1 } else { 3 });
     }
-}
-
-#[test]
-fn every_own_mutant_is_found() {
-    search::all_are_found("store (pool formats 6 to 8)", &Mutant::ALL, |mutant| {
-        let scenario: fn() = match mutant {
-            Mutant::DiscardedStripeEndsSegment => {
-                discarded::the_cleaner_does_not_take_a_discarded_stripe_for_the_last_batch
-            }
-            Mutant::DiscardedBatchReturns => {
-                discarded::a_discarded_stripe_that_a_checkpoint_lists_is_no_damage_after_a_second_recovery
-            }
-            Mutant::RewriteNeedsSpareSegments => {
-                keying::a_pool_without_spare_segments_is_converted_and_restriped
-            }
-            Mutant::ChainedBeforeStaged => hosts_do_not_wait_for_the_payload_of_moves,
-            Mutant::RebuildIgnoresSpareParity => {
-                double_parity::a_rebuild_corrects_bad_blocks_on_the_other_disks
-            }
-            Mutant::TablesNotConverted => double_parity::tables_are_converted_although_no_merge_is_due,
-            Mutant::ConvertedWithoutMac => keying::a_conversion_repairs_an_old_page,
-            Mutant::ConvertedWithoutParity => keying::without_a_mac_a_row_that_contradicts_its_parity_is_lost,
-            Mutant::RepairNeedsSpareSegments | Mutant::SurvivorsNotMoved => {
-                super::scrub::the_blocks_beside_a_lost_one_get_parity_again
-            }
-            Mutant::NoLookAfterDeferral | Mutant::StuckDespiteDamagedMap => {
-                super::map_repair::a_pool_stops_if_lost_rows_leave_it_no_space
-            }
-            Mutant::UnkeyedReadTrustsCrc => {
-                keying::without_a_key_no_reader_or_mover_takes_an_old_page_for_the_right_one
-            }
-            Mutant::CrcTrustedBesideDamage => {
-                keying::without_a_key_and_a_disk_no_part_of_a_dropped_write_is_read
-            }
-            Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
-            Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
-            Mutant::SkippedSectorsIgnored => {
-                super::pressure::the_cleaner_comes_to_rest_on_poorly_compressible_data
-            }
-            Mutant::CompressionNotAwaited => {
-                super::pressure::writes_wait_for_the_space_that_compression_frees
-            }
-            Mutant::CopyNotPaced => super::pressure::a_copy_leaves_room_for_hosts_and_ends_compressed,
-            Mutant::NoReserveForPages => super::released::the_cleaner_leaves_the_space_for_pages,
-            Mutant::ConvertedWithoutRoom => {
-                super::released::a_pool_converts_with_the_fewest_free_segments_and_a_power_cut_at_any_point
-            }
-            Mutant::UnwrittenBlocksInPages
-            | Mutant::HolesJoinedUnderPages
-            | Mutant::InheritedBlocksNotHidden => {
-                super::released::pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others
-            }
-            Mutant::ReplayNotSpilled => super::released::a_long_log_is_replayed_within_the_memory_of_the_map,
-            Mutant::SegmentsStayGivenUp => {
-                super::map_repair::a_shrink_that_waits_for_the_map_resumes_without_a_restart
-            }
-            Mutant::MergeTakesLastSegments => {
-                super::stuck::a_merge_leaves_the_segments_of_the_next_checkpoint
-            }
-            Mutant::TornStripeCountsAsError => {
-                super::hostile::recovery_repairs_an_old_block_with_the_right_checksum
-            }
-            Mutant::FixedShareYields => only_work_that_may_yield_waits_for_lone_writes,
-            Mutant::RestOnOneDisk => {
-                super::healing::data_on_one_disk_is_moved_without_rests_although_that_slows_hosts
-            }
-            Mutant::DetachCountsExtents => {
-                super::pressure::the_blocks_that_detaching_copies_count_as_a_long_copy
-            }
-            Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
-                large_pool::a_checkpoint_writes_only_what_has_changed
-            }
-        };
-        with(mutant, || Found::by_test(scenario))
-    });
-}
-
-#[test]
-fn every_mutant_of_the_format_is_found() {
-    use gemel_format::mutant::{Mutant, with};
-    search::all_are_found("format", &Mutant::ALL, |mutant| {
-        let scenario: fn() = match mutant {
-            Mutant::LostHeaderInRowUnnoticed => the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
-            Mutant::DiscardedStripeInRowKept => a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
-            Mutant::HiddenNarrowStripeReadAsFull => {
-                double_parity::a_narrow_stripe_without_its_header_is_not_read_as_a_full_one
-            }
-        };
-        with(mutant, || Found::by_test(scenario))
-    });
 }
 
 pub(super) fn write_alone(pool: &Pool, blocks: std::ops::Range<u64>) {

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use gemel_array::mutant::own::{FOUND_BY_SCENARIOS, Mutant, with};
 use gemel_array::superblock::Uuid;
 use gemel_array::{ExpandError, Geometry, NewDisks, OpenError, Slot, Tier};
 use gemel_base::buffer::AlignedBuf;
@@ -12,8 +11,6 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 use gemel_disk::Disk;
 use gemel_store_api::pool::RebuildPriority;
 use gemel_store_api::{BlockStore, BlockWrite};
-use gemel_test_support::mutant_search as search;
-use gemel_test_support::mutant_search::Found;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
 
@@ -74,7 +71,7 @@ fn a_third_failure_takes_the_pool_offline_and_marks_no_disk() {
 }
 
 #[test]
-fn two_of_four_disks_do_not_open_a_pool_that_went_on_with_the_others() {
+pub(super) fn two_of_four_disks_do_not_open_a_pool_that_went_on_with_the_others() {
     let mut pool = filled(4);
     let all = pool.media.clone();
     all[..2].iter().for_each(|medium| medium.disappear(false));
@@ -115,7 +112,7 @@ fn a_pool_opens_with_a_lost_disk_and_a_bad_block_in_every_row() {
 }
 
 #[test]
-fn two_rebuilds_resume_after_a_power_failure() {
+pub(super) fn two_rebuilds_resume_after_a_power_failure() {
     let mut pool = filled(6);
     pool.store.set_rebuild_priority(RebuildPriority::Low);
     let lost = [Slot(1), Slot(4)];
@@ -170,7 +167,7 @@ fn a_full_pool_is_converted_and_then_loses_any_two_disks() {
 }
 
 #[test]
-fn a_conversion_covers_one_old_disk_and_the_new_one() {
+pub(super) fn a_conversion_covers_one_old_disk_and_the_new_one() {
     let mut pool = Pool::new(4, 16, 160, options_with_tree());
     pool.write(VOLUME, 0..BLOCKS).unwrap();
     pool.store.set_rebuild_priority(RebuildPriority::Low);
@@ -237,21 +234,6 @@ pub(super) fn a_narrow_stripe_without_its_header_is_not_read_as_a_full_one() {
     assert!(wrong(&old) == wanted && Crc32::of(&wanted) == Crc32::of(&payload));
     super::hostile::overwrite(&pool, beside.iter().next().unwrap(), offset, &old);
     assert!(pool.block_on(pool.store.read(VOLUME, BlockAddress(address), 1)).unwrap().concat() == payload);
-}
-
-#[test]
-fn every_mutant_is_found() {
-    let mutants =
-        Vec::from_iter(Mutant::ALL.into_iter().filter(|mutant| !FOUND_BY_SCENARIOS.contains(mutant)));
-    search::all_are_found("array (double parity)", &mutants, |mutant| {
-        let scenario: fn() = match mutant {
-            Mutant::SecondParityClaimedTooEarly => a_conversion_covers_one_old_disk_and_the_new_one,
-            Mutant::EitherHalfOpens => two_of_four_disks_do_not_open_a_pool_that_went_on_with_the_others,
-            Mutant::SecondRebuildForgotten => two_rebuilds_resume_after_a_power_failure,
-            _ => return None,
-        };
-        with(mutant, || Found::by_test(scenario))
-    });
 }
 
 fn pairs(disks: u8) -> impl Iterator<Item = [Slot; 2]> {

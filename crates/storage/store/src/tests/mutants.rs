@@ -6,8 +6,9 @@ use gemel_test_support::mutant_search::Found;
 
 use super::versions::{self, Coverage};
 use super::{
-    compaction, forged_rows, healing, hostile, liveness, recovery, restore, space, stale_headers,
-    superblocks, views,
+    compaction, compression, dense, discarded, double_parity, forged_rows, healing, hostile, keying,
+    large_pool, liveness, map_repair, pressure, recovery, released, restore, scrub, space, stale_headers,
+    stuck, superblocks, views,
 };
 
 #[test]
@@ -62,6 +63,62 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::HoleForgottenUnderLateWrite => {
             versions::a_hole_stays_while_replay_reaches_a_late_write_under_it
         }
+        Mutant::DiscardedStripeEndsSegment => {
+            discarded::the_cleaner_does_not_take_a_discarded_stripe_for_the_last_batch
+        }
+        Mutant::DiscardedBatchReturns => {
+            discarded::a_discarded_stripe_that_a_checkpoint_lists_is_no_damage_after_a_second_recovery
+        }
+        Mutant::RewriteNeedsSpareSegments => keying::a_pool_without_spare_segments_is_converted_and_restriped,
+        Mutant::ChainedBeforeStaged => dense::hosts_do_not_wait_for_the_payload_of_moves,
+        Mutant::RebuildIgnoresSpareParity => double_parity::a_rebuild_corrects_bad_blocks_on_the_other_disks,
+        Mutant::TablesNotConverted => double_parity::tables_are_converted_although_no_merge_is_due,
+        Mutant::ConvertedWithoutMac => keying::a_conversion_repairs_an_old_page,
+        Mutant::ConvertedWithoutParity => keying::without_a_mac_a_row_that_contradicts_its_parity_is_lost,
+        Mutant::RepairNeedsSpareSegments | Mutant::SurvivorsNotMoved => {
+            scrub::the_blocks_beside_a_lost_one_get_parity_again
+        }
+        Mutant::NoLookAfterDeferral | Mutant::StuckDespiteDamagedMap => {
+            map_repair::a_pool_stops_if_lost_rows_leave_it_no_space
+        }
+        Mutant::UnkeyedReadTrustsCrc => {
+            keying::without_a_key_no_reader_or_mover_takes_an_old_page_for_the_right_one
+        }
+        Mutant::CrcTrustedBesideDamage => keying::without_a_key_and_a_disk_no_part_of_a_dropped_write_is_read,
+        Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
+        Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
+        Mutant::SkippedSectorsIgnored => pressure::the_cleaner_comes_to_rest_on_poorly_compressible_data,
+        Mutant::CompressionNotAwaited => pressure::writes_wait_for_the_space_that_compression_frees,
+        Mutant::CopyNotPaced => pressure::a_copy_leaves_room_for_hosts_and_ends_compressed,
+        Mutant::NoReserveForPages => released::the_cleaner_leaves_the_space_for_pages,
+        Mutant::ConvertedWithoutRoom => {
+            released::a_pool_converts_with_the_fewest_free_segments_and_a_power_cut_at_any_point
+        }
+        Mutant::UnwrittenBlocksInPages | Mutant::HolesJoinedUnderPages | Mutant::InheritedBlocksNotHidden => {
+            released::pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others
+        }
+        Mutant::ReplayNotSpilled => released::a_long_log_is_replayed_within_the_memory_of_the_map,
+        Mutant::SegmentsStayGivenUp => map_repair::a_shrink_that_waits_for_the_map_resumes_without_a_restart,
+        Mutant::MergeTakesLastSegments => stuck::a_merge_leaves_the_segments_of_the_next_checkpoint,
+        Mutant::TornStripeCountsAsError => hostile::recovery_repairs_an_old_block_with_the_right_checksum,
+        Mutant::FixedShareYields => dense::only_work_that_may_yield_waits_for_lone_writes,
+        Mutant::RestOnOneDisk => healing::data_on_one_disk_is_moved_without_rests_although_that_slows_hosts,
+        Mutant::DetachCountsExtents => pressure::the_blocks_that_detaching_copies_count_as_a_long_copy,
+        Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
+            large_pool::a_checkpoint_writes_only_what_has_changed
+        }
+        Mutant::LostHeaderInRowUnnoticed => dense::the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
+        Mutant::DiscardedStripeInRowKept => dense::a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
+        Mutant::HiddenNarrowStripeReadAsFull => {
+            double_parity::a_narrow_stripe_without_its_header_is_not_read_as_a_full_one
+        }
+        Mutant::SecondParityClaimedTooEarly => {
+            double_parity::a_conversion_covers_one_old_disk_and_the_new_one
+        }
+        Mutant::EitherHalfOpens => {
+            double_parity::two_of_four_disks_do_not_open_a_pool_that_went_on_with_the_others
+        }
+        Mutant::SecondRebuildForgotten => double_parity::two_rebuilds_resume_after_a_power_failure,
         _ => return find_by_seed(mutant),
     };
     with(mutant, || Found::by_test(scenario))

@@ -10,32 +10,21 @@ fn every_mutant_is_found() {
 }
 
 fn find(mutant: Mutant) -> Option<Found> {
-    if mutant == Mutant::HoleForgottenUnderMemtable {
-        return with(mutant, || {
-            Found::by_test(runs::a_hole_stays_while_a_memtable_has_something_older_under_it)
-        });
-    }
+    let scenario: fn() = match mutant {
+        Mutant::HoleForgottenUnderMemtable => {
+            runs::a_hole_stays_while_a_memtable_has_something_older_under_it
+        }
+        Mutant::CompressedBlockHasSpace => histories::overwriting_a_compressed_block_needs_space,
+        _ => return find_by_seed(mutant),
+    };
+    with(mutant, || Found::by_test(scenario))
+}
+
+fn find_by_seed(mutant: Mutant) -> Option<Found> {
     let run = |seed| {
         histories::run(seed);
         Ok::<(), ()>(())
     };
     let (first, count) = (search::first(), search::seeds().unwrap_or(200));
     Found::by_seed(first..=first + count - 1, |seed| with(mutant, || run(seed)), run)
-}
-
-#[test]
-fn every_own_mutant_is_found() {
-    let run = |seed| {
-        histories::run(seed);
-        Ok::<(), ()>(())
-    };
-    let seeds = search::first()..=search::first() + search::seeds().unwrap_or(200) - 1;
-    search::all_are_found("map (ranges and compression)", &gemel_map::mutant::Mutant::ALL, |mutant| {
-        if mutant == gemel_map::mutant::Mutant::CompressedBlockHasSpace {
-            return gemel_map::mutant::with(mutant, || {
-                Found::by_test(histories::overwriting_a_compressed_block_needs_space)
-            });
-        }
-        Found::by_seed(seeds.clone(), |seed| gemel_map::mutant::with(mutant, || run(seed)), run)
-    });
 }

@@ -3,7 +3,9 @@
 //! `MUTANT=Name` selects one mutant, `SEEDS=n` sets the maximum number of seeds for each, and `FIRST=n` the first seed.
 //! The unit tests of `gemel-store` find [`FOUND_BY_UNIT_TESTS`], and those of `gemel-map` [`FOUND_BY_MAP_TESTS`].
 
-use gemel_array::mutant::{FOUND_BY_MAP_TESTS, FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with};
+use gemel_array::mutant::{
+    FOUND_BY_MAP_TESTS, FOUND_BY_REPLACEMENTS, FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with,
+};
 use gemel_store_sim::{Feature, Theme, run_features};
 use gemel_test_support::mutant_search::{self as search, Found};
 
@@ -11,7 +13,9 @@ use gemel_test_support::mutant_search::{self as search, Found};
 #[ignore = "takes minutes; make mutants runs it"]
 fn every_mutant_is_found() {
     let is_wanted = |mutant: &Mutant| {
-        ![FOUND_BY_UNIT_TESTS, FOUND_BY_MAP_TESTS, FOUND_BY_SCENARIOS].concat().contains(mutant)
+        ![FOUND_BY_UNIT_TESTS, FOUND_BY_MAP_TESTS, FOUND_BY_REPLACEMENTS, FOUND_BY_SCENARIOS]
+            .concat()
+            .contains(mutant)
     };
     let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();
     let seeds = search::seeds().unwrap_or(search::DEFAULT_SEEDS);

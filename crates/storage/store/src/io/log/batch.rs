@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use futures::FutureExt;
 use gemel_array::ArrayError;
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::operations::Operations;
 use gemel_array::stripe::Part;
 use gemel_base::runtime::{Instant, LocalBoxFuture, compute};
@@ -17,7 +18,6 @@ use gemel_format::new_stripe::NewStripe;
 
 use super::chain::Built;
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 
 pub(super) struct Batch {
     /// `None` while it is spare.

@@ -55,7 +55,6 @@ impl Log {
 
     /// Whether background work may be slowed down for lone writes.
     fn may_background_yield(&self) -> bool {
-        use crate::base::mutant::{self, Mutant};
         !self.is_cleaning_urgent()
             && (!self.env.budget.has_fixed_turn() || mutant::is(Mutant::FixedShareYields))
     }

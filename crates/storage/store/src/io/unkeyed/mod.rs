@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use futures::future::join_all;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
@@ -18,7 +19,6 @@ use gemel_base::signal::Signal;
 use gemel_base::units::BLOCK_SIZE;
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::io::image::SegmentImage;
 use crate::state::damage::KnownDamage;

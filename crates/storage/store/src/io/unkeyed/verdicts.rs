@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, MemberSet};
 use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::AlignedBuf;
@@ -19,7 +20,6 @@ use gemel_format::frames::bytes_of;
 use gemel_format::stripe::StoredStripe;
 
 use super::Wanted;
-use crate::base::mutant::{self, Mutant};
 use crate::io::image::SegmentImage;
 use gemel_segments::Segment;
 

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join, select};
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{SegmentIndex, Tier};
 use gemel_space::FOREGROUND;
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::io::log::Log;
 use crate::services::checkpointer::Checkpointer;

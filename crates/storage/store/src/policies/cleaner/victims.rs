@@ -89,8 +89,7 @@ impl Shortlist {
         let columns = cleaner.env.array.parity().data_columns(ranking.members);
         let has_frames =
             |index: &SegmentIndex| segments.live_space(*index) < segments.get(*index).live_blocks;
-        let skips = victims.iter().any(has_frames)
-            && !crate::base::mutant::is(crate::base::mutant::Mutant::SkippedSectorsIgnored);
+        let skips = victims.iter().any(has_frames) && !mutant::is(Mutant::SkippedSectorsIgnored);
         let skipped = if skips { pack::max_skipped_blocks(columns) } else { 0 };
         let batches = (live_sum as usize).div_ceil(MAX_BATCH_BLOCKS - skipped);
         let is_sure = rows_to_move(live_sum as usize + batches * skipped, columns) < rows;

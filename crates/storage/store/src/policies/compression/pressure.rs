@@ -9,12 +9,12 @@ use std::cell::{Cell, LazyCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 use gemel_store_api::outlook::{Compression, CopyTarget};
 
 use super::{Compressor, Urgency, unexamined_blocks};
-use crate::base::mutant::{self, Mutant};
 
 /// What has been written, and what sweeps have made of it.
 #[derive(Default)]

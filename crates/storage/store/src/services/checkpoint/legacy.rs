@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_format::root::CheckpointReference;
 use gemel_map::lsm::{ALL_KEYS, Entries, Key};
@@ -18,7 +19,6 @@ use gemel_store_api::StoreError;
 
 use super::stream::{CheckpointReader, CheckpointWriter};
 use super::{Checkpoints, Written};
-use crate::base::mutant::{self, Mutant};
 use crate::state::codec::{CapturedTable, Decoder, PageEncoder};
 
 impl Checkpoints {

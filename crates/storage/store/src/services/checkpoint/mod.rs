@@ -25,7 +25,6 @@ use gemel_format::root::{CheckpointReference, Root};
 use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
-use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::part;
 use crate::base::statistics::add;
 use crate::io::log::Log;
@@ -213,7 +212,7 @@ impl Checkpoints {
         let base = match base {
             Some(base) => {
                 base.budget_bytes.update(|left| left.saturating_sub(table_bytes));
-                segments.extend(base.segments.iter().filter(|_| !is_own(OwnMutant::BaseFreed)));
+                segments.extend(base.segments.iter().filter(|_| !mutant::is(Mutant::BaseFreed)));
                 base
             }
             None => Rc::new(Base {

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 use gemel_map::lsm::{Key, table_blocks};
 use gemel_space::{PoolState, Step};
 use gemel_store_api::StoreError;
 
 use super::Checkpoints;
-use crate::base::mutant::{self, Mutant};
 use crate::state::map::StoreMap;
 
 impl Checkpoints {

@@ -19,7 +19,6 @@ use gemel_format::stripe::reconstruct;
 use gemel_message::message;
 
 use super::Rebuilder;
-use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::statistics::add;
 use crate::io::image::SegmentImage;
 use crate::services::scrub::{Scope, Scrubbed, Verified};
@@ -120,8 +119,8 @@ impl Rebuilder {
         };
         let columns = RefCell::new(Vec::from_iter(disks.iter().map(blank)));
         let on_block = |place: Location, block: &[u8], _: Verified| {
-            let is_ignored =
-                mutant::is(Mutant::NarrowStripeRebuiltAsFull) || is_own(OwnMutant::RebuildIgnoresSpareParity);
+            let is_ignored = mutant::is(Mutant::NarrowStripeRebuiltAsFull)
+                || mutant::is(Mutant::RebuildIgnoresSpareParity);
             if let Some(column) =
                 columns.borrow_mut().iter_mut().find(|column| column.slot == place.slot() && !is_ignored)
             {

@@ -33,7 +33,6 @@ use gemel_map::lsm::TreeOptions;
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::StoreError;
 
-use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::options::StoreOptions;
 use crate::services::checkpoint::{self, Checkpoints, LoadError};
 use crate::state::contents::Contents;
@@ -159,7 +158,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     contents.set_keyed_since(keyed.map(|record| record.since).unwrap_or_default(), &mut segments);
     let pages = root.checkpoint.filter(|_| has_pages);
     let is_unflushed = has_pages || root.checkpoint.is_none();
-    contents.tree().split_holes(is_unflushed && !is_own(OwnMutant::HolesJoinedUnderPages));
+    contents.tree().split_holes(is_unflushed && !mutant::is(Mutant::HolesJoinedUnderPages));
     let Some(start) = root.replay else { return first_opening(array, contents, segments, root) };
     let mut walk = Walk::new(array, start, &root.joints);
     walk.observe_heads(&mut segments, &start);
@@ -241,7 +240,7 @@ async fn apply(
     while let Some((entry, place)) = entries.next() {
         if is_unflushed
             && contents.tree().memtables() >= TreeOptions::MAX_MEMTABLES
-            && !is_own(OwnMutant::ReplayNotSpilled)
+            && !mutant::is(Mutant::ReplayNotSpilled)
         {
             let step = Box::pin(contents.tree().spill()).await.map_err(|_| RecoveryError::Offline)?;
             contents.map.apply_merge_step(&step, segments);
@@ -269,7 +268,8 @@ async fn apply(
             if is_directory(entry) && !array.is_offline() {
                 // Without it, the blocks stay where they were moved from. Only a later checkpoint would have freed that.
                 let listed = payload.and_then(|directory| pack::listed(header, &directory));
-                for block in listed.into_iter().flatten().filter(|_| !is_own(OwnMutant::DirectoryNotReplayed))
+                for block in
+                    listed.into_iter().flatten().filter(|_| !mutant::is(Mutant::DirectoryNotReplayed))
                 {
                     contents.apply(&block.as_move(), Some(block.place), None, segments);
                 }

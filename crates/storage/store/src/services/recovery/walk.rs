@@ -22,7 +22,6 @@ use gemel_format::root::{HeadPosition, LogPosition, PackedRow};
 use gemel_format::stripe::StoredStripe;
 
 use super::{MAX_REREADS, RecoveryError, RecoveryReport, check_disks_readable, offline};
-use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::io::image::SegmentImage;
 use gemel_segments::{Segment, SegmentState, SegmentTable};
 
@@ -106,7 +105,7 @@ impl<'a> Walk<'a> {
                     return Err(RecoveryError::AcknowledgedBatchLost { number: boundary.last_number });
                 }
                 // The checkpoint may list batches that this recovery discarded. Their numbers were used again.
-                if !is_own(OwnMutant::DiscardedBatchReturns) {
+                if !mutant::is(Mutant::DiscardedBatchReturns) {
                     segments.end_at(boundary.last_number);
                 }
                 self.observe_heads(segments, boundary);
@@ -362,7 +361,7 @@ impl<'a> Walk<'a> {
             let expected = expected_column(header, *slot, &columns);
             let may_differ = found.as_ref() != Some(&expected) || array.is_fallback_for(*slot, segment);
             if may_differ && !mutant::is(Mutant::TailNotRepaired) {
-                match header.number <= self.proven || is_own(OwnMutant::TornStripeCountsAsError) {
+                match header.number <= self.proven || mutant::is(Mutant::TornStripeCountsAsError) {
                     true => array.repair_rows(segment, *slot, first_row, expected).await,
                     false => array.complete_rows(segment, *slot, first_row, expected).await,
                 }

@@ -21,7 +21,6 @@ use gemel_store_api::StoreError;
 
 use super::Relocator;
 use super::sparse::{self, End, Victim};
-use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::statistics::add;
 use crate::io::image::SegmentImage;
 use crate::io::unkeyed::Verdicts;
@@ -301,7 +300,7 @@ fn list(image: &SegmentImage, segment: &Segment, end: End, live: MemberSet) -> (
     let compressed =
         Vec::from_iter(batches.iter().map(|header| image.compressed_blocks(segment.members, header)));
     let is_all = end.is_reached(&batches)
-        && (compressed.iter().all(Option::is_some) || is_own(OwnMutant::LostDirectoryUnnoticed));
+        && (compressed.iter().all(Option::is_some) || mutant::is(Mutant::LostDirectoryUnnoticed));
     (blocks_of(&batches, compressed.into_iter().flatten().flatten().collect()), is_all)
 }
 

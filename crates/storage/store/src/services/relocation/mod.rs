@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures::future::{join_all, select};
 use futures::{StreamExt, stream};
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, SegmentIndex, Slot, Tier};
 use gemel_base::block_key::BlockKey;
 use gemel_base::runtime::compute;
@@ -34,7 +35,6 @@ use gemel_space::CLEANING;
 use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::base::statistics::add;
 use crate::io::log::{Log, PROMOTION};

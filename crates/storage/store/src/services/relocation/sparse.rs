@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, MemberSet, SegmentIndex, Slot};
 use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
@@ -17,7 +18,6 @@ use gemel_format::shape::Shape;
 use gemel_segments::Segment;
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 
 /// A pinned victim.
 pub(super) struct Victim<'a> {

@@ -114,7 +114,7 @@ impl Scrubber {
             if !intact.is_empty() && self.segments.get(index).last_batch <= scope.through {
                 scope.move_unprotected(&image, (intact, found_at), &mut report).await;
             }
-        } else if has_lost_rows && !crate::base::mutant::is(crate::base::mutant::Mutant::SurvivorsNotMoved) {
+        } else if has_lost_rows && !mutant::is(Mutant::SurvivorsNotMoved) {
             let found_at = LookupTime::now(&self.relocator);
             let survivors = scope.survivors(&image, is_verified, &report).await;
             drop(no_release);

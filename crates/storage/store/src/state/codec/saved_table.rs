@@ -18,7 +18,6 @@ use super::{
     STREAM_VERSION, STREAM_VERSION_WITH_PAGES, STREAM_VERSION_WITH_SAVINGS, TAG_BASE, TAG_CHANGES, TAG_TABLE,
     put_volumes,
 };
-use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::state::contents::Contents;
 use gemel_segments::{CHUNK_SEGMENTS, Chunk, Segment, SegmentState, SegmentTable};
 
@@ -127,7 +126,7 @@ impl CapturedTable {
             self.rows(chunk).zip(base.rows(chunk)).enumerate().filter(|(_, (row, old))| row != old)
         {
             let (has_state, has_savings) = (row.state != old.state, row.savings != old.savings);
-            if !has_state && is_own(OwnMutant::ChangedCountNotSaved) {
+            if !has_state && mutant::is(Mutant::ChangedCountNotSaved) {
                 continue;
             }
             count += 1;

@@ -3,13 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, Tier};
 use gemel_base::units::VolumeId;
 use gemel_map::record::{ENTRY_BYTES, HEAD_BYTES};
 use gemel_space::{PoolShape, PoolState, TableSegments};
 
 use crate::base::env::Env;
-use crate::base::mutant::{self, Mutant};
 use crate::state::codec::{SEGMENT_BYTES, SHARER_BYTES};
 use crate::state::contents::Contents;
 use crate::state::tables::TABLE_LOCATION_BYTES;

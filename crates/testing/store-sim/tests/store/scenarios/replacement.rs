@@ -1,6 +1,6 @@
 //! A second accident while a disk is replaced, or after one was failed by mistake.
 
-use gemel_array::mutant::own::{FOUND_BY_SCENARIOS, Mutant, with};
+use gemel_array::mutant::{FOUND_BY_REPLACEMENTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
 
 use super::*;
@@ -282,7 +282,7 @@ fn writes_count_as_stalled_while_the_disks_have_no_space() {
 #[test]
 #[ignore = "make mutants runs it"]
 fn every_mutant_is_found() {
-    search::all_are_found("array (replacement)", &FOUND_BY_SCENARIOS, |mutant| {
+    search::all_are_found("array (replacement)", FOUND_BY_REPLACEMENTS, |mutant| {
         let scenario: fn() = match mutant {
             Mutant::SuccessorFailureNotRecorded => {
                 a_new_disk_that_has_missed_a_write_is_not_used_after_a_restart
