@@ -5,7 +5,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::Phase;
 use gemel_store_api::SnapshotStore;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
-use gemel_volume::{SnapshotError, Volume, VolumeControl};
+use gemel_volume::{SnapshotError, Volume};
 
 /// Carries out the current phase of a volume's group rollback. Returns the epoch to report.
 ///
@@ -30,8 +30,8 @@ pub async fn carry_out_phase<S: SnapshotStore + 'static>(
         group: Some(id),
     };
     match rollback.phase {
-        Phase::Preparing => VolumeControl(volume).check_rollback(to, &before).await?,
-        Phase::Committed => VolumeControl(volume).roll_back_once(to, &before).await?,
+        Phase::Preparing => volume.check_rollback(to, &before).await?,
+        Phase::Committed => volume.roll_back_once(to, &before).await?,
     }
     Ok(epoch)
 }

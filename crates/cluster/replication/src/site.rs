@@ -94,7 +94,7 @@ pub trait SiteVolume {
     async fn drop_snapshot(&self, snapshot: &Snapshot) -> Result<(), Failure>;
     /// See [`gemel_volume::Volume::roll_back`].
     async fn roll_back(&self, to: Version, before: SnapshotRecord) -> Result<(), Failure>;
-    /// See [`gemel_volume::VolumeControl::begin_gap`].
+    /// See [`gemel_volume::Volume::begin_gap`].
     async fn begin_gap(&self, absence: gemel_volume::Absence) -> Result<(), Failure>;
     /// See [`gemel_volume::Volume::ranges`].
     async fn ranges(

@@ -63,7 +63,6 @@ impl DataBudget {
 
     /// Creates one connection's share. `waker` tells it to retry after a refusal.
     #[must_use]
-    #[doc(hidden)]
     pub fn member(&self, waker: Waker) -> MemberBudget {
         let (shared, number) = (self.0.clone(), self.0.next_member.fetch_add(1, Relaxed));
         let (held_bytes, refused_at, is_waiting) = Default::default();

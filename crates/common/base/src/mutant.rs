@@ -27,8 +27,8 @@ macro_rules! seeded_bugs {
     };
 }
 
+/// The functions of [`seeded_bugs`]. They depend on a feature of this crate, not of the calling one.
 #[cfg(not(feature = "mutants"))]
-#[doc(hidden)]
 #[macro_export]
 macro_rules! mutant_switch {
     () => {
@@ -41,7 +41,6 @@ macro_rules! mutant_switch {
 }
 
 #[cfg(feature = "mutants")]
-#[doc(hidden)]
 #[macro_export]
 macro_rules! mutant_switch {
     () => {

@@ -21,7 +21,6 @@ impl Instant {
     }
 
     /// The instant that is `duration` later.
-    #[doc(hidden)]
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))

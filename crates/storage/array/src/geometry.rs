@@ -241,9 +241,6 @@ impl Geometry {
     /// Maximum size of a segment of a new pool, across all its disks. Cleaning, scrubbing and rebuilding hold a whole
     /// segment in memory.
     pub const MAX_SEGMENT_BYTES: u64 = 48 << 20;
-    /// The former name of [`Self::MAX_SEGMENT_BYTES`].
-    #[deprecated(note = "renamed to `MAX_SEGMENT_BYTES`")]
-    pub const MOST_SEGMENT_BYTES: u64 = Self::MAX_SEGMENT_BYTES;
 
     /// A suitable segment size for `disk_count` disks of `disk_bytes`: at least 64 segments, of 1 to 16 MiB on each
     /// disk.

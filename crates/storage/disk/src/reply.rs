@@ -5,9 +5,6 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use futures::FutureExt;
-use futures::channel::oneshot;
-
 use super::DiskErrorKind;
 use super::request::Finished;
 
@@ -20,8 +17,6 @@ pub(super) struct Reply(Rc<Shared>);
 struct Shared {
     finished: Cell<Option<Finished>>,
     waker: Cell<Option<Waker>>,
-    /// Takes the place of a [`Sender`].
-    receiver: Option<RefCell<oneshot::Receiver<Finished>>>,
 }
 
 thread_local! {
@@ -32,12 +27,6 @@ thread_local! {
 pub(super) fn channel() -> (Sender, Reply) {
     let shared = SPARES.with_borrow_mut(Vec::pop).unwrap_or_default();
     (Sender(shared.clone()), Reply(shared))
-}
-
-/// For the thread engine, which the library exports as `Send`. The memory is not used again.
-pub(super) fn sendable_channel() -> (oneshot::Sender<Finished>, Reply) {
-    let (sender, receiver) = oneshot::channel();
-    (sender, Reply(Rc::new(Shared { receiver: Some(receiver.into()), ..Shared::default() })))
 }
 
 impl Sender {
@@ -61,10 +50,7 @@ impl Future for Reply {
     #[inline]
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Finished> {
         if Rc::strong_count(&self.0) == 1 {
-            let finished = match &self.0.receiver {
-                Some(receiver) => std::task::ready!(receiver.borrow_mut().poll_unpin(context)).ok(),
-                None => self.0.finished.take(),
-            };
+            let finished = self.0.finished.take();
             // The engine replies before it shuts down, so a missing reply means that it panicked.
             return Poll::Ready(
                 finished.unwrap_or(Finished { buffer: None, outcome: Err(DiskErrorKind::Gone) }),
@@ -79,7 +65,7 @@ impl Future for Reply {
 impl Drop for Reply {
     fn drop(&mut self) {
         self.0.waker.take();
-        if Rc::strong_count(&self.0) == 1 && self.0.receiver.is_none() {
+        if Rc::strong_count(&self.0) == 1 {
             self.0.finished.take();
             // The spares are gone if the thread is exiting.
             let _ = SPARES.try_with(|spares| {

@@ -13,17 +13,16 @@ use std::rc::Rc;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use futures::channel::oneshot;
 use slab::Slab;
 
 use super::engine::park;
 use super::reply;
-use super::request::{DiscardMethod, Finished, OpenFile, Progress, Segments, Work};
+use super::request::{DiscardMethod, OpenFile, Progress, Segments, Work};
 
 /// The thread engine of one data-path thread.
 pub struct ThreadEngine {
     pool: Pool,
-    waiting: RefCell<Slab<oneshot::Sender<Finished>>>,
+    waiting: RefCell<Slab<reply::Sender>>,
 }
 
 impl ThreadEngine {
@@ -41,8 +40,7 @@ impl ThreadEngine {
         let count = finished.len();
         for job in finished {
             let waiting = self.waiting.borrow_mut().remove(job.number);
-            // The caller may have stopped waiting. The operation is complete regardless.
-            let _ = waiting.send(job.work.finish(job.outcome));
+            waiting.send(job.work.finish(job.outcome));
         }
         count
     }
@@ -53,7 +51,7 @@ impl ThreadEngine {
     }
 
     pub(super) fn begin(&self, file: Arc<OpenFile>, work: Work) -> reply::Reply {
-        let (done, reply) = reply::sendable_channel();
+        let (done, reply) = reply::channel();
         let number = self.waiting.borrow_mut().insert(done);
         self.pool.push(Job { number, file, work, outcome: Ok(()) });
         reply

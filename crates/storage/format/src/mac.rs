@@ -34,7 +34,7 @@ use super::batch::{
     add_tags, used_bytes,
 };
 use super::crc;
-use super::root::{HeadPosition, LogPosition, PackedRow, Root, put_position, read_position};
+use super::root::{HeadPosition, LogPosition, Root, put_position, read_position};
 
 /// The entries that the MACs take in each header.
 pub const MAC_ENTRIES: usize = 1;

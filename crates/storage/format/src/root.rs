@@ -64,28 +64,19 @@ pub struct HeadPosition {
     pub next: Option<SegmentUse>,
 }
 
-/// The two values in [`HeadPosition::row`].
-pub trait PackedRow {
+impl HeadPosition {
     /// The value of `row` for a first free row, below a [shared row](super::narrow) of which `taken` members are used.
-    fn row_below(row: u32, taken: u8) -> u32;
-
-    /// The first free row.
-    fn free_row(&self) -> u32;
-
-    /// The members that are used in the row above, if that is a shared row, and otherwise 0.
-    fn taken(&self) -> u8;
-}
-
-impl PackedRow for HeadPosition {
-    fn row_below(row: u32, taken: u8) -> u32 {
+    pub fn row_below(row: u32, taken: u8) -> u32 {
         row | u32::from(taken) << ROW_BITS
     }
 
-    fn free_row(&self) -> u32 {
+    /// The first free row.
+    pub fn free_row(&self) -> u32 {
         self.row & ((1 << ROW_BITS) - 1)
     }
 
-    fn taken(&self) -> u8 {
+    /// The members that are used in the row above, if that is a shared row, and otherwise 0.
+    pub fn taken(&self) -> u8 {
         (self.row >> ROW_BITS) as u8
     }
 }

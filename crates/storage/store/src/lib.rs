@@ -30,7 +30,6 @@ pub use policies::tiering::FastTierUsage;
 pub use pool::PoolError;
 pub use pool::Store;
 pub use pool::activity::Activity;
-pub use pool::damage::{abandon_lost_rows, merges_blocked_for};
 pub use pool::expansion::Expansion;
 pub use pool::fuzzing;
 pub use pool::space::PoolUsage;

@@ -3,7 +3,7 @@
 //! An idle volume takes no recovery points, so its last point would otherwise stand for that time, with data that was outdated.
 //! The other site took over at an unknown time. The gap begins at the last sign that the volume was still in use here.
 
-use super::VolumeControl;
+use super::Volume;
 use super::history::SnapshotError;
 use super::range_lock::LockMode;
 use gemel_base::units::Version;
@@ -18,7 +18,7 @@ pub struct Absence {
     pub max_pause_ms: u64,
 }
 
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// Begins the gap, if the volume has a window. The next recovery point ends it. `cloned` lists the origins of clones.
     ///
     /// # Errors

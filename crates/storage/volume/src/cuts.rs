@@ -17,7 +17,7 @@ use futures::FutureExt;
 use super::gate::Gate;
 use super::range_lock::LockMode;
 use super::recovery_line::{Candidate, CutNumbers, newest_of};
-use super::{Freeze, SnapshotError, Volume, VolumeControl};
+use super::{Freeze, SnapshotError, Volume};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{RecoveryPointTimes, SnapshotEntry, SnapshotStore, StoreError, recovery_point_of};
@@ -104,7 +104,7 @@ impl<S: SnapshotStore + 'static> Cut<S> {
     }
 }
 
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// From now on, recovery points record their order. Releases before control state format 22 cannot read such points.
     pub fn join_cuts(&self, clock: &Rc<CutClock>) {
         if self.shared.cuts.has_joined() {
@@ -170,9 +170,7 @@ impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
         candidates.reverse();
         Ok(candidates)
     }
-}
 
-impl<S: SnapshotStore + 'static> Volume<S> {
     /// Begins the gap of a rollback now, which makes the horizon of the last point durable.
     pub(super) async fn save_horizon(&self, now_unix_ms: u64, lock: impl Sized + 'static) {
         let last = self

@@ -20,7 +20,6 @@ pub trait BlockDevice {
     /// Reads `count` logical blocks starting at `address`, in one or more pieces.
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError>;
     /// The same, for a device with a cache or with disks that other threads can read.
-    #[doc(hidden)]
     async fn read_cached(&self, address: u64, count: u64, _mode: ReadMode) -> Result<Fetched, DeviceError> {
         self.read(address, count).await.map(Fetched::Data)
     }
@@ -28,7 +27,6 @@ pub trait BlockDevice {
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError>;
     /// Several [`BlockDevice::write`]s that succeed or fail together. `None` if nothing was written, and each has to be
     /// done in the ordinary way.
-    #[doc(hidden)]
     async fn write_together(&self, _writes: &[SmallWrite<'_>]) -> Option<Result<(), DeviceError>> {
         None
     }

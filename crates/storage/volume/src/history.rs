@@ -13,13 +13,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
+use super::Volume;
 use super::blocks::{BLOCK_BYTES, ByteRange, Cursor};
 use super::device::DeviceError;
 use super::gate::Operation;
 use super::mutant::{self, Mutant};
 use super::range_lock::{LockMode, RangeGuard};
 use super::snapshot::{SnapshotKind, SnapshotRecord};
-use super::{Volume, VolumeControl};
 use gemel_base::units::{BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{
@@ -79,14 +79,12 @@ pub struct SnapshotListGuard {
 /// A snapshot in flight: its version, and a future that completes when it is durable.
 pub(super) type Taken = (Version, LocalBoxFuture<'static, Result<(), StoreError>>);
 
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// Frees the names of the snapshots with these IDs, which are deleted but cannot be dropped yet.
     pub fn set_deleted_snapshots(&self, ids: std::collections::BTreeSet<u64>) {
         self.shared.deleted_snapshots.replace(ids);
     }
-}
 
-impl<S: SnapshotStore + 'static> Volume<S> {
     /// Takes a snapshot and returns its version. On completion it is as durable as an acknowledged write. If the future
     /// is dropped, an append that has started continues in the background.
     ///

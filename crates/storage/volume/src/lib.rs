@@ -193,17 +193,6 @@ impl<S> fmt::Debug for Volume<S> {
     }
 }
 
-/// What the node's own services do to a volume: they enable features, coordinate groups and measure space.
-pub struct VolumeControl<'a, S>(pub &'a Volume<S>);
-
-impl<S> std::ops::Deref for VolumeControl<'_, S> {
-    type Target = Volume<S>;
-
-    fn deref(&self) -> &Volume<S> {
-        self.0
-    }
-}
-
 /// The identity, epoch and size of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VolumeParameters {

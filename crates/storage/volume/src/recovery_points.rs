@@ -135,12 +135,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms }
     }
 
-    /// The former name of [`Self::take_recovery_point`].
-    #[deprecated(note = "renamed to `take_recovery_point`")]
-    pub async fn take_moment(&self, now_unix_ms: u64, cloned: &[Version]) -> Result<bool, SnapshotError> {
-        self.take_recovery_point(now_unix_ms, cloned).await
-    }
-
     /// Drops recovery points, except those in `needed` and the targets of rollbacks. Returns how many were dropped.
     ///
     /// # Errors
@@ -226,12 +220,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(dropped.len())
     }
 
-    /// The former name of [`Self::drop_recovery_points`].
-    #[deprecated(note = "renamed to `drop_recovery_points`")]
-    pub async fn drop_moments(&self, rule: PruneRule, needed: &[Version]) -> Result<usize, SnapshotError> {
-        self.drop_recovery_points(rule, needed).await
-    }
-
     /// The existing recovery points, in version order.
     ///
     /// # Errors
@@ -249,12 +237,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             newest.times = last.times;
         }
         Ok(points)
-    }
-
-    /// The former name of [`Self::recovery_points`].
-    #[deprecated(note = "renamed to `recovery_points`")]
-    pub fn moments(&self) -> Result<Vec<RecoveryPoint>, StoreError> {
-        self.recovery_points()
     }
 
     /// The recovery points for [`recovery_point_at`]. Empty while the window is closed, even if clones keep some points. A

@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
-use super::{SnapshotError, Volume, VolumeControl};
+use super::{SnapshotError, Volume};
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::{SnapshotStore, StoreError};
 
@@ -59,7 +59,7 @@ impl RollbackCursor {
     }
 }
 
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// The state of the rollback in progress, if any.
     pub fn rollback_status(&self) -> Option<RollbackStatus> {
         let (shared, (reached, _)) = (&self.shared, self.rollback_progress()?);
@@ -77,9 +77,7 @@ impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
     pub fn resume_rollback(&self, mark: Version, cursor: u64) {
         self.shared.rollback_cursor.saved.set((mark, cursor));
     }
-}
 
-impl<S: SnapshotStore + 'static> Volume<S> {
     /// Waits for as long as the limit requires after a rewrite of this size.
     pub(super) async fn keep_rollback_limit(&self, mut bytes: u64) {
         while let rate @ 1.. = self.shared.rollback_cursor.bytes_per_second.get()

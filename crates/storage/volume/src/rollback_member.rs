@@ -2,11 +2,11 @@
 //! from the check until the whole group is done, so a rollback that was checked succeeds, and may be repeated.
 
 use super::snapshot::{SnapshotKind, SnapshotRecord};
-use super::{SnapshotError, VolumeControl};
+use super::{SnapshotError, Volume};
 use gemel_base::units::Version;
 use gemel_store_api::{MAX_SNAPSHOTS, SnapshotStore, StoreError};
 
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// Checks everything for which [`Self::roll_back_once`] could be refused. It needs no free space.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
-use super::{SnapshotError, Volume, VolumeControl};
+use super::{SnapshotError, Volume};
 use gemel_base::units::Version;
 use gemel_store_api::{BlockWrite, SnapshotStore, overlay_record, rollback_record};
 
@@ -32,15 +32,13 @@ impl Renewal {
     }
 }
 
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// Lets a rollback free its discarded state after every `interval_blocks`, and when space runs out. Releases before control
     /// state format 22 misread its markers then.
     pub fn allow_marker_renewal(&self, interval_blocks: u64) {
         self.shared.renewal.interval_blocks.set(Some(interval_blocks));
     }
-}
 
-impl<S: SnapshotStore + 'static> Volume<S> {
     /// Renews the marker of the rollback in progress, if that can free anything. Returns whether it did.
     pub(super) async fn renew_marker(&self) -> Result<bool, SnapshotError> {
         let (shared, renewal) = (&self.shared, &self.shared.renewal);

@@ -4,11 +4,11 @@
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::SnapshotStore;
 
-use super::VolumeControl;
+use super::Volume;
 use super::history::SnapshotError;
 use super::rollback::overlay;
 
-impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// The versions before and after a snapshot: its neighbours, including recovery points, or the ends of the history.
     ///
     /// # Errors

@@ -6,8 +6,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use super::Volume;
 use super::device::DeviceError;
-use super::{Volume, VolumeControl};
 use gemel_base::runtime::Instant;
 use gemel_store_api::BlockStore;
 
@@ -58,15 +58,13 @@ impl SpaceWait {
     }
 }
 
-impl<S: BlockStore + 'static> VolumeControl<'_, S> {
+impl<S: BlockStore + 'static> Volume<S> {
     /// Whether a write is waiting for space, or has failed for lack of it since the last call. While the calls go on, such writes wait for the caller to
     /// delete snapshots.
     pub fn poll_starved(&self) -> bool {
         self.shared.space_wait.poll(self.shared.services.runtime.now())
     }
-}
 
-impl<S: BlockStore + 'static> Volume<S> {
     /// Runs `work`, and repeats it while it lacks space that may be freed. It must hold no locks in between.
     pub(super) async fn with_space<T>(
         &self,

@@ -40,7 +40,7 @@ pub(super) fn maybe_grow(cluster: &Rc<Cluster>, node: usize) {
         let identify = |disk| (disk, Uuid(u128::from(data.cluster.random.next()).to_le_bytes()));
         let disks = incarnation.open_disks(disks).await.into_iter().map(identify).collect();
         let new = NewDisks { tier, disks, overwrite_foreign: true, unused_bytes: 0 };
-        if data.store.expand_with_parity(new, adds_parity).await.is_ok() {
+        if data.store.expand(new, adds_parity).await.is_ok() {
             data.cluster.count_event("pools expanded");
         }
     }));

@@ -9,7 +9,6 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_mirror::Coverage;
 use gemel_store::Store;
-use gemel_store::abandon_lost_rows;
 use gemel_store::segments::SegmentState;
 use gemel_store_api::{LocalStore, SnapshotStore};
 
@@ -62,7 +61,7 @@ async fn repair(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
         let mut damaged = data.store.volumes_with_damaged_map();
         if damaged.pop_if(|volume| *volume == FILLER).is_some() {
             cluster.count_event("damaged maps of a local volume");
-            abandon_lost_rows(&data.store, FILLER).await.map_err(|error| error.to_string())?;
+            data.store.abandon_lost_rows(FILLER).await.map_err(|error| error.to_string())?;
             // The daemon does that again after a restart; the faults that follow here would not.
             data.store.renew_checkpoint().await.map_err(|error| error.to_string())?;
         }

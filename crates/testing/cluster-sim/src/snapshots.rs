@@ -31,7 +31,7 @@ use gemel_store::Store;
 use gemel_store_api::{ChangeLog, SnapshotStore};
 use gemel_testkit::linearizability::{Action, Event};
 use gemel_volume::snapshot::{RecoveryPointKind, SnapshotKind, SnapshotRecord};
-use gemel_volume::{SnapshotError, Volume, VolumeControl};
+use gemel_volume::{SnapshotError, Volume};
 
 /// All snapshots that were ever requested.
 #[derive(Default)]
@@ -149,8 +149,7 @@ impl Cluster {
         let data = self.incarnation(node)?.data()?;
         let luns = data.luns.borrow();
         let device = luns.get(&volume)?.unit.device()?;
-        VolumeControl(device.volume()).allow_snapshots_during_rollback();
-        VolumeControl(device.volume()).allow_marker_renewal(1);
+        device.volume().allow_marker_renewal(1);
         Some(Served { node, period: device.period(), volume: device.volume().clone() })
     }
 

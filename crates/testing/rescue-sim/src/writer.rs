@@ -161,7 +161,7 @@ impl Writer {
         let disks =
             vec![(new_disk(self.node, &mut self.media, &self.world), Uuid([self.media.len() as u8; 16]))];
         let new = NewDisks { tier: Tier::Capacity, disks, overwrite_foreign: false, unused_bytes: 0 };
-        self.run(self.store.expand_with_parity(new, true)).unwrap();
+        self.run(self.store.expand(new, true)).unwrap();
         self.run(self.store.array().changed().until(|| self.store.array().redundancy() == 2));
     }
 
@@ -170,8 +170,10 @@ impl Writer {
         let mut add =
             || (new_disk(self.node, &mut self.media, &self.world), Uuid([self.media.len() as u8; 16]));
         let disks = (0..count).map(|_| add()).collect();
-        self.run(self.store.expand(NewDisks { tier, disks, overwrite_foreign: false, unused_bytes: 0 }))
-            .unwrap();
+        self.run(
+            self.store.expand(NewDisks { tier, disks, overwrite_foreign: false, unused_bytes: 0 }, false),
+        )
+        .unwrap();
     }
 
     /// Takes a disk out, and waits until it has left.

@@ -64,16 +64,13 @@ impl Feature {
 
 /// The names under which a search reports features and faults.
 pub fn feature_names() -> impl Iterator<Item = &'static str> {
-    EXERCISED.iter().map(|(name, _)| *name).chain([SHRINK])
+    EXERCISED.iter().map(|(name, _)| *name)
 }
 
 /// Those that a run has exercised.
 pub(super) fn exercised(plan: &Plan, report: &Report) -> Vec<&'static str> {
     EXERCISED.iter().filter(|(_, holds)| holds(plan, report)).map(|(name, _)| *name).collect()
 }
-
-/// The released [`Report`] has no count for this feature.
-pub(super) const SHRINK: &str = "shrink";
 
 type Condition = fn(&Plan, &Report) -> bool;
 
@@ -98,6 +95,7 @@ const EXERCISED: &[(&str, Condition)] = &[
     ("double parity", |plan, _| plan.is_double),
     ("hard disks", |plan, _| plan.has_hard_disks),
     ("expansion", |_, report| report.expansions > 0),
+    ("shrink", |_, report| report.shrinks > 0),
     ("fast tier", |plan, _| plan.fast_disks > 0),
     ("shared flushes", |plan, _| plan.shares_flushes),
     ("discards", |plan, _| plan.discards),
@@ -133,7 +131,7 @@ pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
             "forgeries",
             "compression",
             "expansion",
-            SHRINK,
+            "shrink",
             "fast tier",
             "defragmentation",
             "snapshots",
@@ -145,7 +143,7 @@ pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
     ),
     (
         &["lost batch"],
-        &["expansion", SHRINK, "fast tier"],
+        &["expansion", "shrink", "fast tier"],
         "the search for a batch on the media assumes the pool's first shape",
     ),
     (&["lost batch"], &["all disks gone"], "the newest batches on the media must have been acknowledged"),

@@ -82,7 +82,7 @@ impl PoolUnderTest {
         let before = store.usage().capacity_bytes;
         trace(|| format!("{:>9} expanding {tier:?} by {} disks", world.now().0 / 1000, new.disks.len()));
         self.note(|report| report.interrupted_expansions += 1);
-        let expanded = store.expand_with_parity(new, adds_parity).await;
+        let expanded = store.expand(new, adds_parity).await;
         self.note(|report| report.interrupted_expansions -= 1);
         self.find_added_slots(store)?;
         match expanded {
@@ -131,7 +131,7 @@ impl PoolUnderTest {
         if slots != MemberSet::EMPTY && is_enough {
             let begun = store.shrink(slots).await;
             trace(|| format!("shrinking by {slots:?}: {begun:?}"));
-            self.has_shrunk.update(|before| before || begun.is_ok());
+            self.note(|report| report.shrinks += u64::from(begun.is_ok()));
             if begun.is_ok() {
                 self.second_accident(random, world, store, accidents::SHRINK).await?;
                 if random.coin() {

@@ -109,7 +109,6 @@ pub fn run_features(
     report.trace_hash = executor.trace_hash();
     trace(|| format!("{report:?}"));
     let mut exercised = features::exercised(&pool.plan, &report);
-    exercised.extend(pool.has_shrunk.get().then_some(features::SHRINK));
     exercised.extend(pool.accidents.take());
     Ok((report, exercised))
 }
@@ -125,7 +124,6 @@ struct PoolUnderTest {
     /// The geometry after the last expansion that returned.
     reached: Cell<Option<Geometry>>,
     first_capacity_bytes: Cell<u64>,
-    has_shrunk: Cell<bool>,
     /// Those of [`ACCIDENTS`] that it has had.
     accidents: RefCell<BTreeSet<&'static str>>,
     /// Whether all data had double parity when the pool was last opened.
@@ -155,7 +153,6 @@ impl PoolUnderTest {
         let (being_added, reached, is_double) = Default::default();
         Self {
             first_capacity_bytes: Cell::default(),
-            has_shrunk: Cell::default(),
             accidents: RefCell::default(),
             plan,
             media,

@@ -58,6 +58,7 @@ pub struct Report {
     pub scrub_repairs: u64,
     pub expansions: u64,
     pub interrupted_expansions: u64,
+    pub shrinks: u64,
     pub converted_maps: u64,
     pub promoted_blocks: u64,
     pub demoted_blocks: u64,
@@ -68,7 +69,7 @@ pub struct Report {
 
 impl Report {
     /// Every counter with its name, except the trace hash.
-    pub fn counts(&self) -> [(&'static str, u64); 50] {
+    pub fn counts(&self) -> [(&'static str, u64); 57] {
         [
             ("writes", self.writes),
             ("reads", self.reads),
@@ -120,14 +121,9 @@ impl Report {
             ("new disks that failed too", self.new_disks_lost),
             ("disks that vanished while another was rebuilt", self.losses_while_rebuilding),
             ("blocks that scrubbing repaired", self.scrub_repairs),
-        ]
-    }
-
-    /// The counters of runs whose pool grows.
-    pub fn growth_counts(&self) -> [(&'static str, u64); 6] {
-        [
             ("expansions", self.expansions),
             ("expansions that did not return", self.interrupted_expansions),
+            ("shrinks", self.shrinks),
             ("maps converted from pages", self.converted_maps),
             ("blocks promoted", self.promoted_blocks),
             ("blocks demoted", self.demoted_blocks),

@@ -27,7 +27,7 @@ use gemel_node::internal_requests::ChapSource;
 use gemel_node::volume_spec::volume_spec;
 use gemel_store_api::SnapshotStore;
 use gemel_store_api::outlook::Compression;
-use gemel_volume::{Volume, VolumeControl};
+use gemel_volume::Volume;
 
 /// Follows the control state.
 pub(super) struct Follower {
@@ -146,10 +146,9 @@ impl Follower {
     /// Tells a volume which snapshot names are free, and how often a rollback renews its marker.
     pub(super) fn prepare_snapshot(&self, volume: &Volume<impl SnapshotStore + 'static>) {
         let Some(state) = self.newest.borrow().clone() else { return };
-        VolumeControl(volume).set_deleted_snapshots(state.deleted_snapshots(volume.id()));
+        volume.set_deleted_snapshots(state.deleted_snapshots(volume.id()));
         // After each sixty-fourth of the volume, but between 2 MiB and 1 GiB.
-        VolumeControl(volume)
-            .allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);
+        volume.allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);
     }
 
     /// Stores the labels of these volumes, if they are pending.

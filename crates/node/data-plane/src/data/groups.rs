@@ -17,7 +17,7 @@ use gemel_pair::group_rollback::carry_out_phase;
 use gemel_store::Store;
 use gemel_volume::cuts::MAX_HOLD;
 use gemel_volume::recovery_line::CutNumbers;
-use gemel_volume::{SnapshotError, Volume, VolumeControl};
+use gemel_volume::{SnapshotError, Volume};
 
 impl DataThread {
     pub(super) fn handle_group(self: &Rc<Self>, request: GroupRequest) {
@@ -26,7 +26,7 @@ impl DataThread {
             GroupRequest::Cut(cut, reply) => answer(reply, Ok(self.cut(cut))),
             GroupRequest::Candidates(id, newest, count, reply) => self.spawn_request(reply, async move {
                 let volume = thread.with_window(id)?;
-                with_snapshot_timeout(VolumeControl(&volume).candidates(newest, count)).await
+                with_snapshot_timeout(volume.candidates(newest, count)).await
             }),
             GroupRequest::RollBack(id, now_unix_ms, reply) => {
                 self.spawn_request(reply, async move { Ok(thread.advance_rollback(id, now_unix_ms).await) })
@@ -51,7 +51,7 @@ impl DataThread {
     /// A volume that is ready to take a recovery point.
     pub(super) fn with_window(&self, id: VolumeId) -> Result<Volume<ServedStore<Store>>, EngineError> {
         let volume = self.unsuspended(id)?;
-        VolumeControl(&volume).join_cuts(&self.cut_clock);
+        volume.join_cuts(&self.cut_clock);
         Ok(volume)
     }
 

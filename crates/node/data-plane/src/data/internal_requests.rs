@@ -13,7 +13,6 @@ use gemel_message::ToMessage;
 use gemel_message::message;
 use gemel_node::engine::EngineError;
 use gemel_node::engine::{Reply, Request};
-use gemel_volume::VolumeControl;
 
 impl DataThread {
     /// Returns a request that has to wait its turn instead.
@@ -47,8 +46,7 @@ impl DataThread {
             Request::SnapshotSpace(id, snapshot, timeout, reply) => match self.device(id) {
                 Ok(volume) => {
                     self.follower.prepare_snapshot(&volume);
-                    let dropped =
-                        VolumeControl(&volume).dropped_with(snapshot).unwrap_or_else(|_| vec![snapshot]);
+                    let dropped = volume.dropped_with(snapshot).unwrap_or_else(|_| vec![snapshot]);
                     let each = dropped
                         .into_iter()
                         .map(|snapshot| self.snapshot_space.measure(volume.clone(), snapshot));
@@ -76,7 +74,7 @@ impl DataThread {
                 self.spawn_on(reply, async move |thread| Ok(thread.pool.store().overcount_bytes().await))
             }
             Request::BeginGap(id, absence, cloned, reply) => self.spawn_on(reply, async move |thread| {
-                Ok(VolumeControl(&thread.with_window(id)?).begin_gap(absence, &cloned).await?)
+                Ok(thread.with_window(id)?.begin_gap(absence, &cloned).await?)
             }),
             Request::Shortage(free_bytes, reply) => {
                 answer(reply, Ok(self.pool.store().shortage_bytes(free_bytes)))
@@ -85,10 +83,10 @@ impl DataThread {
                 let rollback = |id| {
                     let volume = self.volumes.get(id)?.unit.device()?;
                     if let Some((mark, cursor)) = state.saved_rollback(id) {
-                        VolumeControl(&volume).resume_rollback(mark.into(), cursor);
+                        volume.resume_rollback(mark.into(), cursor);
                     }
-                    let status = VolumeControl(&volume).rollback_status()?;
-                    VolumeControl(&volume)
+                    let status = volume.rollback_status()?;
+                    volume
                         .limit_rollback(state.pace(JobKind::Rollback.of(id, status.run())).bytes_per_second);
                     // The rollback may have begun on the other node, or before a restart.
                     self.follower.prepare_snapshot(&volume);
@@ -128,7 +126,7 @@ impl DataThread {
             Request::RepairMap(id, reply) => self.repair_map(id, reply),
             Request::Verify(id, from, reply) => self.spawn_request(reply, self.verify(id, from).map(Ok)),
             Request::PollStarved(id, reply) => {
-                answer(reply, self.device(id).map(|volume| VolumeControl(&volume).poll_starved()))
+                answer(reply, self.device(id).map(|volume| volume.poll_starved()))
             }
             change => return Some(change),
         }

@@ -11,7 +11,7 @@ use futures::future::{LocalBoxFuture, Shared};
 
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::SnapshotStore;
-use gemel_volume::{Volume, VolumeControl};
+use gemel_volume::Volume;
 
 /// The measurements, by snapshot.
 #[derive(Default)]
@@ -39,8 +39,7 @@ impl SnapshotSpace {
         volume: Volume<S>,
         snapshot: Version,
     ) -> impl Future<Output = Option<u64>> + use<S> {
-        let (key, neighbours) =
-            ((volume.id(), snapshot), VolumeControl(&volume).neighbours(snapshot).unwrap_or_default());
+        let (key, neighbours) = ((volume.id(), snapshot), volume.neighbours(snapshot).unwrap_or_default());
         let is_fresh =
             |measured: Measured| neighbours.1 != Version::GREATEST || Instant::now() < measured.fresh_until;
         let is_usable = |measurement: &Measurement| {
@@ -55,8 +54,7 @@ impl SnapshotSpace {
             let turn = self.turn.clone();
             let measuring = async move {
                 let (_turn, began) = (turn.lock().await, Instant::now());
-                let bytes =
-                    VolumeControl(&volume).blocks_held_only_by(snapshot).await.ok()? * BLOCK_SIZE as u64;
+                let bytes = volume.blocks_held_only_by(snapshot).await.ok()? * BLOCK_SIZE as u64;
                 Some(Measured { bytes, fresh_until: Instant::now() + began.elapsed() * 10 })
             };
             let result = measuring.boxed_local().shared();

@@ -83,7 +83,7 @@ impl DataThread {
         {
             return Ok(true);
         }
-        gemel_volume::VolumeControl(&volume).outlast_clones(cloned);
+        volume.outlast_clones(cloned);
         if let Some(now_unix_ms) = due_unix_ms {
             self.finish_shrink(id).await?;
             with_snapshot_timeout(volume.take_recovery_point(now_unix_ms, cloned)).await?;

@@ -64,9 +64,6 @@ impl Default for TreeOptions {
 impl TreeOptions {
     /// Writes stall when the records in memory would fill this many memtables.
     pub const MAX_MEMTABLES: usize = 4;
-    /// The former name of [`Self::MAX_MEMTABLES`].
-    #[deprecated(note = "renamed to `MAX_MEMTABLES`")]
-    pub const MOST_MEMTABLES: usize = Self::MAX_MEMTABLES;
     /// At this many memtables, a write stall is imminent.
     pub const PRESSING_MEMTABLES: usize = Self::MAX_MEMTABLES - 1;
 
@@ -108,12 +105,6 @@ impl TreeOptions {
     pub fn max_bytes(&self, blocks: u64) -> u64 {
         let cached = self.cache_bytes.max(self.index_bytes) + self.mixed_regions * REGION_BYTES;
         (cached + self.memtable_bytes()) as u64 + blocks / REGION_BLOCKS * FULL_REGION_BYTES
-    }
-
-    /// The former name of [`Self::max_bytes`].
-    #[deprecated(note = "renamed to `max_bytes`")]
-    pub fn most_bytes(&self, blocks: u64) -> u64 {
-        self.max_bytes(blocks)
     }
 
     fn memtable_bytes(&self) -> usize {

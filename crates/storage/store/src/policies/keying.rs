@@ -18,7 +18,7 @@ use gemel_base::block_key::BlockSecret;
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_format::mac::KeyRecord;
-use gemel_format::root::{LogPosition, PackedRow, Root};
+use gemel_format::root::{LogPosition, Root};
 use gemel_map::KeyedSince;
 use gemel_message::message;
 

@@ -34,7 +34,6 @@ use gemel_segments::{Segment, SegmentState, Segments};
 
 /// The progress of restriping, since it began or the pool was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RestripeProgress {
     /// The data to rewrite.
     pub total_bytes: u64,

@@ -6,7 +6,6 @@ use super::Store;
 
 /// The pool's current backlog, and counts since it was opened.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Activity {
     /// Blocks of the map that lookups found in the cache. The cleaner's lookups do not count.
     pub map_cache_hits: u64,

@@ -79,29 +79,29 @@ impl Store {
         }
         all
     }
-}
 
-/// For how long unreadable rows have been blocking merges.
-pub fn merges_blocked_for(store: &Store) -> Duration {
-    let since = store.parts().map_repair.failing_since();
-    since.map_or(Duration::ZERO, |since| store.parts().env.runtime.now().since(since))
-}
+    /// For how long unreadable rows have been blocking merges.
+    pub fn merges_blocked_for(&self) -> Duration {
+        let since = self.parts().map_repair.failing_since();
+        since.map_or(Duration::ZERO, |since| self.parts().env.runtime.now().since(since))
+    }
 
-/// Lets merges continue without the unreadable rows of a volume that has no other copy. Reading their blocks keeps failing until
-/// they are overwritten. Only corrupt rows go: a disk that is missing, or fails a read, may still have them.
-///
-/// # Errors
-/// [`StoreError::Offline`].
-pub fn abandon_lost_rows(store: &Store, volume: VolumeId) -> LocalBoxFuture<'_, Result<(), StoreError>> {
-    Box::pin(async move {
-        let (parts, array) = (store.parts(), store.array());
-        let has_all_disks = || array.live().difference(array.rebuilding()) == array.all_slots();
-        if has_all_disks() && parts.map_repair.lost_rows().iter().any(|rows| rows.volume == volume) {
-            let failed_reads = array.failed_reads();
-            parts.map_repair.locate().await?;
-            let are_corrupt = has_all_disks() && array.failed_reads() == failed_reads;
-            parts.map_repair.discard_if(|rows| rows.volume == volume && are_corrupt);
-        }
-        Ok(())
-    })
+    /// Lets merges continue without the unreadable rows of a volume that has no other copy. Reading their blocks keeps failing until
+    /// they are overwritten. Only corrupt rows go: a disk that is missing, or fails a read, may still have them.
+    ///
+    /// # Errors
+    /// [`StoreError::Offline`].
+    pub fn abandon_lost_rows(&self, volume: VolumeId) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let (parts, array) = (self.parts(), self.array());
+            let has_all_disks = || array.live().difference(array.rebuilding()) == array.all_slots();
+            if has_all_disks() && parts.map_repair.lost_rows().iter().any(|rows| rows.volume == volume) {
+                let failed_reads = array.failed_reads();
+                parts.map_repair.locate().await?;
+                let are_corrupt = has_all_disks() && array.failed_reads() == failed_reads;
+                parts.map_repair.discard_if(|rows| rows.volume == volume && are_corrupt);
+            }
+            Ok(())
+        })
+    }
 }

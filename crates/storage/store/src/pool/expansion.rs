@@ -18,7 +18,6 @@ use crate::state::map::tree_options;
 
 /// What an expansion changes. Pairs are the values before and after.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Expansion {
     /// The disks of the capacity tier.
     pub disks: (usize, usize),
@@ -44,16 +43,6 @@ impl Store {
     /// # Errors
     /// As [`gemel_array::Array::plan_expansion`].
     pub fn plan_expansion(
-        &self,
-        tier: Tier,
-        new: &[DiskProperties],
-        unused_bytes: u64,
-    ) -> Result<Expansion, ExpandError> {
-        self.plan_expansion_with_parity((tier, false), new, unused_bytes)
-    }
-
-    /// The same for [`Store::expand_with_parity`].
-    pub fn plan_expansion_with_parity(
         &self,
         (tier, adds_parity): (Tier, bool),
         new: &[DiskProperties],
@@ -92,19 +81,11 @@ impl Store {
     }
 
     /// Adds disks to the pool, or takes the space of disks that have grown. Once begun, it continues if the future is dropped.
+    /// With `adds_parity`, the tier is converted to double parity in the background.
     ///
     /// # Errors
     /// As [`gemel_array::Array::expand`].
-    pub async fn expand(&self, new: NewDisks) -> Result<(), ExpandError> {
-        self.expand_with_parity(new, false).await
-    }
-
-    /// The same, and with `adds_parity` the tier is converted to double parity in the background.
-    pub fn expand_with_parity(
-        &self,
-        new: NewDisks,
-        adds_parity: bool,
-    ) -> LocalBoxFuture<'_, Result<(), ExpandError>> {
+    pub fn expand(&self, new: NewDisks, adds_parity: bool) -> LocalBoxFuture<'_, Result<(), ExpandError>> {
         Box::pin(async move {
             let (store, (done, result)) = (self.clone(), futures::channel::oneshot::channel());
             // Stopping halfway could leave the disks with another geometry than the open pool has.

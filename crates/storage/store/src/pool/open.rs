@@ -12,7 +12,7 @@ use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::mac::{Authenticator, KeyRecord};
-use gemel_format::root::{LogPosition, MAX_RECOVERY_BOUNDARIES, PackedRow};
+use gemel_format::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
 
 use super::{Parts, PoolError, Store};
 use crate::base::env::Env;

@@ -12,7 +12,6 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 use gemel_disk::Operation;
 use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry};
-use gemel_format::root::PackedRow;
 use gemel_format::shape::Shape;
 use gemel_format::{mac, narrow};
 use gemel_store_api::BlockStore;

@@ -295,7 +295,7 @@ fn add_parity(pool: &mut Pool) -> Result<(), ExpandError> {
         overwrite_foreign: false,
         unused_bytes: 0,
     };
-    pool.block_on(pool.store.expand_with_parity(new, true))
+    pool.block_on(pool.store.expand(new, true))
 }
 
 fn survives_without(pool: &mut Pool, slots: [Slot; 2]) {

@@ -166,7 +166,7 @@ pub(super) fn a_pool_without_spare_segments_is_converted_and_restriped() {
         overwrite_foreign: false,
         unused_bytes: 0,
     };
-    pool.block_on(pool.store.expand(new)).unwrap();
+    pool.block_on(pool.store.expand(new, false)).unwrap();
     pool.wait(Duration::from_secs(60));
     assert_eq!(pool.store.restripe_progress(), None);
     pool.block_on(pool.store.array().remove_disk(Slot(0), "test")).unwrap();

@@ -15,7 +15,6 @@ use super::hostile::overwrite;
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
-use crate::pool::damage::{abandon_lost_rows, merges_blocked_for};
 use crate::services::relocation::Round;
 use gemel_segments::SegmentState;
 
@@ -54,8 +53,8 @@ fn lost_rows_of_a_local_volume_cost_only_their_blocks() {
     let (mut pool, lost) = with_lost_rows();
     pool.write(OTHER, 0..10).unwrap();
     assert!(pool.block_on(pool.store.merge_map()).is_err());
-    assert!(merges_blocked_for(&pool.store) >= Duration::from_secs(30));
-    pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+    assert!(pool.store.merges_blocked_for() >= Duration::from_secs(30));
+    pool.block_on(pool.store.abandon_lost_rows(VOLUME)).unwrap();
     let some = (pool.capacity_blocks() - BLOCKS) / 4;
     (0..BLOCKS / some).for_each(|_| pool.write(OTHER, 0..some).unwrap());
     pool.block_on(pool.store.merge_map()).unwrap();
@@ -72,7 +71,7 @@ fn lost_rows_of_a_local_volume_cost_only_their_blocks() {
 fn rows_are_not_abandoned_while_a_disk_is_missing() {
     let (pool, _) = with_lost_rows();
     pool.block_on(pool.store.array().remove_disk(gemel_array::Slot(0), "test")).unwrap();
-    pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+    pool.block_on(pool.store.abandon_lost_rows(VOLUME)).unwrap();
     assert!(pool.store.parts().map_repair.has_lost_rows());
 }
 
@@ -88,7 +87,7 @@ fn rows_are_not_abandoned_for_read_errors_that_may_pass() {
     assert!(pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 1)).is_err());
     pool.wait(Duration::from_secs(1));
     assert!(pool.store.parts().map_repair.has_lost_rows() && pool.store.array().is_whole());
-    pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+    pool.block_on(pool.store.abandon_lost_rows(VOLUME)).unwrap();
     pool.media.iter().for_each(|medium| medium.clear_faults());
     pool.read(0..2000);
 }
@@ -119,7 +118,7 @@ pub(super) fn a_shrink_that_waits_for_the_map_resumes_without_a_restart() {
         );
 
         pool.media.iter().for_each(|medium| medium.clear_faults());
-        pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+        pool.block_on(pool.store.abandon_lost_rows(VOLUME)).unwrap();
         pool.wait(Duration::from_secs(120));
         assert_eq!(pool.store.array().leaving(), MemberSet::EMPTY, "permanent: {is_permanent}");
         let lost = pool.store.suspect_blocks(VOLUME);

@@ -135,7 +135,7 @@ fn a_window_whose_only_point_is_cloned_outlasts_a_restart() {
         volume.take_recovery_point(1000, &[]).await.unwrap();
         let cloned = [volume.recovery_points().unwrap()[0].version];
         for (now_ms, is_taken) in [(2000, true), (3000, false)] {
-            crate::VolumeControl(&volume).outlast_clones(&cloned);
+            volume.outlast_clones(&cloned);
             assert_eq!(volume.take_recovery_point(now_ms, &cloned).await, Ok(is_taken));
         }
         volume.write(0, block(2)).await.unwrap();
@@ -267,7 +267,7 @@ fn a_stay_at_another_site_is_a_gap_from_the_last_sign_of_use() {
                 volume.take_recovery_point(at, &[]).await.unwrap();
             }
             let absence = crate::Absence { replicated_unix_ms, max_pause_ms: 10_000 };
-            crate::VolumeControl(&volume).begin_gap(absence, &[]).await.unwrap();
+            volume.begin_gap(absence, &[]).await.unwrap();
             let volume = reopened(&volume);
             assert_eq!(volume.take_recovery_point(90_000, &[]).await, Ok(true));
             let is_known = |at| !recovery_point_at(&volume.window().unwrap(), at).unwrap().times.begins_gap();

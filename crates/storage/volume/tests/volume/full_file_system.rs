@@ -10,7 +10,6 @@ use gemel_disk::Disk;
 use gemel_store::{Store, StoreOptions};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
-use gemel_volume::VolumeControl;
 use gemel_volume::device::DeviceError;
 
 use super::*;
@@ -34,7 +33,7 @@ fn a_refused_write_costs_no_snapshots() {
         );
         let write = |address| volume.write(address, vec![Bytes::from(vec![1; 64 * 4096])]);
         // Replication polls so, and a retention window takes the other flag.
-        assert!(!VolumeControl(&volume).poll_starved());
+        assert!(!volume.poll_starved());
 
         media.iter().for_each(|medium| medium.limit_space(Some(0)));
         let refused = async {
@@ -43,7 +42,7 @@ fn a_refused_write_costs_no_snapshots() {
             media.iter().for_each(|medium| medium.limit_space(None));
         };
         assert_eq!(futures::join!(write(0), refused).0, Ok(()), "it has waited");
-        assert_eq!((volume.take_want_of_space(), VolumeControl(&volume).poll_starved()), (false, false));
+        assert_eq!((volume.take_want_of_space(), volume.poll_starved()), (false, false));
     };
     executor.block_on(work).unwrap();
 }

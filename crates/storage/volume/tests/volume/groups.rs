@@ -6,7 +6,7 @@ use futures::future::{maybe_done, select};
 use gemel_base::runtime::Runtime;
 use gemel_volume::cuts::CutClock;
 use gemel_volume::recovery_line::recovery_line;
-use gemel_volume::{PruneRule, VolumeControl, recovery_point_at};
+use gemel_volume::{PruneRule, recovery_point_at};
 
 use super::*;
 
@@ -34,7 +34,7 @@ impl Site {
             pool: BufferPool::new(1 << 20),
         };
         let (volume, node) = (Volume::open(parameters, services), (id + epoch as usize) % 2);
-        VolumeControl(&volume).join_cuts(&self.clocks[node]);
+        volume.join_cuts(&self.clocks[node]);
         volume.take_recovery_point(now_ms, &[]).await.unwrap();
         (volume, node)
     }
@@ -97,7 +97,7 @@ impl Site {
             let mut all = Vec::new();
             for volume in (0..4).map(|id| self.volume(id)) {
                 let newest = recovery_point_at(&volume.window().unwrap(), at_ms).unwrap();
-                all.push(VolumeControl(&volume).candidates(newest.version, 100).await.unwrap());
+                all.push(volume.candidates(newest.version, 100).await.unwrap());
             }
             let is_consistent = async |line: &[usize]| {
                 let mut counters = Vec::new();
@@ -158,18 +158,18 @@ fn a_repeated_rollback_keeps_the_first_undo_snapshot_and_earlier_lines() {
             let (volume, before) =
                 (site.volume(id), SnapshotRecord { taken_unix_ms: 90_000, ..snapshot("before") });
             let to = volume.window().unwrap()[0].version;
-            VolumeControl(&volume).check_rollback(to, &before).await.unwrap();
-            VolumeControl(&volume).roll_back_once(to, &before).await.unwrap();
+            volume.check_rollback(to, &before).await.unwrap();
+            volume.roll_back_once(to, &before).await.unwrap();
             let undo = volume.snapshots().await.unwrap().remove(0);
             volume.close().await;
             let reopened = site.open(id, (2, volume.latest_version().sequence + 1), 91_000).await;
             site.volumes.borrow_mut()[id] = reopened;
             let volume = site.volume(id);
-            VolumeControl(&volume).roll_back_once(to, &before).await.unwrap();
+            volume.roll_back_once(to, &before).await.unwrap();
             site.runtime.sleep(Duration::from_secs(1)).await;
             assert_eq!(volume.snapshots().await.unwrap(), [undo]);
             let version = volume.latest_version();
-            VolumeControl(&volume).roll_back_once(to, &before).await.unwrap();
+            volume.roll_back_once(to, &before).await.unwrap();
             assert_eq!(volume.latest_version(), version, "hosts may have written since");
         }
         assert_eq!(site.check().await, (ROUNDS as usize, 0));
@@ -189,7 +189,7 @@ fn a_cut_delays_only_volumes_that_are_held_and_written() {
             assert_eq!(write.as_mut().output_mut().is_none(), is_held);
             cut.confirm([0, theirs]);
             write.await;
-            let newest = VolumeControl(&volume).candidates(volume.latest_version(), 1).await.unwrap()[0];
+            let newest = volume.candidates(volume.latest_version(), 1).await.unwrap()[0];
             assert_eq!(newest.horizon[1] == theirs, is_held);
         }
     });
@@ -203,12 +203,11 @@ fn an_abandoned_rollback_and_its_retry_take_one_undo_snapshot() {
         let rig = Rig::new(seed, 4096, 16);
         rig.run(async {
             let to = rig.volume.take_snapshot(&snapshot("good")).await.unwrap();
-            let (control, before) =
-                (VolumeControl(&rig.volume), SnapshotRecord { id: 77, ..snapshot("undo") });
-            let first = Box::pin(control.roll_back_once(to, &before));
+            let (volume, before) = (&rig.volume, SnapshotRecord { id: 77, ..snapshot("undo") });
+            let first = Box::pin(volume.roll_back_once(to, &before));
             drop(select(first, rig.world.sleep(Duration::from_micros(seed))).await);
-            if control.roll_back_once(to, &before).await.is_err() {
-                control.roll_back_once(to, &before).await.unwrap();
+            if volume.roll_back_once(to, &before).await.is_err() {
+                volume.roll_back_once(to, &before).await.unwrap();
             }
             let listed = rig.volume.snapshots().await.unwrap();
             assert_eq!(listed.iter().filter(|(_, own)| own.name == "undo").count(), 1, "seed {seed}");

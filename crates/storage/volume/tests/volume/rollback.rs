@@ -12,7 +12,7 @@ use gemel_store_api::SnapshotStore;
 use gemel_store_api::space::SpaceRule;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
-use gemel_volume::{Shrinking, SnapshotError, VolumeControl};
+use gemel_volume::{Shrinking, SnapshotError};
 
 use super::*;
 
@@ -69,7 +69,7 @@ fn a_rollback_that_lacked_space_resumes_where_it_was() {
             set_quota(&store, 4096 + 3072);
             volume.roll_back(to, &record("before", 2)).await.unwrap();
             world.sleep(Duration::from_millis(3500)).await;
-            let status = VolumeControl(&volume).rollback_status().unwrap();
+            let status = volume.rollback_status().unwrap();
             assert_eq!(
                 (status.cursor, status.error),
                 (3072, Some(gemel_store_api::StoreError::OutOfSpace.into()))
@@ -78,7 +78,7 @@ fn a_rollback_that_lacked_space_resumes_where_it_was() {
                 volume.close().await;
                 volume = open_on(&store, &world, 2);
                 // Even a cursor that claims too much loses nothing.
-                VolumeControl(&volume).resume_rollback(status.mark, status.cursor + 512);
+                volume.resume_rollback(status.mark, status.cursor + 512);
                 volume.go_on_with_rollback();
             }
             set_quota(&store, 0);
@@ -104,7 +104,7 @@ fn the_name_of_a_deleted_target_is_free_during_its_rollback() {
         volume.roll_back(to, &record("before", 2)).await.unwrap();
         let again = record("good", 3);
         assert_eq!(volume.take_snapshot(&again).await, Err(SnapshotError::NameTaken("good".to_owned())));
-        VolumeControl(&volume).set_deleted_snapshots([1].into());
+        volume.set_deleted_snapshots([1].into());
         volume.take_snapshot(&again).await.unwrap();
         assert!(volume.rollback().unwrap().is_some());
     };
@@ -129,20 +129,18 @@ fn a_rollback_that_discards_the_old_state_needs_little_more_than_its_result() {
             volume.write(3000 * 8, vec![vec![3; 4096].into()]).await.unwrap();
             expected[3000 * 4096..][..4096].fill(3);
             world.sleep(Duration::from_secs(60)).await;
-            let mut status = VolumeControl(&volume).rollback_status();
+            let mut status = volume.rollback_status();
             assert!(status.is_some(), "the first marker keeps the old state");
             for epoch in 2..200 {
                 volume.close().await;
                 volume = open_on(&store, &world, epoch);
-                VolumeControl(&volume).allow_marker_renewal(interval);
-                status
-                    .iter()
-                    .for_each(|status| VolumeControl(&volume).resume_rollback(status.mark, status.cursor));
+                volume.allow_marker_renewal(interval);
+                status.iter().for_each(|status| volume.resume_rollback(status.mark, status.cursor));
                 assert!(volume.read(0, 3072 * 8).await.unwrap().concat() == expected);
                 let Some(_) = volume.rollback().unwrap() else { break };
                 volume.go_on_with_rollback();
                 world.sleep(Duration::from_millis(u64::from(epoch * epoch))).await;
-                status = VolumeControl(&volume).rollback_status();
+                status = volume.rollback_status();
             }
             assert_eq!(*store.snapshot_versions(VOLUME).unwrap(), [to]);
         };

@@ -355,7 +355,7 @@ impl SiteVolume for Served {
     }
 
     async fn begin_gap(&self, absence: gemel_volume::Absence) -> Result<(), Failure> {
-        Ok(gemel_volume::VolumeControl(&self.0).begin_gap(absence, &[]).await?)
+        Ok(self.0.begin_gap(absence, &[]).await?)
     }
 
     async fn ranges(

@@ -170,7 +170,7 @@ fn a_shrink_ends_after_any_loss() {
             let disks = cluster.incarnation(P).unwrap().open_disks(first..first + 1).await;
             let disks = disks.into_iter().map(|disk| (disk, Uuid([1; 16]))).collect();
             let new = NewDisks { tier: Tier::Capacity, disks, overwrite_foreign: true, unused_bytes: 0 };
-            store.expand_with_parity(new, false).await.unwrap();
+            store.expand(new, false).await.unwrap();
             let leaving = MemberSet::first(0).with(Slot(slot));
             until(cluster, "the disk can leave", || store.plan_shrink(leaving).is_ok()).await;
             store.shrink(leaving).await.unwrap();

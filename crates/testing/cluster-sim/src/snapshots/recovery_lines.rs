@@ -15,7 +15,6 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
 use gemel_pair::ServedStore;
 use gemel_store::Store;
-use gemel_volume::VolumeControl;
 use gemel_volume::cuts::{Cut, MAX_HOLD};
 use gemel_volume::recovery_line::{Candidate, CutNumbers, recovery_line};
 
@@ -71,9 +70,8 @@ impl Cluster {
         let mut all: Vec<Vec<Candidate>> = Vec::new();
         for volume in VOLUMES {
             let served = self.served(volume)?;
-            let listing = self.with_served(&served, |volume| async move {
-                VolumeControl(&volume).candidates(Version::GREATEST, 16).await
-            });
+            let listing = self
+                .with_served(&served, |volume| async move { volume.candidates(Version::GREATEST, 16).await });
             let mut points = listing.await?.ok()?;
             points.truncate(points.len().saturating_sub(self.random.index(2)));
             all.push(points);
@@ -146,7 +144,7 @@ impl DataPlane {
             if let Some(device) =
                 self.unit(id).filter(|unit| !unit.is_suspended()).and_then(|unit| unit.device())
             {
-                VolumeControl(device.volume()).join_cuts(&self.cut_clock);
+                device.volume().join_cuts(&self.cut_clock);
                 let is_due = self.cluster.in_sync(id) == 2 || self.cluster.random.below(3) == 0;
                 members.push((device.volume().clone(), is_due));
             }

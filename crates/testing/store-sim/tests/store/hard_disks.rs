@@ -363,7 +363,7 @@ impl Pool {
         };
         let disks = vec![disk(8), disk(9)];
         self.store
-            .expand(NewDisks { tier: Tier::Fast, disks, overwrite_foreign: false, unused_bytes: 0 })
+            .expand(NewDisks { tier: Tier::Fast, disks, overwrite_foreign: false, unused_bytes: 0 }, false)
             .await
             .unwrap();
         self.world.sleep(Duration::from_secs(5)).await;

@@ -34,7 +34,7 @@ fn counts(report: &Report, features: &[&str]) -> Vec<(&'static str, u64)> {
     let is_typical = ["double parity", "hard disks"].iter().all(|name| features.contains(name));
     let typical = ("pools with double parity on hard disks", u64::from(is_typical));
     let accidents = ACCIDENTS.map(|name| (name, u64::from(features.contains(&name))));
-    [&report.counts()[..], &report.growth_counts(), &[typical], &accidents].concat()
+    [&report.counts()[..], &[typical], &accidents].concat()
 }
 
 /// `SEEDS` and `FIRST` choose other seeds.

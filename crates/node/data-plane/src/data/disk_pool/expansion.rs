@@ -52,10 +52,8 @@ impl DiskPool {
             ExpandError::Disk(error) => with_hint(&error, self.encryption.is_wanted()),
             error => error.to_message().into(),
         };
-        let plan = self
-            .store
-            .plan_expansion_with_parity((tier, adds_parity), &properties, new.unused_bytes)
-            .map_err(refusal)?;
+        let plan =
+            self.store.plan_expansion((tier, adds_parity), &properties, new.unused_bytes).map_err(refusal)?;
         if !is_fast {
             let (geometry, data_disks) = (self.store.array().geometry(), plan.disks.1 - plan.parity.1);
             // Volumes get 85 % of a pool of such a size.
@@ -75,7 +73,7 @@ impl DiskPool {
             for path in &to_wipe {
                 new_pool::wipe_signatures(path).await?;
             }
-            self.store.expand_with_parity(new, adds_parity).await.map_err(refusal)?;
+            self.store.expand(new, adds_parity).await.map_err(refusal)?;
             self.remeasure_spares().await;
             // If this fails, the paths stay optional, and are still found.
             let _ =

@@ -111,10 +111,10 @@ impl DiskPool {
     pub(crate) async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError> {
         /// The errors may be transient. After twice as long, the pool may have to go offline.
         const DELAY: std::time::Duration = std::time::Duration::from_secs(15);
-        if gemel_store::merges_blocked_for(&self.store) < DELAY {
+        if self.store.merges_blocked_for() < DELAY {
             return Ok(());
         }
-        gemel_store::abandon_lost_rows(&self.store, volume).await.map_err(|error| error.to_message().into())
+        self.store.abandon_lost_rows(volume).await.map_err(|error| error.to_message().into())
     }
 
     /// Whether a volume is a clone that is linked to its origin in this pool.

@@ -7,7 +7,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, Parity, Tier};
 use gemel_format::batch::{BatchHeader, HEADS, HeadRecord, SegmentUse};
 use gemel_format::narrow::taken_after;
-use gemel_format::root::{HeadPosition, PackedRow};
+use gemel_format::root::HeadPosition;
 use gemel_space::FOREGROUND;
 
 use super::chain::BatchResources;

@@ -40,7 +40,6 @@ part! {
 
 /// The use of the fast tier, and counts since the pool was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FastTierUsage {
     /// Its space for data.
     pub capacity_bytes: u64,

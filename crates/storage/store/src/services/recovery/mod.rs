@@ -28,7 +28,7 @@ use gemel_format::batch::{BatchHeader, Content, Entry, is_directory};
 use gemel_format::mac::KeyRecord;
 use gemel_format::pack;
 use gemel_format::repair::read_verified;
-use gemel_format::root::{CheckpointReference, LogPosition, PackedRow, Root};
+use gemel_format::root::{CheckpointReference, LogPosition, Root};
 use gemel_map::lsm::TreeOptions;
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::StoreError;

@@ -18,7 +18,7 @@ use gemel_format::headers::{Found, memberships, unverified_first_headers};
 use gemel_format::mac::Authenticator;
 use gemel_format::narrow;
 use gemel_format::repair::expected_column;
-use gemel_format::root::{HeadPosition, LogPosition, PackedRow};
+use gemel_format::root::{HeadPosition, LogPosition};
 use gemel_format::stripe::StoredStripe;
 
 use super::{MAX_REREADS, RecoveryError, RecoveryReport, check_disks_readable, offline};

@@ -8,7 +8,7 @@ use gemel_array::{Array, Location, MemberSet, SegmentIndex};
 use gemel_base::units::BlockIdentity;
 use gemel_format::batch::{BatchHeader, BatchKind};
 use gemel_format::narrow::taken_after;
-use gemel_format::root::{HeadPosition, PackedRow};
+use gemel_format::root::HeadPosition;
 use gemel_format::stripe::{StoredStripe, zero_block};
 use gemel_map::MapValue;
 use gemel_map::lsm::{TableId, is_intact};

@@ -44,7 +44,10 @@ fn beside_all_tasks(shape: Shape, write_percent: u64) {
         let (store, alone) = (&pool.store, pool.rate(16, command).await);
         let disks = vec![(shape.open(&shape.medium(8), &pool.world), Uuid([8; 16]))];
         store
-            .expand(NewDisks { tier: Tier::Capacity, disks, overwrite_foreign: false, unused_bytes: 0 })
+            .expand(
+                NewDisks { tier: Tier::Capacity, disks, overwrite_foreign: false, unused_bytes: 0 },
+                false,
+            )
             .await
             .unwrap();
         store.set_compression(VOLUME, Compression::On);

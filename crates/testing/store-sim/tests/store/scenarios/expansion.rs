@@ -14,7 +14,7 @@ pub(super) fn start_expansion(rig: &mut Rig, store: &Store, (tier, adds_parity):
         rig.media.push(medium);
     }
     let store = store.clone();
-    world.spawn(Box::pin(async move { store.expand_with_parity(new, adds_parity).await.unwrap() }));
+    world.spawn(Box::pin(async move { store.expand(new, adds_parity).await.unwrap() }));
 }
 
 #[test]
