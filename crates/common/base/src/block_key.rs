@@ -57,7 +57,7 @@ impl BlockKey {
 
     /// Whether both give the same checksums.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.0.get().map(|own| own.secret) == other.0.get().map(|other| other.secret)
+        self.0.get().map(|key| key.secret) == other.0.get().map(|other| other.secret)
     }
 
     /// What the key adds to a block's CRC; 0 until it is set.

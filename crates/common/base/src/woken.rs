@@ -60,7 +60,8 @@ impl Wake for Flag {
 /// Runs a future, and polls it only after it has been woken.
 pub async fn when_woken<F: Future>(future: F) -> F::Output {
     let (mut future, mut woken) = (pin!(future), Woken::default());
-    poll_fn(|task| woken.take(task).map_or(Poll::Pending, |mut own| future.as_mut().poll(&mut own))).await
+    poll_fn(|task| woken.take(task).map_or(Poll::Pending, |mut context| future.as_mut().poll(&mut context)))
+        .await
 }
 
 #[cfg(test)]

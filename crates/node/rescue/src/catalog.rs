@@ -104,7 +104,7 @@ impl Volume {
 
     /// Whether both are copies of one mirrored volume.
     pub(crate) fn is_replica_of(&self, other: &Self) -> bool {
-        let is_same = |(own, other): (&VolumeLabel, _)| own.is_same_volume(other);
+        let is_same = |(label, other): (&VolumeLabel, _)| label.is_same_volume(other);
         self.id == other.id
             && self.is_replica
             && other.is_replica

@@ -66,7 +66,7 @@ impl Array {
 
     /// Whether a slot counts as complete, and a disk that has held it before is kept.
     pub(super) fn has_former_disk(&self, slot: Slot) -> bool {
-        self.former_of_whole_slots().iter().any(|(own, _)| *own == slot)
+        self.former_of_whole_slots().iter().any(|(former_slot, _)| *former_slot == slot)
     }
 
     /// Closes the disk at `path` if it has left the pool, so that it can be opened again.
@@ -86,7 +86,11 @@ impl Array {
         let disk = match index.checked_sub(FIRST_SINGLE) {
             None => self.other_disks(slot, segment).into_iter().nth(index.into())?,
             Some(single) => {
-                self.former_of_whole_slots().into_iter().nth(single.into()).filter(|(own, _)| *own == slot)?.1
+                self.former_of_whole_slots()
+                    .into_iter()
+                    .nth(single.into())
+                    .filter(|(former_slot, _)| *former_slot == slot)?
+                    .1
             }
         };
         // The pool may have grown since the disk has left.
@@ -106,8 +110,11 @@ impl Array {
         let has_it = !self.unproven_on(segment).contains(slot);
         let successor = membership.successor().filter(|open| open.slot == slot && has_it);
         let (former, is_whole) = (membership.former.borrow(), membership.fully_rebuilt().contains(slot));
-        let former =
-            former.iter().rev().filter(|(own, _)| *own == slot && !is_whole).map(|(_, disk)| disk.clone());
+        let former = former
+            .iter()
+            .rev()
+            .filter(|(former_slot, _)| *former_slot == slot && !is_whole)
+            .map(|(_, disk)| disk.clone());
         let unproven = membership.disk(slot).filter(|_| self.lacks(slot, segment));
         successor.map(|open| open.open.disk.clone()).into_iter().chain(former).chain(unproven).collect()
     }

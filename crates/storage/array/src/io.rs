@@ -240,8 +240,10 @@ impl Array {
             });
         // A discard is advisory, so its result is ignored.
         join_all(discards).await;
-        if let Some(own) =
-            self.membership().successor().filter(|own| self.tier_of_slot(own.slot) == self.tier_of(segment))
+        if let Some(own) = self
+            .membership()
+            .successor()
+            .filter(|successor| self.tier_of_slot(successor.slot) == self.tier_of(segment))
         {
             self.membership()
                 .on_successor(&own, Operation::Discard, own.open.disk.discard(offset, length))

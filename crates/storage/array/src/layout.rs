@@ -179,7 +179,7 @@ mod tests {
             layout.encode(&mut bytes);
             let geometry = Geometry { disk_count, rows: 8, segment_count };
             Some(Layout::decode(&mut Reader::new(&bytes)).unwrap())
-                .filter(|own| own.fits(&geometry, MemberSet::EMPTY))
+                .filter(|layout| layout.fits(&geometry, MemberSet::EMPTY))
         };
         assert_eq!(decoded(&layout(), 5, 55), Some(layout()));
         assert_eq!(decoded(&layout(), 4, 55), None);

@@ -262,7 +262,7 @@ impl Membership {
 
     /// Closes the disks that have left a slot, so that they can be opened again.
     pub(super) fn let_go(&self, slot: Slot) {
-        self.former.borrow_mut().retain(|(own, _)| *own != slot);
+        self.former.borrow_mut().retain(|(former_slot, _)| *former_slot != slot);
         if !self.state.borrow().record.members().contains(slot) {
             self.disks.borrow_mut()[slot.index()] = None;
         }
@@ -382,7 +382,7 @@ impl Membership {
                 record.set_rebuild(slot, rebuild);
             }
             if let Some((own, progress)) =
-                record.successor.as_mut().filter(|own| own.uuid == disk).zip(rebuild)
+                record.successor.as_mut().filter(|successor| successor.uuid == disk).zip(rebuild)
             {
                 own.progress = progress;
             }

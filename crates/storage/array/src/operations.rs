@@ -97,7 +97,9 @@ impl Operations {
             let mut slots = MemberSet::EMPTY.with(slot);
             if let group @ Some(_) = disk.properties().flush_group {
                 let is_in = |other: &Slot| {
-                    membership.disk(*other).is_some_and(|own| own.properties().flush_group == group)
+                    membership
+                        .disk(*other)
+                        .is_some_and(|other_disk| other_disk.properties().flush_group == group)
                 };
                 slots = live.iter().filter(is_in).fold(slots, MemberSet::with);
             }

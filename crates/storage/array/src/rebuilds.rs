@@ -189,7 +189,7 @@ impl Array {
             self.membership().commit_rebuild((slot, disk), None).await?;
         }
         let complete = self.membership().fully_rebuilt();
-        for own in complete.iter().filter(|own| *own == slot || complete == self.all_slots()) {
+        for own in complete.iter().filter(|rebuilt| *rebuilt == slot || complete == self.all_slots()) {
             self.membership().let_go(own);
         }
         if self.membership().with_record(PoolRecord::rebuilding) == MemberSet::EMPTY && !self.is_replacing() {

@@ -182,7 +182,8 @@ impl PoolRecord {
     pub(crate) fn exclude(&mut self, exclusion: Exclusion) {
         self.disks[exclusion.slot.index()].member = false;
         self.set_rebuild(exclusion.slot, None);
-        self.successor.take_if(|own| own.progress.slot == exclusion.slot && own.failure.is_some());
+        self.successor
+            .take_if(|successor| successor.progress.slot == exclusion.slot && successor.failure.is_some());
         self.exclusions[1] = self.exclusions[0].replace(exclusion);
     }
 

@@ -181,11 +181,11 @@ impl Array {
             record.removal = Removal {
                 leaving: MemberSet::EMPTY,
                 removed: record.removal.removed.union(slots),
-                cancelled: record.removal.cancelled.map(|own| own.difference(slots)),
+                cancelled: record.removal.cancelled.map(|cancelled| cancelled.difference(slots)),
             };
             record.layout.fast = record.layout.fast.difference(slots);
             record.parity = record.parity.without(slots);
-            record.successor.take_if(|own| slots.contains(own.progress.slot));
+            record.successor.take_if(|successor| slots.contains(successor.progress.slot));
         };
         self.membership().commit_confirmed(change).await?;
         self.membership().successor.borrow_mut().take_if(|open| slots.contains(open.slot));

@@ -70,7 +70,7 @@ impl Array {
         };
         let committed = membership.commit_confirmed(begin).await;
         let has_begun = membership.with_record(|record| {
-            record.active_successor().is_some_and(|own| own.uuid == uuid)
+            record.active_successor().is_some_and(|successor| successor.uuid == uuid)
                 || record.disks[slot.index()].uuid == uuid
         });
         if committed.is_err() || !has_begun {
@@ -91,7 +91,8 @@ impl Array {
     /// slot by now.
     pub async fn cancel_replacement(&self, uuid: Uuid) -> Result<bool, ArrayError> {
         let membership = self.membership();
-        let cancel = |record: &mut PoolRecord| _ = record.successor.take_if(|own| own.uuid == uuid);
+        let cancel =
+            |record: &mut PoolRecord| _ = record.successor.take_if(|successor| successor.uuid == uuid);
         membership.commit_confirmed(cancel).await?;
         if membership.successor.borrow_mut().take_if(|open| open.uuid == uuid).is_some() {
             membership.left.notify();
@@ -246,7 +247,7 @@ impl Membership {
         }
         let may_join = is_complete || !record.members().contains(slot) && record.may_rebuild(slot);
         let Some(Successor { progress, .. }) =
-            record.successor.take().filter(|own| may_join && own.uuid == uuid)
+            record.successor.take().filter(|successor| may_join && successor.uuid == uuid)
         else {
             return Ok(false);
         };

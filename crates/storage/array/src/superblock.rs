@@ -258,7 +258,7 @@ impl Superblock {
             slots.0 = reader.u32().unwrap_or(0); // see `CANCELLED_BYTES`
         }
         let is_member =
-            |own: RebuildRecord| record.disks.get(own.slot.index()).is_some_and(|disk| disk.member);
+            |rebuild: RebuildRecord| record.disks.get(rebuild.slot.index()).is_some_and(|disk| disk.member);
         let may_join = |second: RebuildRecord| {
             is_member(second)
                 && rebuild.is_some_and(|first| first.slot != second.slot)
@@ -271,7 +271,7 @@ impl Superblock {
             && second_rebuild.is_none_or(may_join)
             && record
                 .successor
-                .map(|own| own.progress.slot)
+                .map(|successor| successor.progress.slot)
                 .is_none_or(|slot| slot.index() < disk_count && record.all_slots().contains(slot));
         record.rebuilds[1] = second_rebuild;
         Ok(is_sound.then_some(Self { slot, record }))

@@ -52,7 +52,7 @@ impl Source {
         let checksums = self.checksums().iter().copied();
         match self {
             Self::Rows { place, .. } => {
-                (0..).zip(checksums).map(|(row, own)| (place.down(row), own)).collect()
+                (0..).zip(checksums).map(|(row, checksum)| (place.down(row), checksum)).collect()
             }
             Self::Compressed(frames) => frames.places.iter().copied().zip(checksums).collect(),
             Self::Zeros | Self::Uncopied | Self::Lost => Vec::new(),

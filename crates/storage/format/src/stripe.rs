@@ -42,7 +42,7 @@ impl<'a> StoredStripe<'a> {
 
     /// Whether its payload has a MAC.
     pub fn has_mac(&self, authenticator: Option<&Authenticator>) -> bool {
-        authenticator.is_some_and(|own| own.is_authentic(&self.header_bytes))
+        authenticator.is_some_and(|authenticator| authenticator.is_authentic(&self.header_bytes))
     }
 
     /// Whether `block` can be block `index` of the stripe, counting the header blocks first.

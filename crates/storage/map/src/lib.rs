@@ -237,7 +237,9 @@ impl Layers for Lineage {
     }
 
     fn layers(&self) -> impl Iterator<Item = (View, Option<Version>)> {
-        let floor = |index| self.floors.iter().find(|(own, _)| *own == index).map(|(_, floor)| *floor);
+        let floor = |index| {
+            self.floors.iter().find(|(floor_index, _)| *floor_index == index).map(|(_, floor)| *floor)
+        };
         self.views().enumerate().map(move |(index, view)| (view, floor(index)))
     }
 }

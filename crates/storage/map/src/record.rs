@@ -174,7 +174,7 @@ fn unpack(reader: &mut Reader<'_>, count: u32, geometry: &Geometry) -> Result<Op
 fn entry_of(fields: Fields, geometry: &Geometry) -> Option<(u8, MapEntry)> {
     let [index, kind, epoch, sequence, segment, slot, row, checksum] = fields;
     let row = u32::try_from(row).ok().filter(|row| *row < geometry.rows)?;
-    let own = Some(Slot(slot as u8)).filter(|own| own.index() < geometry.disk_count)?;
+    let own = Some(Slot(slot as u8)).filter(|slot| slot.index() < geometry.disk_count)?;
     let place = Location::of_row(SegmentIndex(segment.try_into().ok()?), own, row);
     let place = match slot >> 8 {
         0 => place,

@@ -57,14 +57,17 @@ impl Snapshots {
     /// A renewed marker shows the target, so a resync copies a discarded block that the target lacks as a hole between the two. That
     /// hole hides nothing, but must be kept: it alone makes this node rewrite the block, which the other node still has.
     pub fn renewed_markers(&self) -> impl Iterator<Item = (Version, Version)> {
-        self.rollbacks.iter().map(|(own, rollback)| (rollback.mark, *own)).filter(|(first, own)| first < own)
+        self.rollbacks
+            .iter()
+            .map(|(version, rollback)| (rollback.mark, *version))
+            .filter(|(first, version)| first < version)
     }
 
     /// The rollback that a view shows.
     pub fn rollback_at(&self, at: Version) -> Option<Rollback> {
         match at {
             Version::GREATEST => self.rollback(),
-            _ => self.overlays.iter().find(|(own, _)| *own == at).map(|(_, rollback)| *rollback),
+            _ => self.overlays.iter().find(|(version, _)| *version == at).map(|(_, rollback)| *rollback),
         }
     }
 
@@ -150,13 +153,13 @@ impl Snapshots {
     pub fn insert(&mut self, snapshot: Version, record: Bytes) {
         self.pending.retain(|pending| *pending != snapshot);
         self.record_bytes += record.len() as u64;
-        self.rollbacks.retain(|(own, _)| *own != snapshot);
+        self.rollbacks.retain(|(version, _)| *version != snapshot);
         if let Some((to, _)) = rollback_of(&record) {
             let mark = overlay_of(&record).map_or(snapshot, |(_, mark, _)| mark);
             self.rollbacks.push((snapshot, Rollback { mark, to }));
-            self.rollbacks.sort_unstable_by_key(|(own, _)| *own);
+            self.rollbacks.sort_unstable_by_key(|(version, _)| *version);
         }
-        self.overlays.retain(|(own, _)| *own != snapshot);
+        self.overlays.retain(|(version, _)| *version != snapshot);
         // A target is older, so a chain of them ends.
         if let Some((to, mark, _)) = overlay_of(&record).filter(|(to, ..)| *to < snapshot) {
             self.overlays.push((snapshot, Rollback { mark, to }));
@@ -189,8 +192,8 @@ impl Snapshots {
     pub fn remove(&mut self, snapshot: Version) -> bool {
         self.dropping.retain(|dropping| *dropping != snapshot);
         let Ok(index) = self.versions.binary_search(&snapshot) else { return false };
-        self.rollbacks.retain(|(own, _)| *own != snapshot);
-        self.overlays.retain(|(own, _)| *own != snapshot);
+        self.rollbacks.retain(|(version, _)| *version != snapshot);
+        self.overlays.retain(|(version, _)| *version != snapshot);
         self.aside.retain(|aside| *aside != snapshot);
         Rc::make_mut(&mut self.versions).remove(index);
         self.record_bytes -= self.records.remove(index).len() as u64;

@@ -240,7 +240,7 @@ impl<S: LocalStore> Copier<'_, S> {
     async fn copy(&self, first: u64, data: Bytes) -> Result<(), StoreError> {
         let writes = compute(self.runtime, data.len(), move || writes_of(first, data)).await;
         let stored: usize =
-            writes.iter().filter_map(BlockWrite::extent).map(|own| own.checksums().len()).sum();
+            writes.iter().filter_map(BlockWrite::extent).map(|extent| extent.checksums().len()).sum();
         self.append(writes).await?;
         self.store.pace_copy(self.volume, stored as u64, CopyTarget::Volume).await;
         Ok(())

@@ -269,7 +269,7 @@ mod tests {
     /// Reads blocks whose bytes and checksums are their numbers. Returns whether it was a hit.
     fn read(cache: &mut ReadCache, first: u32, count: u32) -> bool {
         let checksums = Vec::from_iter((first..first + count).map(Crc32));
-        let data = || Bytes::from_iter(checksums.iter().flat_map(|own| [own.0 as u8; BLOCK_SIZE]));
+        let data = || Bytes::from_iter(checksums.iter().flat_map(|checksum| [checksum.0 as u8; BLOCK_SIZE]));
         let rows = Rows { place: place(first), generation: 1, checksums: &checksums };
         let found = cache.get(rows);
         match &found {

@@ -352,7 +352,7 @@ impl SegmentTable {
     pub fn capture(&self) -> Vec<Chunk> {
         debug_assert_eq!(
             self.reclaimable().count(),
-            self.iter().filter(|(_, own)| own.is_reclaimable()).count()
+            self.iter().filter(|(_, segment)| segment.is_reclaimable()).count()
         );
         debug_assert_eq!(
             self.savings,
@@ -515,8 +515,8 @@ impl References for SegmentTable {
             self.get_mut(first.segment()).live_blocks += rows;
             self.live_blocks += u64::from(rows);
             match first.is_packed() {
-                true => self.update_savings(first.segment(), |own| {
-                    own.saturating_add(savings::of(first) as u32 * rows)
+                true => self.update_savings(first.segment(), |saved| {
+                    saved.saturating_add(savings::of(first) as u32 * rows)
                 }),
                 false => self.liveness.toggle(first, rows),
             }
@@ -530,9 +530,8 @@ impl References for SegmentTable {
             info.live_blocks -= 1;
             self.live_blocks = self.live_blocks.saturating_sub(1);
             match place.is_packed() {
-                true => {
-                    self.update_savings(place.segment(), |own| own.saturating_sub(savings::of(place) as u32))
-                }
+                true => self
+                    .update_savings(place.segment(), |saved| saved.saturating_sub(savings::of(place) as u32)),
                 false => self.liveness.toggle(place, 1),
             }
         }

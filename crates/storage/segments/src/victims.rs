@@ -45,8 +45,9 @@ impl Segments {
 
     /// The same for all segments, after the map has become readable.
     pub fn mark_all_known(&self) {
-        let unknown =
-            Vec::from_iter(self.table().iter().filter(|(_, own)| own.is_unknown).map(|(index, _)| index));
+        let unknown = Vec::from_iter(
+            self.table().iter().filter(|(_, segment)| segment.is_unknown).map(|(index, _)| index),
+        );
         unknown.into_iter().for_each(|index| self.mark_known(index));
     }
 

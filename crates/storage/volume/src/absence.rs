@@ -27,8 +27,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
         let lock = self.shared.snapshot_lock.acquire(0..1, LockMode::Shared).await;
         let (last, points) = (self.last_point(cloned)?, self.recovery_points()?);
-        let has_window =
-            !self.shared.is_window_closed.get() && points.last().is_some_and(|own| !own.times.begins_gap());
+        let has_window = !self.shared.is_window_closed.get()
+            && points.last().is_some_and(|point| !point.times.begins_gap());
         let Some(last) = last.filter(|_| has_window) else { return Ok(()) };
         let (taken_ms, known_ms) =
             (|index: usize| points[index].times.taken_unix_ms, absence.replicated_unix_ms);

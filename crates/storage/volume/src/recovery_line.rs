@@ -30,8 +30,8 @@ pub fn recovery_line(volumes: &[&[Candidate]]) -> Option<Vec<usize>> {
     let mut line: Vec<usize> =
         volumes.iter().map(|points| points.len().checked_sub(1)).collect::<Option<_>>()?;
     loop {
-        let common =
-            [0, 1].map(|node| horizons.iter().zip(&line).map(|(own, index)| own[*index][node]).min());
+        let common = [0, 1]
+            .map(|node| horizons.iter().zip(&line).map(|(of_volume, index)| of_volume[*index][node]).min());
         let within = |(points, index): (&&[Candidate], &usize)| {
             points[..=*index].iter().rposition(|point| Some(point.cut) <= common[point.node])
         };

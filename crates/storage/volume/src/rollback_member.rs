@@ -29,8 +29,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub async fn roll_back_once(&self, to: Version, before: &SnapshotRecord) -> Result<(), SnapshotError> {
         if self.shared.group_rollback.get() != Some(before.id) {
             let listed = self.snapshots().await?;
-            let taken =
-                listed.iter().find(|(_, own)| own.id == before.id && own.kind == SnapshotKind::Manual);
+            let taken = listed
+                .iter()
+                .find(|(_, record)| record.id == before.id && record.kind == SnapshotKind::Manual);
             self.roll_back_keeping(to, before, taken.map(|(version, _)| *version)).await?;
             self.shared.group_rollback.set(Some(before.id));
         }

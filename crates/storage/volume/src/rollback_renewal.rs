@@ -50,7 +50,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let about = SnapshotRecord { kind: SnapshotKind::Manual, ..self.record_of(marker)? };
         let is_kept = shared.services.store.snapshots(shared.id)?.iter().any(|entry| {
             entry.version < rollback.mark
-                && SnapshotRecord::decode(&entry.record).is_ok_and(|own| own.id == about.id)
+                && SnapshotRecord::decode(&entry.record).is_ok_and(|record| record.id == about.id)
         });
         let progress = Some((rollback.mark, shared.rollback_cursor.begin(rollback.mark)));
         if is_kept || renewal.interval_blocks.get().is_none() || renewal.last.get() == progress {
@@ -59,7 +59,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let record =
             rollback_record(rollback.to, &overlay_record(rollback.to, rollback.mark, &about.encode()));
         self.settle(vec![BlockWrite::Snapshot { record: record.into() }], lock.clone()).await?;
-        for (snapshot, _) in markers.into_iter().filter(|(_, own)| *own == rollback) {
+        for (snapshot, _) in markers.into_iter().filter(|(_, marked)| *marked == rollback) {
             self.settle(vec![BlockWrite::SnapshotDropped { snapshot }], lock.clone()).await?;
         }
         renewal.last.set(progress);

@@ -28,7 +28,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub fn dropped_with(&self, snapshot: Version) -> Result<Vec<Version>, SnapshotError> {
         let (entries, needed) =
             (self.shared.services.store.snapshots(self.shared.id)?, self.needed_by_rollbacks()?);
-        let users = |version: Version| needed.iter().filter(|own| **own == version).count();
+        let users = |version: Version| needed.iter().filter(|used| **used == version).count();
         let is_deleted = |version| {
             self.record_of(version)
                 .is_ok_and(|record| self.shared.deleted_snapshots.borrow().contains(&record.id))
@@ -36,7 +36,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let target = |version: &Version| {
             Some(overlay(&entries, *version)?.to).filter(|to| users(*to) == 1 && is_deleted(*to))
         };
-        Ok(std::iter::successors(Some(snapshot).filter(|own| users(*own) == 0), target).collect())
+        Ok(std::iter::successors(Some(snapshot).filter(|version| users(*version) == 0), target).collect())
     }
 
     /// The number of blocks that dropping a snapshot would free. Blocks that a copy offload has shared count too. It does not

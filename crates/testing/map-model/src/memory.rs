@@ -164,7 +164,7 @@ impl MemoryMap {
                 Some((*volume, BlockAddress(page * PAGE_BLOCKS as u64 + index as u64), slot.unpack()?))
             })
         });
-        entries.skip_while(move |(own, block, _)| (*own, *block) < (volume, address))
+        entries.skip_while(move |(entry_volume, block, _)| (*entry_volume, *block) < (volume, address))
     }
 
     /// Every location that the map references, once each.

@@ -72,10 +72,9 @@ impl PoolUnderTest {
         }
         let (array, victim) = (store.array(), super::healing::any_slot(store, random));
         let successor = array.successor_status().filter(|_| array.is_replacing());
-        let new = self
-            .connected()
-            .into_iter()
-            .find(|medium| successor.as_ref().is_some_and(|own| own.path.as_deref() == Some(medium.name())));
+        let new = self.connected().into_iter().find(|medium| {
+            successor.as_ref().is_some_and(|disk| disk.path.as_deref() == Some(medium.name()))
+        });
         let medium =
             new.filter(|_| random.below(3) == 0).unwrap_or_else(|| self.media()[victim.index()].clone());
         trace(|| format!("one of the {work} hits {}", medium.name()));
@@ -117,8 +116,8 @@ impl PoolUnderTest {
         let Some(bad) = neighbours.get(random.index(neighbours.len().max(1))) else { return Ok(()) };
         let (now, medium) = (store.segments(), self.media()[bad.index()].clone());
         older.retain(|(index, then)| {
-            now.iter().any(|(own, now)| {
-                own == index && (now.generation, now.state) == (then.generation, then.state)
+            now.iter().any(|(now_index, now)| {
+                now_index == index && (now.generation, now.state) == (then.generation, then.state)
             })
         });
         for (index, _) in older.iter().filter(|_| random.below(3) == 0) {

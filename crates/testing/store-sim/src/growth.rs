@@ -241,7 +241,7 @@ fn check_removed(store: &Store) -> Result<(), String> {
     match store
         .segments()
         .into_iter()
-        .find(|(_, own)| has_contents(own) && !own.members.is_within(store.array().all_slots()))
+        .find(|(_, segment)| has_contents(segment) && !segment.members.is_within(store.array().all_slots()))
     {
         Some(left) => Err(format!("{left:?} lies on a disk that was removed")),
         None => Ok(()),

@@ -161,7 +161,8 @@ impl Plan {
     /// [`super::IMPOSSIBLE_PAIRS`] gives the reason for each exception.
     pub(super) fn new(seed: u64, theme: Theme, features: &[Feature], random: &Random) -> Self {
         let (has, may_read) = (|feature| features.contains(&feature), theme != Theme::WritesOnly);
-        let has_fault = |own, feature| theme == own || has(feature) && may_read && theme != Theme::NoFault;
+        let has_fault =
+            |own_theme, feature| theme == own_theme || has(feature) && may_read && theme != Theme::NoFault;
         let mut plan = Self::basic(theme, has_fault(Theme::FullPool, Feature::FullPool), random);
         plan.starves = has_fault(Theme::NoSpaceUnderDisks, Feature::NoSpaceUnderDisks);
         plan.loses_all_disks =

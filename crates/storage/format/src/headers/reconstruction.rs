@@ -60,7 +60,10 @@ impl HeaderSearch {
             matches!(entry.content, Content::Page { .. })
                 || entry.payload_checksum() == Some(Crc32::of(block))
         };
-        !is_keyed && header.entries_with_places().any(|(entry, own)| own == Some(place) && passes(entry))
+        !is_keyed
+            && header
+                .entries_with_places()
+                .any(|(entry, entry_place)| entry_place == Some(place) && passes(entry))
     }
 
     /// The header of the one-row stripe that has a payload block at `place`. It is on another disk, and is reconstructed on the
@@ -120,7 +123,7 @@ impl HeaderSearch {
             // A later block of the header may be the only damaged one.
             let is_begun = || {
                 beginnings[stripe.data_slot(0).index()]
-                    .is_some_and(|own| BatchHeader::peek_blocks(&own) > Some(1))
+                    .is_some_and(|block| BatchHeader::peek_blocks(&block) > Some(1))
             };
             let is_likely =
                 is_double && (is_begun() || narrow::may_have_header(stripe, |slot| beginnings[slot.index()]));

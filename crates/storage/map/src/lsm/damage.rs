@@ -51,9 +51,9 @@ impl Damage {
         volume: VolumeId,
         blocks: Range<u64>,
     ) -> impl Iterator<Item = (Range<u64>, Version)> {
-        self.suspects.iter().filter_map(move |(own, suspect, through)| {
+        self.suspects.iter().filter_map(move |(suspect_volume, suspect, through)| {
             let common = suspect.start.max(blocks.start)..suspect.end.min(blocks.end);
-            (*own == volume && !common.is_empty()).then_some((common, *through))
+            (*suspect_volume == volume && !common.is_empty()).then_some((common, *through))
         })
     }
 
@@ -62,7 +62,7 @@ impl Damage {
     }
 
     pub(super) fn trust(&mut self, volume: VolumeId) {
-        self.suspects.retain(|(own, ..)| *own != volume);
+        self.suspects.retain(|(suspect_volume, ..)| *suspect_volume != volume);
     }
 
     /// Each suspect range's encoding, of [`SUSPECT_BYTES`].

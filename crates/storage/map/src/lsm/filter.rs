@@ -219,12 +219,15 @@ mod tests {
             }
             filter.push_distances(&[0, 5]);
             filter.push_distances(&distances);
-            for start in distances.iter().flat_map(|own| [own.saturating_sub(1), *own, own + 1, own * 2]) {
+            for start in distances
+                .iter()
+                .flat_map(|distance| [distance.saturating_sub(1), *distance, distance + 1, distance * 2])
+            {
                 let wanted = start..start + 1 + random.below(1 << random.below(12));
-                let next = distances.get(distances.partition_point(|own| *own < start));
+                let next = distances.get(distances.partition_point(|distance| *distance < start));
                 assert_eq!(
                     filter.has(1, wanted.clone()),
-                    next.is_some_and(|own| wanted.contains(own)),
+                    next.is_some_and(|distance| wanted.contains(distance)),
                     "seed {seed}"
                 );
             }

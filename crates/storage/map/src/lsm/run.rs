@@ -142,7 +142,7 @@ impl Run {
     }
 
     pub(super) fn has(&self, table: &Table) -> bool {
-        let position = self.tables.partition_point(|own| own.meta.last < table.meta.first);
-        self.tables.get(position).is_some_and(|own| own.meta.id == table.meta.id)
+        let position = self.tables.partition_point(|listed| listed.meta.last < table.meta.first);
+        self.tables.get(position).is_some_and(|listed| listed.meta.id == table.meta.id)
     }
 }

@@ -490,7 +490,7 @@ impl State {
     /// manifest.
     pub(super) fn count_older(&mut self, table: &Table, is_there: bool) {
         let count =
-            |sum: &mut u64, own: u64| *sum = if is_there { *sum + own } else { sum.saturating_sub(own) };
+            |sum: &mut u64, part: u64| *sum = if is_there { *sum + part } else { sum.saturating_sub(part) };
         count(&mut self.table_bytes, table.meta.saved_bytes());
         count(&mut self.data_blocks, table.meta.data_blocks.into());
         for summary in &table.meta.volumes {

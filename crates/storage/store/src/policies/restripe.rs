@@ -268,7 +268,7 @@ impl Restripe {
 
     /// Whether a segment with members that `is_former` selects cannot be moved.
     fn is_stuck(&self, is_former: &dyn Fn(MemberSet) -> bool) -> bool {
-        self.segments.table().iter().any(|(_, own)| own.is_unknown && is_former(own.members))
+        self.segments.table().iter().any(|(_, segment)| segment.is_unknown && is_former(segment.members))
     }
 
     /// Runs `commit` if [`Self::rewrite`] leaves no such segment, and no shrink was cancelled meanwhile. Returns whether it succeeded.

@@ -211,8 +211,8 @@ impl Store {
             let (mut payload, mut new_blocks) = (None, 0);
             match write {
                 BlockWrite::Data(extent) => {
-                    let bind = |(address, own): (_, &Crc32)| {
-                        binder.bind(*own, &BlockIdentity { volume, address, version })
+                    let bind = |(address, checksum): (_, &Crc32)| {
+                        binder.bind(*checksum, &BlockIdentity { volume, address, version })
                     };
                     let checksums =
                         extent.blocks().map(BlockAddress).zip(extent.checksums()).map(bind).collect();

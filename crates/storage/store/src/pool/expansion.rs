@@ -63,7 +63,8 @@ impl Store {
             |tier| (array.parity().columns(array.slots(tier)), record.parity.columns(record.slots(tier)));
         let members = array.status().into_iter().map(|disk| (array.tier_of_slot(disk.slot), disk.size_bytes));
         let sizes: Vec<_> = members.chain(new.iter().map(|disk| (tier, disk.size_bytes))).collect();
-        let smallest = |tier| sizes.iter().filter(|(own, _)| *own == tier).map(|(_, bytes)| *bytes).min();
+        let smallest =
+            |tier| sizes.iter().filter(|(disk_tier, _)| *disk_tier == tier).map(|(_, bytes)| *bytes).min();
         let disks = (array.staying(Tier::Capacity).width(), slots.width());
         Ok(Expansion {
             disks,

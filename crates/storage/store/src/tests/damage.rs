@@ -73,8 +73,8 @@ fn a_block_that_arrives_as_unreadable_is_known() {
 fn affected(pool: &Pool) -> Vec<(VolumeId, bool)> {
     pool.block_on(pool.store.check_damage(false)).unwrap();
     let all = pool.store.unreadable_blocks();
-    assert!(all.values().all(|own| own.blocks.contains(LOST)), "{all:?}");
-    all.into_iter().map(|(volume, own)| (volume, own.is_current)).collect()
+    assert!(all.values().all(|unreadable| unreadable.blocks.contains(LOST)), "{all:?}");
+    all.into_iter().map(|(volume, unreadable)| (volume, unreadable.is_current)).collect()
 }
 
 pub(super) fn block_of(pool: &Pool, address: u64) -> Block {

@@ -169,8 +169,9 @@ fn paged(shape: (u64, u64, u64), options: StoreOptions) -> Pool {
 fn has_pages(pool: &Pool) -> bool {
     let (array, _no_other) = (pool.store.array(), pool.block_on(pool.store.parts().checkpoints.lock()));
     let reference = Root::decode(&array.root()).unwrap().checkpoint;
-    reference
-        .is_none_or(|own| pool.block_on(checkpoint::load(array, &own, TreeOptions::default())).unwrap().2)
+    reference.is_none_or(|reference| {
+        pool.block_on(checkpoint::load(array, &reference, TreeOptions::default())).unwrap().2
+    })
 }
 
 /// The free segments that an opening finds. A checkpoint with pages lists no tables.
@@ -189,7 +190,7 @@ fn use_up_segments(pool: &Pool, more: usize) -> usize {
         _ = parts
             .segments
             .allocate(Tier::Capacity, SegmentState::Checkpoint, members)
-            .map(|own| parts.segments.references().mark_table(own.segment))
+            .map(|taken| parts.segments.references().mark_table(taken.segment))
     });
     let no_checkpoint = pool.block_on(parts.checkpoints.lock());
     let _victims = parts

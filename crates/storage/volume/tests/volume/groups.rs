@@ -66,8 +66,8 @@ impl Site {
         let fails = || has_faults && self.runtime.random().is_multiple_of(12);
         for now_ms in (1..=ROUNDS).map(|round| round * 1000) {
             let cut = |node: usize| {
-                let own = self.volumes.borrow().clone().into_iter().filter(|own| own.1 == node);
-                self.clocks[node].cut(own.map(|own| (own.0, !fails())).collect(), now_ms)
+                let own = self.volumes.borrow().clone().into_iter().filter(|member| member.1 == node);
+                self.clocks[node].cut(own.map(|member| (member.0, !fails())).collect(), now_ms)
             };
             self.delay().await;
             let (held, sent) = (Some(cut(0)).filter(|_| !fails()), self.clocks[0].known());
@@ -107,7 +107,8 @@ impl Site {
                 }
                 counters.iter().max().unwrap() - counters.iter().min().unwrap() < 3
             };
-            torn += usize::from(!is_consistent(&Vec::from_iter(all.iter().map(|own| own.len() - 1))).await);
+            torn +=
+                usize::from(!is_consistent(&Vec::from_iter(all.iter().map(|points| points.len() - 1))).await);
             if let Some(line) = recovery_line(&Vec::from_iter(all.iter().map(Vec::as_slice))) {
                 assert!(is_consistent(&line).await, "at {at_ms}: {line:?} of {all:?}");
                 lines.insert(line);
@@ -147,7 +148,7 @@ fn every_cut_is_a_recovery_line_and_thinning_keeps_some() {
 #[test]
 fn recovery_lines_are_consistent_where_the_newest_points_are_not() {
     let results = (0..40).map(|seed| after_cuts(seed, true, async |site| site.check().await));
-    let (lines, torn) = results.fold((0, 0), |sum, own| (sum.0 + own.0, sum.1 + own.1));
+    let (lines, torn) = results.fold((0, 0), |sum, result| (sum.0 + result.0, sum.1 + result.1));
     assert!(lines > 40 * ROUNDS as usize / 2 && torn > 40, "{lines} lines, {torn} torn");
 }
 
@@ -210,7 +211,7 @@ fn an_abandoned_rollback_and_its_retry_take_one_undo_snapshot() {
                 volume.roll_back_once(to, &before).await.unwrap();
             }
             let listed = rig.volume.snapshots().await.unwrap();
-            assert_eq!(listed.iter().filter(|(_, own)| own.name == "undo").count(), 1, "seed {seed}");
+            assert_eq!(listed.iter().filter(|(_, record)| record.name == "undo").count(), 1, "seed {seed}");
         });
     }
 }

@@ -29,7 +29,9 @@ impl Settling {
     /// Adds the next of `tags` to the checksum of each data record that it stands for.
     pub(super) fn add_tags(&mut self, tags: &mut impl Iterator<Item = u32>) {
         let Content::Data { checksum } = &mut self.entry.content else { return };
-        self.checksums.iter_mut().for_each(|own| own.0 ^= tags.next().expect("each data record has a tag"));
+        self.checksums
+            .iter_mut()
+            .for_each(|checksum| checksum.0 ^= tags.next().expect("each data record has a tag"));
         *checksum = self.checksums[0];
     }
 }

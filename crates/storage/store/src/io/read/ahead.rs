@@ -294,7 +294,7 @@ impl BlockReader {
         let (pieces, mut rest) = (self.take_rows((place, checksums.len() as u32), false).await?, checksums);
         let are_good = pieces.iter().all(|piece| {
             rest.split_off(..piece.len() / BLOCK_SIZE)
-                .is_some_and(|own| self.env.array.block_key().matches_all(piece, own))
+                .is_some_and(|checksums| self.env.array.block_key().matches_all(piece, checksums))
         });
         are_good.then_some(pieces)
     }

@@ -130,7 +130,7 @@ impl Compressor {
 
     pub(crate) fn compression(&self) -> CompressionUsage {
         let (contents, volumes) = (self.contents.borrow(), self.volumes.borrow());
-        let chosen = volumes.iter().filter(|(_, own)| **own == Compression::On);
+        let chosen = volumes.iter().filter(|(_, setting)| **setting == Compression::On);
         let pending = chosen.map(|(volume, _)| unexamined_blocks(&contents, *volume));
         CompressionUsage {
             saved_bytes: contents.saved_blocks(None) * BLOCK_SIZE as u64,

@@ -90,7 +90,7 @@ impl Compressor {
     }
 
     fn is_chosen(&self, volume: VolumeId, is_urgent: bool) -> bool {
-        let is_on = |own: &Compression| *own == Compression::On || is_urgent;
+        let is_on = |setting: &Compression| *setting == Compression::On || is_urgent;
         self.volumes.borrow().get(&volume).is_some_and(is_on)
             && self.contents.borrow().volumes.get(&volume).is_some_and(|state| !state.is_dropping)
             && !self.env.is_stopped()

@@ -124,8 +124,9 @@ impl Checkpoints {
         for ancestor in ancestors.into_iter().filter(|_| !mutant::is(Mutant::InheritedBlocksNotHidden)) {
             let (data, more) = map.tree.data_entries((ancestor.volume, blocks.start)).await?;
             inherited.extend(data.into_iter().map(|(_, address, _)| address.0));
-            let reached =
-                more.filter(|(own, _)| *own == ancestor.volume).map(|(_, address)| (volume, address));
+            let reached = more
+                .filter(|(next_volume, _)| *next_volume == ancestor.volume)
+                .map(|(_, address)| (volume, address));
             next = next.into_iter().chain(reached).min();
         }
         let mut paged = Vec::new();

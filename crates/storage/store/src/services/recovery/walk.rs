@@ -196,7 +196,7 @@ impl<'a> Walk<'a> {
     ) -> Result<Option<Found>, RecoveryError> {
         let named = self.position().heads.into_iter().flat_map(|head| [head.current, head.next]).flatten();
         let by_tier =
-            BTreeMap::from_iter(named.map(|own| (self.array.tier_of(own.segment) as u8, own.segment)));
+            BTreeMap::from_iter(named.map(|named| (self.array.tier_of(named.segment) as u8, named.segment)));
         for fallback in
             Vec::from_iter(by_tier.into_values().flat_map(|segment| self.array.fallbacks(segment)))
         {

@@ -188,9 +188,9 @@ impl Victim<'_> {
         blocks.sort_unstable_by_key(|block| block.place);
         let all = self.array.geometry().rows as usize * self.info.members.width();
         let share = (all - all / HEADER_PART).div_ceil(blocks.len().max(1));
-        let of_disk = async |own: &[Block]| {
-            let mut moves = Vec::with_capacity(own.len());
-            for some in own.chunks(BLOCKS_PER_READ.min(self.env.step_bytes() / BLOCK_SIZE)) {
+        let of_disk = async |on_disk: &[Block]| {
+            let mut moves = Vec::with_capacity(on_disk.len());
+            for some in on_disk.chunks(BLOCKS_PER_READ.min(self.env.step_bytes() / BLOCK_SIZE)) {
                 self.env.slices.ration(&*self.env.runtime).await;
                 self.read_into(some, &mut moves).await?;
                 (self.on_progress)(some.len() * share);

@@ -159,8 +159,9 @@ impl CapturedTable {
                 let is_released = released.next_if(|released| released.0 == index).is_some();
                 let is_in_use =
                     matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && !is_released;
-                let replayed =
-                    in_memory.next_if(|(own, _)| own.0 == index).map_or((0, 0), |(_, counts)| *counts);
+                let replayed = in_memory
+                    .next_if(|(segment, _)| segment.0 == index)
+                    .map_or((0, 0), |(_, counts)| *counts);
                 let saved = |count: u32, replayed| if is_in_use { count.saturating_sub(replayed) } else { 0 };
                 let Segment { members, generation, last_batch, .. } = *segment;
                 let state = Use { is_in_use, members, generation, last_batch };

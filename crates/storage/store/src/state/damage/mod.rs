@@ -72,7 +72,11 @@ impl KnownDamage {
     /// Whether any of these blocks may be unreadable.
     pub(crate) fn has_any(&self, volume: VolumeId, blocks: Range<u64>) -> bool {
         let (noted, checking, checked) = (self.noted.borrow(), self.checking.borrow(), self.checked.borrow());
-        let known = [noted.get(&volume), checking.get(&volume), checked.get(&volume).map(|own| &own.blocks)];
+        let known = [
+            noted.get(&volume),
+            checking.get(&volume),
+            checked.get(&volume).map(|unreadable| &unreadable.blocks),
+        ];
         known.into_iter().flatten().any(|known| known.overlaps(&blocks))
     }
 
@@ -81,7 +85,7 @@ impl KnownDamage {
         let (mut all, checking, checked) =
             (self.noted.borrow().clone(), self.checking.borrow(), self.checked.borrow());
         for (volume, blocks) in
-            checked.iter().map(|(volume, own)| (volume, &own.blocks)).chain(checking.iter())
+            checked.iter().map(|(volume, unreadable)| (volume, &unreadable.blocks)).chain(checking.iter())
         {
             all.entry(*volume).or_default().extend(blocks.iter());
         }

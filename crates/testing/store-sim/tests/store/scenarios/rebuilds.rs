@@ -102,7 +102,7 @@ fn a_rebuild_resumes_after_a_power_cut() {
     let new = SimulatedMedium::new("new", DISK_BYTES, 5399);
     // The heads' next segments are no part of the total. Only a restart after their first batch makes them due.
     let mut segments = store.segments();
-    segments.retain(|(_, own)| own.state != SegmentState::Open || own.last_batch > 0);
+    segments.retain(|(_, segment)| segment.state != SegmentState::Open || segment.last_batch > 0);
     rig.join(&store, 1, &new);
     rig.media[1] = new;
     let progress = || store.rebuild_progress().expect("it has not ended").segments;

@@ -12,7 +12,7 @@ fn a_full_released_pool_converts_with_a_power_cut_at_any_point() {
     let usage = store.usage();
     assert_eq!((usage.used_bytes, usage.capacity_bytes), (15_482 * 4096, 15_482 * 4096));
     assert!(store.compression().saved_bytes > 6 << 20);
-    let [_, clone, copy, filler] = Vec::from_iter(store.volumes().iter().map(|own| own.0))[..] else {
+    let [_, clone, copy, filler] = Vec::from_iter(store.volumes().iter().map(|volume| volume.0))[..] else {
         panic!("the fixture has four volumes")
     };
     let read = |volume, count| rig.block_on(store.read(volume, BlockAddress(0), count)).unwrap().concat();
@@ -42,8 +42,13 @@ fn convert(name: &str, disks: usize) -> (Rig, Store) {
     let mut rig = Rig::new(1, 3);
     rig.media = (0..disks).map(|number| load(&rig, name, number)).collect();
     let released = Vec::from_iter(rig.media.iter().map(|medium| medium.copy()));
-    let operations =
-        || rig.media.iter().map(|medium| medium.counters()).map(|own| own.writes + own.flushes).sum::<u64>();
+    let operations = || {
+        rig.media
+            .iter()
+            .map(|medium| medium.counters())
+            .map(|counters| counters.writes + counters.flushes)
+            .sum::<u64>()
+    };
     let (mut cuts, mut conversions, mut used) = (0, 0, None);
     let store = loop {
         let (mut opened, limit) = (rig.start_opening(), operations() + cuts * disks as u64);

@@ -214,7 +214,7 @@ fn a_former_disk_is_not_read_beyond_its_end() {
     let (rig, store) = filled(2);
     let (array, small) = (store.array(), SimulatedMedium::new("small", DISK_BYTES / 2, 1));
     array.add_former_disk(OLD, SimulatedDisk::open(&small, rig.world.borrow().clone()));
-    let is_read = |index| array.fallbacks(index).any(|own| own.is_fallback_for(OLD, index));
+    let is_read = |index| array.fallbacks(index).any(|fallback| fallback.is_fallback_for(OLD, index));
     assert_eq!([0, array.geometry().segment_count - 1].map(SegmentIndex).map(is_read), [true, false]);
 }
 
