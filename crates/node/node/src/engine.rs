@@ -192,8 +192,8 @@ pub enum Request {
     StopVolumes(Duration, Reply<()>),
     /// Store these labels for the volumes that the pool has.
     SetLabels(Vec<(VolumeId, VolumeLabel)>, Reply<()>),
-    /// List the pool's contents. `None` for a volatile pool.
-    Inventory(Reply<Option<Inventory>>),
+    /// List the pool's contents.
+    Inventory(Reply<Inventory>),
     /// Report the current state.
     Report(Reply<Box<EngineReport>>),
     /// Follow the control state up to this one at least, and wait until the pool has stored the labels of these volumes.

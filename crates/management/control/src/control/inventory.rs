@@ -49,7 +49,8 @@ impl PoolInventory {
                 .any(|record| record.awaits_report_of(&self.core.node));
             state.takes_pool_reports() && (is_first || is_awaited)
         });
-        if is_due && let Some(mut inventory) = self.data_plane.ask(Request::Inventory).await? {
+        if is_due {
+            let mut inventory = self.data_plane.ask(Request::Inventory).await?;
             self.measure_unlabelled(&mut inventory).await;
             self.report_pool(inventory).await?;
             let labels = self.core.look(|state| {

@@ -152,7 +152,8 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
                     drop(reply.send(Ok(Box::default())))
                 }
                 Request::Outlook(reply) => drop(reply.send(Ok(Default::default()))),
-                Request::Inventory(reply) => drop(reply.send(Ok(None))),
+                Request::Inventory(reply) => drop(reply.send(Ok(empty_pool()))),
+                Request::SetLabels(_, reply) => drop(reply.send(Ok(()))),
                 Request::OpenVolume(spec, reply) => {
                     policies.push(spec.tier);
                     drop(reply.send(Ok(())));
@@ -178,6 +179,10 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
     // The same policy may be sent again.
     policies.dedup();
     policies
+}
+
+fn empty_pool() -> Inventory {
+    Inventory { pool: ClusterUuid([1; 16]), last_volume_id: 0, is_rolled_back: false, volumes: [].into() }
 }
 
 #[test]
@@ -239,11 +244,8 @@ fn a_new_volume_is_opened_although_its_caller_has_left() {
     let (control, mut requests, _writer, runtime) = node(place.path());
     let create =
         messages::CreateVolumeRequest { name: "data".to_owned(), size_bytes: 1 << 30, ..Default::default() };
-    let leave_at_first_wait = async {
-        while let Some(Request::Inventory(reply)) = requests.recv().await {
-            reply.send(Ok(None)).unwrap();
-        }
-    };
+    runtime.block_on(control.inventory.report_pool(empty_pool())).unwrap();
+    let leave_at_first_wait = requests.recv();
     runtime.block_on(futures::future::select(
         Box::pin(control.volumes.create_volume(create, None)),
         Box::pin(leave_at_first_wait),
@@ -271,12 +273,11 @@ fn recovered_size(data_end: Option<u64>) -> u64 {
     runtime.block_on(control.core.apply(vec![adopt])).unwrap();
     let stored = StoredVolume { label: None, is_replica: false, copy: StoredCopy::default() };
     let volumes = [(volume, stored)].into();
-    let inventory =
-        Inventory { pool: ClusterUuid([1; 16]), last_volume_id: 2, is_rolled_back: false, volumes };
+    let inventory = Inventory { last_volume_id: 2, volumes, ..empty_pool() };
     let data_plane = async {
         while let Some(request) = requests.recv().await {
             match request {
-                Request::Inventory(reply) => drop(reply.send(Ok(Some(inventory.clone())))),
+                Request::Inventory(reply) => drop(reply.send(Ok(inventory.clone()))),
                 Request::DataEnd(_, reply) => drop(
                     reply.send(data_end.ok_or(EngineError::Failed(gemel_message::Message::plain("damaged")))),
                 ),

@@ -362,7 +362,7 @@ impl DataThread {
         while let Some(request) = requests.recv().await {
             match request {
                 Request::Report(reply) => answer(reply, Ok(Box::new(self.report(None)))),
-                Request::Inventory(reply) => answer(reply, Ok(Some(self.pool.inventory()))),
+                Request::Inventory(reply) => answer(reply, Ok(self.pool.inventory())),
                 Request::Sessions(reply) => answer(reply, Ok(self.server.sessions())),
                 Request::TakeLoad(reply) => answer(reply, Ok(self.server.take_load())),
                 Request::FreeSpace(reply) => answer(reply, Ok(self.pool.store().room())),
