@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::demo;
 use crate::support::pair::Pair;
-use crate::support::service::{Service, wait_until};
+use crate::support::service::Service;
 
 /// Checks the fields of every case, and returns the cases.
 fn cases(report: &Value) -> &[Value] {
@@ -49,7 +49,7 @@ fn an_existing_volume_and_its_access_list_are_unchanged() {
 #[test]
 fn a_temporary_volume_is_mirrored_written_and_deleted() {
     let pair = Pair::start();
-    wait_until("the cluster is healthy", || pair.gemel("a", &["status"]).status.success());
+    pair.wait_until_healthy();
     // The figures of node b come through node a.
     let report = pair.ask("a", &["bench", "--size", "16M", "--primary", "b", "--seconds", "0.1"]);
     assert!(report["temporary"] == true && report["mirrored"] == true && report["node"] == "b", "{report}");

@@ -23,7 +23,7 @@ fn drill(pair: &Pair, arguments: &[&str]) -> std::process::Output {
 #[test]
 fn a_drill_moves_drains_and_kills_and_says_what_a_host_noticed() {
     let pair = Pair::start();
-    wait_until("the volume is in sync", || pair.ask("a", &["volume", "show", "demo"])["state"] == "in-sync");
+    pair.wait_until_healthy();
     let (dir, report) = (pair.dir.display().to_string(), pair.dir.join("drill.md"));
     let kill = format!("kill -9 $(cat {dir}/{{node}}/gemeld.pid)");
     let start = format!("{} demo restart {{node}} --dir {dir}", env!("CARGO_BIN_EXE_gemel"));
@@ -53,7 +53,7 @@ fn a_drill_moves_drains_and_kills_and_says_what_a_host_noticed() {
     wait_until("the status is degraded", || pair.gemel("a", &["status"]).status.code() == Some(1));
     let refused = drill(&pair, &["--only-moves"]);
     assert!(
-        !refused.status.success() && errors(&refused).contains("the cluster is not healthy"),
+        !refused.status.success() && errors(&refused).contains("the cluster is not healthy: witness w"),
         "{}",
         errors(&refused)
     );

@@ -142,7 +142,6 @@ fn a_portal_on_ipv6_refuses_a_host_without_a_key_if_keys_are_required() {
     let nvme = format!("\n[nvme]\nportals = [\"{portal}\"]\n[iscsi]\nrequire_chap = true");
     pair.reconfigure("b", "\n[iscsi]", &nvme);
     wait_until("the status lists the portal", || status().contains(&portal.to_string()));
-    wait_until("all are in sync", || pair.list("b", &["volume", "list"])[0]["state"] == "in-sync");
     pair.list("b", &["volume", "create", "db", "--size", "16M", "--primary", "b"]);
     pair.list("b", &["host", "add", "h", NQN]);
     let subsystem = pair.ask("b", &["access", "allow", "db", "host:h", "--lun", "0"])["target"].clone();

@@ -136,9 +136,7 @@ fn a_host_moves_the_volume_by_set_target_port_groups() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a"));
     pair.reconfigure("b", "[iscsi]", "[iscsi]\nexplicit_alua = true");
-    wait_until("both are in sync", || is_in_sync(&pair, "a"));
     pair.reconfigure("a", "[iscsi]", "[iscsi]\nexplicit_alua = true");
-    wait_until("both are in sync", || is_in_sync(&pair, "b"));
     // The other one has taken over meanwhile.
     if pair.ask("b", &["volume", "show", "demo"])["primary"] == "b" {
         let moved = pair.gemel("b", &["volume", "move", "demo", "--to", "a"]);

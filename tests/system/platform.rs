@@ -55,9 +55,8 @@ fn clones_outlive_their_deleted_origins_at_any_depth() {
         if depth == 12 {
             assert_eq!(pair.list("b", &["volume", "list", "--deleted"])[0]["needed_by"], "v12");
             assert!(pair.refusal("a", &["volume", "purge", "v3"]).contains("delete volume v12"));
-            pair.kill("a");
-            pair.restart("a");
-            wait_until("all are in sync", || pair.ask("a", &["status"])["health"] == "ok");
+            pair.crash_and_recover("a");
+            pair.wait_until_healthy();
             assert_eq!(read(&pair, "v12", 0, 13), Vec::from_iter(1..=13));
         }
     }
@@ -302,9 +301,8 @@ fn a_platform_deletes_its_disks_keeps_its_hosts_and_stays_within_its_limits() {
     call(web, 200, delete, Value::Null);
 
     check_host_stays_usable(&pair, web);
-    pair.kill("b");
-    pair.restart("b");
-    wait_until("all are in sync", || pair.ask("a", &["status"])["health"] == "ok");
+    pair.crash_and_recover("b");
+    pair.wait_until_healthy();
     wait_until("the second disk is purged", || deleted().len() == 1);
     assert_eq!(names(&pair.list("b", &["snapshot", "list"])), ["s"]);
     call(web, 200, &format!("GET volumes/{wwid}/snapshots/s"), Value::Null);

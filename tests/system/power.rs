@@ -155,7 +155,6 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
             switched_off.display().to_string()
         );
         pair.reconfigure(node, "[management]", &section);
-        wait_until("it is in sync again", || is_in_sync(&pair, node));
     }
     wait_until("both rooms have power", || ["a", "b"].iter().all(|node| power(&pair, "a", node) == "online"));
     pair.gemel("a", &["volume", "move", "demo", "--to", "a"]);

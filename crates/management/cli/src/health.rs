@@ -5,7 +5,8 @@ use gemel_rpc::management::{Attention, Health, PoolState, Severity, Status, Volu
 
 /// The health, with its meaning.
 pub fn headline(status: &Status) -> &'static str {
-    let is_reduced = !is_whole(status) || problems(status).any(|alert| risk(alert) == Risk::Redundancy);
+    let is_reduced =
+        missing_redundancy(status).is_some() || problems(status).any(|alert| risk(alert) == Risk::Redundancy);
     match status.health() {
         Health::Ok => "ok",
         Health::Degraded if is_reduced => "degraded: data is available, but redundancy is reduced",
@@ -31,15 +32,18 @@ pub fn obstacle<'a>(status: &'a Status, ignored: &[String]) -> Option<&'a Attent
     status.attention.iter().find(|alert| !is_harmless(alert) && !ignored.contains(&alert.kind))
 }
 
-/// Whether all volumes are in sync and all pools have all their disks.
-fn is_whole(status: &Status) -> bool {
-    status.volumes.iter().all(|volume| volume.state() == VolumeState::InSync)
-        && status.pools.iter().all(|pool| pool.state() == PoolState::Ok)
+/// A volume that is not in sync, or a pool that lacks a disk.
+fn missing_redundancy(status: &Status) -> Option<String> {
+    let volume = status.volumes.iter().find(|volume| volume.state() != VolumeState::InSync);
+    let pool = status.pools.iter().find(|pool| pool.state() != PoolState::Ok);
+    volume
+        .map(|volume| format!("volume {} is not in sync", volume.name))
+        .or_else(|| pool.map(|pool| format!("the pool of node {} lacks redundancy", pool.node)))
 }
 
-/// Whether a node can be stopped without a risk to data or service.
-pub fn allows_failover(status: &Status) -> bool {
-    is_whole(status) && obstacle(status, &[]).is_none()
+/// Why stopping a node would be a risk to data or service. An alert explains more than a state, so it comes first.
+pub fn failover_risk(status: &Status) -> Option<String> {
+    obstacle(status, &[]).map(|alert| alert.message.clone()).or_else(|| missing_redundancy(status))
 }
 
 fn problems(status: &Status) -> impl Iterator<Item = &Attention> {
@@ -74,7 +78,7 @@ mod tests {
                 vec![Attention { kind: kind.into(), severity: severity.into(), ..Attention::default() }];
             let status = Status { health: Health::Degraded.into(), attention, ..Status::default() };
             assert_eq!(
-                (headline(&status).contains("redundancy"), !allows_failover(&status)),
+                (headline(&status).contains("redundancy"), failover_risk(&status).is_some()),
                 (is_reduced, is_obstacle),
                 "{kind}"
             );

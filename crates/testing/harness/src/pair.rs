@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
+use super::cluster::{NODES, other};
 use super::demo::{Demo, signal};
 use super::programs;
 use super::service::{errors, finish, wait_until};
@@ -151,14 +152,39 @@ impl Pair {
         wait_until("it is gone", || !is_running(pid));
     }
 
+    /// Kills a node of a whole pair, restarts it, and waits until the pair is whole again.
+    ///
+    /// The restart waits until the other node runs solo. Until then the volumes still count as in sync, so a node that is back
+    /// at that moment can report `ok` just before they go solo.
+    pub fn crash_and_recover(&self, node: &str) {
+        let are_all = |asked: &str, state: &str| {
+            let status = self.ask(asked, &["status"]);
+            let mut volumes = status["volumes"].as_array().unwrap().iter();
+            volumes.all(|volume| volume["mirrored"] == false || volume["state"] == state)
+        };
+        let wait_in_sync =
+            || wait_until("all are in sync", || NODES.iter().all(|asked| are_all(asked, "in-sync")));
+        wait_in_sync();
+        self.kill(node);
+        wait_until("the other node runs solo", || are_all(other(node), "solo"));
+        self.restart(node);
+        wait_in_sync();
+    }
+
+    /// Waits until both nodes report `ok`. One alone does not report what the other lacks, such as a leader.
+    pub fn wait_until_healthy(&self) {
+        wait_until("both nodes are healthy", || {
+            NODES.iter().all(|node| self.ask(node, &["status"])["health"] == "ok")
+        });
+    }
+
     /// Restarts a node with one line of its configuration replaced.
     pub fn reconfigure(&self, node: &str, line: &str, instead: &str) {
-        self.kill(node);
         let path = self.dir.join(node).join("gemeld.toml");
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.contains(line), "{text}");
         std::fs::write(&path, text.replacen(line, instead, 1)).unwrap();
-        self.restart(node);
+        self.crash_and_recover(node);
     }
 
     /// Restarts both nodes with an NVMe/TCP portal, and returns its port.
@@ -167,8 +193,8 @@ impl Pair {
         for node in ["a", "b"] {
             let portal = SocketAddr::new(self.portal_of(node).ip(), port);
             self.reconfigure(node, "\n[iscsi]", &format!("\n[nvme]\nportals = [\"{portal}\"]\n[iscsi]"));
-            wait_until("all are in sync", || self.ask(node, &["status"])["health"] == "ok");
         }
+        self.wait_until_healthy();
         port
     }
 

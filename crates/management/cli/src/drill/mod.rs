@@ -110,10 +110,10 @@ pub async fn run(arguments: &DrillArguments, endpoints: Endpoints<'_>) -> Result
 
 impl Drill<'_> {
     fn check(&mut self, status: &Status) -> Result<(), CliError> {
-        if !crate::health::allows_failover(status) {
-            return Err(CliError::refused(
-                "the cluster is not healthy: fix the problems shown by `gemel status` before a drill",
-            ));
+        if let Some(risk) = crate::health::failover_risk(status) {
+            return Err(CliError::Refused(format!(
+                "the cluster is not healthy: {risk}\nFix the problems shown by `gemel status` before a drill."
+            )));
         }
         self.nodes = status.nodes.iter().map(|node| node.name.clone()).collect();
         if self.nodes.len() < 2 {
@@ -258,13 +258,15 @@ impl Drill<'_> {
                 let status = self.endpoints.connect().await?.get_status(GetStatusRequest {}).await?;
                 Ok::<_, CliError>(status.into_inner())
             };
-            if status.await.is_ok_and(|status| crate::health::allows_failover(&status)) {
-                return Ok(());
-            }
+            let problem = match status.await {
+                Ok(status) => crate::health::failover_risk(&status),
+                Err(error) => Some(error.to_string()),
+            };
+            let Some(problem) = problem else { return Ok(()) };
             if began.elapsed() > RECOVERY_TIMEOUT {
-                return Err(CliError::refused(
-                    "the cluster did not recover in time, so the drill was stopped; see `gemel status`",
-                ));
+                return Err(CliError::Refused(format!(
+                    "the cluster did not recover in time, so the drill was stopped: {problem}"
+                )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
