@@ -17,7 +17,7 @@ prepare_packages() { scripts/prerequisites.sh deb && scripts/deb.sh; }
 seeds=${SEEDS:-400} site_minutes=${SITE_MINUTES:-10} soak_minutes=${SOAK_MINUTES:-2}
 # These would change a step without changing its record.
 # shellcheck disable=SC2046 # a list of names
-unset $(env | grep -oE '^(SEED|SITE_|SIM_|NEXTEST_|UPDATE|PREVIOUS)[A-Z_]*')
+unset $(env | grep -oE '^(SEED|SITE_|SIM_|NEXTEST_|UPDATE|PREVIOUS|REFUSED)[A-Z_]*')
 unset ACTS AGE_SECONDS ANY_CPU BEFORE BINARIES CASES CLONES COVERAGE DEADLINE FAILOVERS FIRST FUZZ_ROUNDS HISTORY IMAGE LARGE LIVE
 unset MAKEFLAGS MINUTES MUTANT PACED_MINUTES POOL PROFILE_DIR REPLAYS RESCUE_SEEDS ROUNDS SEGMENTS SOAK_MINUTES WORLD
 unset GEMEL_TEST_SETUP GEMEL_TRUST_OLD_CRCS

@@ -1,12 +1,14 @@
 #!/bin/sh
 # Runs the tests that need the programs of the previous release: an upgrade to this tree under load, and others.
-# PREVIOUS_PROGRAMS names a folder with those programs, to use instead of building them.
+# One more shows that a member of the release before that is refused.
+# PREVIOUS_PROGRAMS and REFUSED_PROGRAMS name folders with the programs of these releases, to use instead of building them.
 set -eu
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/skip.sh
 . scripts/skip.sh
 
 previous_release=a0f4b34b937ce3a81d385b6faf30bc559d6435e3
+refused_release=7ffc226e32e1370176e04c7989a18c9831b9f7e6
 
 # build_release COMMIT: sets `programs` to a folder with its programs.
 build_release() {
@@ -29,5 +31,9 @@ build_release() {
 if [ -z "${PREVIOUS_PROGRAMS:-}" ]; then
     build_release "$previous_release"
     export PREVIOUS_PROGRAMS="$programs"
+fi
+if [ -z "${REFUSED_PROGRAMS:-}" ]; then
+    build_release "$refused_release"
+    export REFUSED_PROGRAMS="$programs"
 fi
 cargo test --config .ci/cargo.toml --locked --workspace --test system -- --nocapture --ignored previous_release

@@ -107,6 +107,7 @@ mod second_accident;
 mod server_setups;
 mod site_switch;
 mod snapshots;
+mod stored_state;
 mod support_bundle;
 mod system_disk;
 mod unauthenticated;

@@ -33,6 +33,23 @@ impl Site {
         Self { folder, environment: Vec::new(), network: free_network(), running: Vec::new() }
     }
 
+    /// The machines of an archive that `scripts/record-fixture.sh` has made, with this site's paths and addresses. None runs yet.
+    pub fn unpack(archive: &Path) -> Self {
+        let site = Self::new();
+        let mut tar = Command::new("tar");
+        tar.args(["--extract", "--no-same-owner", "--file"]).arg(archive).arg("-C").arg(site.folder.path());
+        succeed(finish(tar));
+        let (folder, (second, third)) = (site.folder.path().display().to_string(), site.network);
+        for machine in ["a", "b", "w", "far"] {
+            let path = site.configuration(machine);
+            if path.exists() {
+                let text = std::fs::read_to_string(&path).unwrap().replace("@FOLDER@", &folder);
+                std::fs::write(path, text.replace("@NETWORK@", &format!("127.{second}.{third}"))).unwrap();
+            }
+        }
+        site
+    }
+
     /// The address of a machine. Each site has its own addresses, so all can use the default ports.
     pub fn address(&self, machine: &str) -> String {
         let (second, third) = self.network;
@@ -53,6 +70,10 @@ impl Site {
 
     pub fn file(&self, machine: &str, name: &str) -> PathBuf {
         self.dir(machine).join(name)
+    }
+
+    fn configuration(&self, machine: &str) -> PathBuf {
+        self.file(machine, if machine == "w" { "witness.toml" } else { "gemeld.toml" })
     }
 
     /// The options for a node's directory, disks, portal and console.
@@ -103,13 +124,15 @@ impl Site {
 
     /// Starts a machine's service.
     pub fn start(&mut self, machine: &str) {
-        let (program, configuration) = match machine {
-            "w" => (programs::witness(), "witness.toml"),
-            _ => (programs::gemeld(), "gemeld.toml"),
-        };
+        self.start_from(machine, Path::new(programs::gemeld()).parent().unwrap());
+    }
+
+    /// The same with the programs in `folder`.
+    pub fn start_from(&mut self, machine: &str, folder: &Path) {
+        let program = folder.join(if machine == "w" { "gemel-witness" } else { "gemeld" });
         let log = File::options().create(true).append(true).open(self.file(machine, "log")).unwrap();
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", program, "--config"]).arg(self.file(machine, configuration));
+        command.args(["--pdeathsig", "KILL"]).arg(program).arg("--config").arg(self.configuration(machine));
         command.envs(self.environment.iter().cloned());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         self.running.push((machine.to_owned(), child));
