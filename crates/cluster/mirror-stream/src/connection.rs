@@ -7,9 +7,7 @@ use std::future::poll_fn;
 use std::task::Context;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
-use h2::SendStream;
 use h2::server::SendResponse;
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -19,8 +17,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::congestion::Congestion;
-use super::frame::{Inbound, Outbox, unavailable};
-use super::http2::Http2;
+use super::frame::{Inbound, Outbox, Pieces, unavailable};
 use super::liveness::Liveness;
 use super::tls::Tls;
 use super::transport::{Ending, Transport};
@@ -28,7 +25,7 @@ use super::{CONNECTION_WINDOW_BYTES, Handshake, STREAM_WINDOW_BYTES, Service, TR
 use gemel_base::buffer::BufferPool;
 use gemel_message::message;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, LinkFailure};
-use gemel_peer::{status, tls};
+use gemel_peer::status;
 use gemel_threads::IoThreads;
 
 /// A call whose hellos have been exchanged.
@@ -38,7 +35,6 @@ pub(super) struct Connection {
     /// The role that both ends have agreed on.
     pub(super) role: Role,
     transport: Result<Transport, Status>,
-    stream: SendStream<Bytes>,
     congestion: Congestion,
 }
 
@@ -56,7 +52,7 @@ pub(super) enum Role {
 /// An incoming call that has not been answered yet.
 pub(super) struct Call {
     transport: Transport,
-    respond: SendResponse<Bytes>,
+    respond: SendResponse<Pieces>,
 }
 
 /// What an authenticated caller requests.
@@ -75,37 +71,37 @@ impl Connection {
         service: Service,
         role: Role,
     ) -> Result<Self, LinkFailure> {
-        let Handshake { introduction, peer, .. } = handshake;
-        let connected = timeout(HANDSHAKE_TIMEOUT, connect(handshake, address)).await;
-        let encrypted =
+        let Handshake { introduction, keys, peer, .. } = handshake;
+        let connected = timeout(HANDSHAKE_TIMEOUT, Tls::connect(keys, peer, address)).await;
+        let connected =
             connected.map_err(|_| LinkFailure::unreachable(message!("mirror-link-connect-timeout")))?;
-        let (http, pipe) = Http2::new(encrypted.map_err(unavailable)?, false);
+        let tls = connected.map_err(unavailable)?;
         let opening = h2::client::Builder::new()
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(TRANSPORT_FRAME_BYTES)
-            .handshake(pipe);
-        let ((mut client, control), mut transport) =
-            (opening.await.map_err(unavailable)?, Transport::new(http));
+            .handshake(tls.clone());
+        let (mut client, mut http) = opening.await.map_err(unavailable)?;
+        let pings = http.ping_pong().expect("the connection is new");
+        let mut transport = Transport::new(tls, pings, http.map(drop).boxed());
         let request = Request::post(format!("http://{address}{}", service.path()));
         let mut request = request.header(TE, "trailers").body(()).map_err(unavailable)?;
         role.write(request.headers_mut());
         let (response, stream) = client.send_request(request, false).map_err(unavailable)?;
-        transport.http.open(stream.stream_id(), control.map(drop).boxed());
+        transport.sending = Some(stream);
         transport.encoder.put_hello(&introduction.hello(service.protocol()));
-        let response = timeout(HANDSHAKE_TIMEOUT, transport.drive(response)).await;
-        let response =
-            response.map_err(|_| LinkFailure::unreachable(message!("mirror-link-request-timeout")))?;
-        let (head, body) = response?.into_parts();
-        if let Some(status) = Status::from_header_map(&head.headers) {
+        let response = timeout(HANDSHAKE_TIMEOUT, transport.read_response(response)).await;
+        let headers =
+            response.map_err(|_| LinkFailure::unreachable(message!("mirror-link-request-timeout")))??;
+        if let Some(status) = Status::from_header_map(&headers) {
             return Err(status.into());
         }
-        let hello = transport.read_hello(body).await?;
+        let hello = transport.read_hello().await?;
         let peer_identity = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer));
         let version = peer_identity.map_err(|status| LinkFailure::refused(status::message(&status)))?.version;
-        let role = if Role::read(&head.headers) == role { role } else { Role::Single };
-        Ok(Self { version, role, transport: Ok(transport), stream, congestion: handshake.congestion.clone() })
+        let role = if Role::read(&headers) == role { role } else { Role::Single };
+        Ok(Self { version, role, transport: Ok(transport), congestion: handshake.congestion.clone() })
     }
 
     /// Moves it to the calling thread, where it will send from `outbox`. With `buffers`, it receives mirrored writes into them.
@@ -135,16 +131,9 @@ impl Connection {
     /// See [`Transport::end`].
     pub(super) async fn end(self, status: Status) {
         if let Ok(transport) = self.transport {
-            transport.end(self.stream, status).await;
+            transport.end(status).await;
         }
     }
-}
-
-async fn connect(Handshake { keys, peer, .. }: &Handshake, address: &str) -> std::io::Result<Tls> {
-    let (config, name) = tls::calling(keys, &peer.name)?;
-    let (encrypted, certificates) =
-        Tls::connect(TcpStream::connect(address).await?, (*config).clone(), name).await?;
-    tls::check_callee(keys, certificates.as_deref(), &peer.name, peer.kind()).map(|()| encrypted)
 }
 
 impl Call {
@@ -154,34 +143,29 @@ impl Call {
         stream: TcpStream,
     ) -> Option<(Self, Result<Greeting, Status>)> {
         let Handshake { introduction, keys, peer, .. } = handshake;
-        let accepting = Tls::accept(stream, (*tls::accepting(keys)).clone());
-        let (encrypted, certificates) = timeout(HANDSHAKE_TIMEOUT, accepting).await.ok()?.ok()?;
-        let caller = keys.check_caller(certificates.as_deref(), &peer.name, peer.kind());
-        let (http, pipe) = Http2::new(encrypted, true);
-        let mut transport = Transport::new(http);
+        let (tls, caller) = timeout(HANDSHAKE_TIMEOUT, Tls::accept(keys, peer, stream)).await.ok()?.ok()?;
         let mut builder = h2::server::Builder::new();
         builder.max_concurrent_streams(1).max_header_list_size(MAX_HEADER_BYTES);
         // Any other holder of a certificate gets only enough memory to be told why it is rejected.
-        if caller.is_err() {
-            transport.decoder.max_frame_bytes = MAX_HELLO_BYTES;
-            transport.http.max_backlog_bytes = MAX_REJECTED_BACKLOG_BYTES;
-        } else {
+        if caller.is_ok() {
             builder
                 .initial_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .max_frame_size(TRANSPORT_FRAME_BYTES);
         }
-        let mut server =
-            timeout(HANDSHAKE_TIMEOUT, transport.drive(builder.handshake(pipe))).await.ok()?.ok()?;
-        let accepting = transport.drive(server.accept().map(Option::transpose));
-        let (request, respond) = timeout(HANDSHAKE_TIMEOUT, accepting).await.ok()?.ok()??;
-        let control = poll_fn(move |context| server.poll_closed(context));
-        transport.http.open(respond.stream_id(), control.map(drop).boxed());
-        let (head, body) = request.into_parts();
+        let mut http = timeout(HANDSHAKE_TIMEOUT, builder.handshake(tls.clone())).await.ok()?.ok()?;
+        let (request, respond) = timeout(HANDSHAKE_TIMEOUT, http.accept()).await.ok()??.ok()?;
+        let (pings, (head, body)) = (http.ping_pong()?, request.into_parts());
+        let mut transport =
+            Transport::new(tls, pings, poll_fn(move |context| http.poll_closed(context).map(drop)).boxed());
+        transport.receiving = Some(body);
+        if caller.is_err() {
+            transport.decoder.max_frame_bytes = MAX_HELLO_BYTES;
+        }
         let greeting = async {
             let service = Service::ALL.into_iter().find(|service| service.path() == head.uri.path());
             let service = service.ok_or_else(|| Status::unimplemented(""))?;
-            let hello = transport.read_hello(body).await?;
+            let hello = transport.read_hello().await?;
             let peer_identity = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
             caller.map_err(|error| Status::permission_denied(format!("{error}: {}", peer.name)))?;
             Ok(Greeting { service, role: Role::read(&head.headers), version: peer_identity.version })
@@ -195,10 +179,14 @@ impl Call {
         let Greeting { service, role, version } = greeting;
         let mut response = Response::new(());
         role.write(response.headers_mut());
-        let (stream, congestion) =
-            (self.respond.send_response(response, false).ok()?, handshake.congestion.clone());
+        self.transport.sending = Some(self.respond.send_response(response, false).ok()?);
         self.transport.encoder.put_hello(&handshake.introduction.hello(service.protocol()));
-        Some(Connection { version, role, transport: Ok(self.transport), stream, congestion })
+        Some(Connection {
+            version,
+            role,
+            transport: Ok(self.transport),
+            congestion: handshake.congestion.clone(),
+        })
     }
 
     /// Rejects the call, and gives the caller time to read why.
@@ -253,6 +241,5 @@ pub(super) fn spawn_lane<F: Future<Output = ()> + 'static>(
 pub(super) const LANE_SLOTS: u64 = 8;
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 const MAX_HELLO_BYTES: u32 = 4 << 10;
-const MAX_REJECTED_BACKLOG_BYTES: usize = 64 << 10;
 const SESSION_HEADER: &str = "gemel-session";
 const LANE_HEADER: &str = "gemel-lane";

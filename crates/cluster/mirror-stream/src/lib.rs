@@ -22,8 +22,8 @@
 //! Forwarded commands are accepted immediately, even if they have to wait, and the sender limits their number. They
 //! share only the network with mirroring, so a mirrored write never waits for a forwarded command.
 //!
-//! Left to others: the contents of messages ([`gemel_mirror`], [`gemel_scsi::forward`]), and what to do without a
-//! connection ([`gemel_pair`]).
+//! Left to others: TLS records (rustls), HTTP/2 frames (`h2`), the contents of messages ([`gemel_mirror`],
+//! [`gemel_scsi::forward`]), and what to do without a connection ([`gemel_pair`]).
 
 mod accept;
 mod call;
@@ -33,7 +33,6 @@ mod dispatch;
 mod forwards;
 mod frame;
 pub mod fuzzing;
-mod http2;
 mod liveness;
 mod merge;
 mod queue;
@@ -41,6 +40,7 @@ mod queue;
 mod tests;
 mod tls;
 mod transport;
+mod turn;
 
 use std::any::Any;
 use std::cell::RefCell;

@@ -9,14 +9,17 @@
 //! ([`super::congestion`]) a connection may be silent for longer.
 
 use std::pin::Pin;
-use std::task::Context;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
+use h2::{Ping, PingPong};
+use socket2::SockRef;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::congestion::{Congestion, GRACE, Packets};
 use super::frame::{Outbox, Outgoing};
-use super::http2::Http2;
+use super::tls::Tls;
 use gemel_base::woken::Woken;
 
 /// Watches one connection.
@@ -58,26 +61,33 @@ impl Liveness {
 
     /// Queues pings and heartbeats. True when nothing has arrived for the timeout; the connection must then be closed.
     #[inline]
-    pub(super) fn is_silent(&mut self, context: &Context<'_>, http: &mut Http2, outbox: &Outbox) -> bool {
-        let is_due =
-            self.woken.take(context).is_some_and(|mut own| self.tick.as_mut().poll(&mut own).is_ready());
-        is_due && !self.handle_tick(http, outbox)
+    pub(super) fn is_silent(
+        &mut self,
+        context: &Context<'_>,
+        tls: &Tls,
+        pings: &mut PingPong,
+        outbox: &Outbox,
+    ) -> bool {
+        let is_due = self
+            .woken
+            .take(context)
+            .is_some_and(|mut context| self.tick.as_mut().poll(&mut context).is_ready());
+        is_due && !self.handle_tick(tls, pings, outbox)
     }
 
     /// Returns whether the connection is alive.
     #[cold]
-    fn handle_tick(&mut self, http: &mut Http2, outbox: &Outbox) -> bool {
+    fn handle_tick(&mut self, tls: &Tls, pings: &mut PingPong, outbox: &Outbox) -> bool {
         self.tick.as_mut().reset(Instant::now() + TICK);
         self.woken.waker().wake_by_ref();
-        let (bytes, packets) = (http.tls.received_bytes, Packets::of(http.tls.socket()));
+        let (bytes, packets) = (tls.received_bytes(), tls.with_socket(Packets::of));
         let before = std::mem::replace(&mut self.received, (bytes, packets));
         self.congestion.observe(before.1, packets);
         let out_of_order = packets.out_of_order.wrapping_sub(before.1.out_of_order);
         let arrived = bytes - before.0 + u64::from(out_of_order) * PACKET_BYTES;
         self.silence = if arrived == 0 { self.silence + TICK } else { Duration::ZERO };
         if (arrived >= BUSY_BYTES || self.silence > PING_AFTER)
-            && let Ok(Some(peer)) =
-                socket2::SockRef::from(http.tls.socket()).peer_addr().map(|peer| peer.as_socket())
+            && let Ok(peer) = tls.with_socket(TcpStream::peer_addr)
         {
             match arrived {
                 0 => self.congestion.observe_silence(peer.ip().to_canonical(), packets),
@@ -90,10 +100,15 @@ impl Liveness {
             idle.for_each(|outbox| outbox.push(Outgoing::Heartbeat, 0));
         }
         if self.silence < self.timeout || self.silence < self.timeout + GRACE && self.congestion.is_recent() {
-            return self.silence < PING_AFTER || http.ping().is_ok();
+            if self.silence >= PING_AFTER {
+                // `h2` refuses a ping until the answer to the last one has been taken.
+                let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
+                let _ = pings.send_ping(Ping::opaque());
+            }
+            return true;
         }
         // Closing then discards unsent data. Megabytes of it would compete with their own second copy for a slow link.
-        let _ = socket2::SockRef::from(http.tls.socket()).set_linger(Some(Duration::ZERO));
+        let _ = tls.with_socket(|socket| SockRef::from(socket).set_linger(Some(Duration::ZERO)));
         false
     }
 }

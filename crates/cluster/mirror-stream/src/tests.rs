@@ -5,7 +5,7 @@ mod figures;
 mod forwards;
 mod lanes;
 mod ordering;
-mod records;
+mod transport;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -222,6 +222,8 @@ struct Cable {
     address: SocketAddr,
     task: AbortHandle,
     is_silent: Rc<Cell<bool>>,
+    /// While set, nothing is read from the caller.
+    is_clogged: Rc<Cell<bool>>,
     carried_bytes: Rc<Cell<usize>>,
     ends: Rc<RefCell<Vec<AbortHandle>>>,
 }
@@ -231,16 +233,17 @@ impl Cable {
         let (listener, address) = listen(4);
         let listener = tokio::net::TcpListener::from_std(listener).unwrap();
         let (is_silent, ends) = (Rc::new(Cell::new(false)), Rc::new(RefCell::new(Vec::new())));
-        let carried_bytes = Rc::new(Cell::new(0));
+        let (carried_bytes, is_clogged) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+        let clogged = is_clogged.clone();
         let (silent, lines, carried) = (is_silent.clone(), ends.clone(), carried_bytes.clone());
         let task = tokio::task::spawn_local(async move {
             loop {
                 let (caller, _) = listener.accept().await.unwrap();
-                let line = carry(caller, target, silent.clone(), carried.clone());
+                let line = carry(caller, target, silent.clone(), clogged.clone(), carried.clone());
                 lines.borrow_mut().push(tokio::task::spawn_local(line).abort_handle());
             }
         });
-        Self { address, task: task.abort_handle(), is_silent, carried_bytes, ends }
+        Self { address, task: task.abort_handle(), is_silent, is_clogged, carried_bytes, ends }
     }
 
     fn cut(&self) {
@@ -258,25 +261,31 @@ async fn carry(
     caller: TcpStream,
     target: SocketAddr,
     is_silent: Rc<Cell<bool>>,
+    is_clogged: Rc<Cell<bool>>,
     carried_bytes: Rc<Cell<usize>>,
 ) {
     let Ok(callee) = TcpStream::connect(target).await else { return };
     let (mut from_caller, mut to_caller) = caller.into_split();
     let (mut from_callee, mut to_callee) = callee.into_split();
     let one_way = async |from: &mut tokio::net::tcp::OwnedReadHalf,
-                         to: &mut tokio::net::tcp::OwnedWriteHalf| {
+                         to: &mut tokio::net::tcp::OwnedWriteHalf,
+                         is_clogged: &Cell<bool>| {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
+            while is_clogged.get() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
             carried_bytes.set(carried_bytes.get() + count);
             if !is_silent.get() && to.write_all(&buffer[..count]).await.is_err() {
                 break;
             }
         }
     };
+    let never = Cell::new(false);
     tokio::select! {
-        () = one_way(&mut from_caller, &mut to_callee) => {}
-        () = one_way(&mut from_callee, &mut to_caller) => {}
+        () = one_way(&mut from_caller, &mut to_callee, &is_clogged) => {}
+        () = one_way(&mut from_callee, &mut to_caller, &never) => {}
     }
 }
 

@@ -1,41 +1,51 @@
-//! The I/O of a connection. One task reads, decrypts and decodes, and encodes, encrypts and writes.
+//! The I/O of a connection. One task drives `h2` and rustls, decodes what they receive, and encodes what they send.
 //!
 //! It keeps reading while its receiver has no room, so that pings and credit get through; only the peer's data stops, at
-//! the end of its window. Other tasks run after each [`TURN_BYTES`], so that received data is used while it is in the CPU
-//! cache, and bulk data does not delay the other connections of the thread.
+//! the end of its window. It also keeps reading while the socket takes nothing.
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
-use std::task::{Context, Poll, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use gemel_base::woken::when_woken;
+use gemel_base::woken::Woken;
 use gemel_message::message;
 use gemel_peer::link::HANDSHAKE_TIMEOUT;
 use gemel_peer::messages::Hello;
 use gemel_peer::status;
-use h2::{RecvStream, SendStream};
+use h2::client::ResponseFuture;
+use h2::{PingPong, RecvStream, SendStream};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::TRANSPORT_FRAME_BYTES;
-use super::frame::{Decoder, Encoder, Inbound, Outbox, Outgoing, unavailable};
-use super::http2::Http2;
+use super::frame::{Decoder, Encoder, Inbound, Outbox, Outgoing, Pieces, unavailable};
 use super::liveness::Liveness;
+use super::tls::Tls;
+use super::turn::Turn;
+use super::{STREAM_WINDOW_BYTES, TRANSPORT_FRAME_BYTES};
 
 /// The two directions of a call. Dropping it closes the connection.
 pub(super) struct Transport {
-    pub(super) http: Http2,
+    tls: Tls,
+    /// The HTTP/2 connection, until it has closed. The streams learn why.
+    http: Option<BoxFuture<'static, ()>>,
+    woken: Woken,
+    pings: PingPong,
+    /// The streams of the call. Each exists once its headers have been sent or received.
+    pub(super) sending: Option<SendStream<Pieces>>,
+    pub(super) receiving: Option<RecvStream>,
     pub(super) encoder: Encoder,
     pub(super) decoder: Decoder,
-    /// Completes when the peer ends the call.
-    ended: Option<BoxFuture<'static, Status>>,
     outbox: ClosedOnDrop,
     /// The messages of the next frame.
     batch: Vec<Outgoing>,
-    has_failed: bool,
+    turn: Turn,
+    /// What has arrived behind the item at which a handler has stopped.
+    undecoded: Option<Bytes>,
+    /// Received data for which the peer has no new credit yet.
+    unreleased_bytes: usize,
 }
 
 struct ClosedOnDrop(Outbox);
@@ -50,44 +60,41 @@ pub(super) enum Ending {
 }
 
 impl Transport {
-    pub(super) fn new(http: Http2) -> Self {
-        let (encoder, ended, outbox, batch) = Default::default();
+    /// `http` is the connection of `h2` over a clone of `tls`.
+    pub(super) fn new(tls: Tls, pings: PingPong, http: BoxFuture<'static, ()>) -> Self {
         Self {
-            http,
-            encoder,
+            tls,
+            http: Some(http),
+            woken: Woken::default(),
+            pings,
+            sending: None,
+            receiving: None,
+            encoder: Encoder::default(),
             decoder: Decoder::new(),
-            ended,
-            outbox: ClosedOnDrop(outbox),
-            batch,
-            has_failed: false,
+            outbox: ClosedOnDrop(Outbox::default()),
+            batch: Vec::new(),
+            turn: Turn::default(),
+            undecoded: None,
+            unreleased_bytes: 0,
         }
     }
 
-    /// Does I/O, and leaves the call's data unread, until a step of the handshake completes.
-    pub(super) async fn drive<T>(
+    /// Sends until the response to an outgoing call begins, and returns its headers.
+    pub(super) async fn read_response(
         &mut self,
-        step: impl Future<Output = Result<T, h2::Error>>,
-    ) -> Result<T, Status> {
-        let mut step = pin!(step);
-        poll_fn(|context| {
-            let received = self.http.poll_data(context).map_ok(drop);
-            let sent = self.poll_send(context);
-            if let Poll::Ready(result) = step.as_mut().poll(context) {
-                return Poll::Ready(result.map_err(unavailable));
-            }
-            match (received, sent) {
-                (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => {
-                    Poll::Ready(Err(self.fail(error, context)))
-                }
-                _ => Poll::Pending,
-            }
-        })
-        .await
+        mut response: ResponseFuture,
+    ) -> Result<http::HeaderMap, Status> {
+        let arriving = poll_fn(|context| {
+            self.exchange(context);
+            Pin::new(&mut response).poll(context)
+        });
+        let (head, body) = arriving.await.map_err(failure)?.into_parts();
+        self.receiving = Some(body);
+        Ok(head.headers)
     }
 
     /// Reads the first frame of the peer's direction.
-    pub(super) async fn read_hello(&mut self, body: RecvStream) -> Result<Hello, Status> {
-        self.ended = Some(Box::pin(when_woken(end_of(body))));
+    pub(super) async fn read_hello(&mut self) -> Result<Hello, Status> {
         let mut first =
             |inbound: Inbound<'_>| Err(if let Inbound::Hello(hello) = inbound { Some(*hello) } else { None });
         let reading = poll_fn(|context| self.poll(context, &mut first, |_| false));
@@ -99,7 +106,9 @@ impl Transport {
     /// Continues on the calling thread, and sends from `outbox`.
     pub(super) fn adopt(mut self, outbox: &Outbox) -> Result<Self, Status> {
         self.outbox = ClosedOnDrop(outbox.clone());
-        self.http.tls = self.http.tls.adopt().map_err(unavailable)?;
+        self.tls.adopt().map_err(unavailable)?;
+        // `h2` must wait for the socket anew.
+        self.woken.waker().wake_by_ref();
         Ok(self)
     }
 
@@ -112,7 +121,7 @@ impl Transport {
         has_room: impl Fn(&Context<'_>) -> bool,
     ) -> Ending {
         poll_fn(|context| {
-            if liveness.is_silent(context, &mut self.http, &self.outbox.0) {
+            if liveness.is_silent(context, &self.tls, &mut self.pings, &self.outbox.0) {
                 return Poll::Ready(Ending::Silence);
             }
             self.poll(context, &mut handle, &has_room)
@@ -122,12 +131,12 @@ impl Transport {
     }
 
     /// Ends an incoming call after the queued messages, and gives the caller time to read `status`.
-    pub(super) async fn end(mut self, mut stream: SendStream<Bytes>, status: Status) {
+    pub(super) async fn end(mut self, status: Status) {
         let mut trailers = http::HeaderMap::new();
         self.outbox.0.close();
         if self.linger(true).await
             && status.add_header(&mut trailers).is_ok()
-            && stream.send_trailers(trailers).is_ok()
+            && self.sending.as_mut().is_some_and(|stream| stream.send_trailers(trailers).is_ok())
         {
             self.linger(false).await;
         }
@@ -136,17 +145,18 @@ impl Transport {
     /// Sends what is left and discards what arrives, until the peer closes or, with `until_sent`, nothing is left. Returns
     /// whether the connection is still usable.
     pub(super) async fn linger(&mut self, until_sent: bool) -> bool {
-        if self.has_failed {
-            return false;
-        }
-        let lingering = poll_fn(|context| -> Poll<io::Result<()>> {
-            while let Poll::Ready(bytes) = self.http.poll_data(context)?.map(<[u8]>::len) {
-                self.http.consume(bytes);
+        let lingering = poll_fn(|context| {
+            self.exchange(context);
+            while let Poll::Ready(Ok(_)) = self.poll_data() {}
+            match self.http {
+                None => Poll::Ready(false),
+                Some(_) if until_sent && self.encoder.remaining() == 0 && self.outbox.0.is_empty() => {
+                    Poll::Ready(true)
+                }
+                Some(_) => Poll::Pending,
             }
-            ready!(self.poll_send(context))?;
-            if until_sent { Poll::Ready(Ok(())) } else { Poll::Pending }
         });
-        matches!(timeout(HANDSHAKE_TIMEOUT, lingering).await, Ok(Ok(())))
+        timeout(HANDSHAKE_TIMEOUT, lingering).await.unwrap_or(false)
     }
 
     /// One turn. Ready with what `handle` has stopped at, or with the reason why the connection has ended.
@@ -156,67 +166,78 @@ impl Transport {
         handle: &mut impl FnMut(Inbound<'_>) -> Result<(), Stop>,
         has_room: impl Fn(&Context<'_>) -> bool,
     ) -> Poll<Result<Stop, Status>> {
-        let mut turn_bytes = 0;
-        while poll_turn(turn_bytes, context).is_ready() {
-            let mut data = match self.http.poll_data(context) {
-                Poll::Ready(Ok(data)) => data,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(self.fail(error, context))),
-                Poll::Pending => break,
-            };
-            let (before, inbound) = (data.len(), self.decoder.next(&mut data)?);
-            let bytes = before - data.len();
-            self.http.consume(bytes);
-            turn_bytes += bytes;
-            if let Some(Err(stop)) = inbound.map(&mut *handle) {
-                return Poll::Ready(Ok(stop));
-            }
-        }
-        let released = self.http.release(|| has_room(context));
-        match (released, self.poll_send(context)) {
-            (Err(error), _) | (_, Poll::Ready(Err(error))) => Poll::Ready(Err(self.fail(error, context))),
-            _ => self.poll_ended(context).map(Err),
-        }
-    }
-
-    /// Ready when nothing is left to send. The task is woken when there is more.
-    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.http.poll_control(context)?;
-        let mut turn_bytes = 0;
-        loop {
-            ready!(self.http.tls.poll_flush(context))?;
-            ready!(poll_turn(turn_bytes, context));
-            if self.encoder.remaining() == 0 {
-                self.outbox.0.take(context, BATCH_BYTES, &mut self.batch);
-                if self.batch.is_empty() {
-                    return Poll::Ready(Ok(()));
+        self.exchange(context);
+        while let Poll::Ready(data) = self.poll_data()? {
+            let mut rest = &data[..];
+            while !rest.is_empty() {
+                if let Some(Err(stop)) = self.decoder.next(&mut rest)?.map(&mut *handle) {
+                    self.undecoded = Some(data.slice_ref(rest));
+                    return Poll::Ready(Ok(stop));
                 }
-                self.encoder.put_all(self.batch.drain(..));
             }
-            // Without credit, the peer's next frame wakes the task.
-            let bytes @ 1.. = self.http.begin_data(self.encoder.remaining())? else { return Poll::Pending };
-            self.encoder.take(bytes, |piece| self.http.tls.write(piece))?;
-            turn_bytes += bytes;
+        }
+        if self.unreleased_bytes >= RELEASE_BYTES
+            && has_room(context)
+            && let Some(stream) = &mut self.receiving
+        {
+            let bytes = std::mem::take(&mut self.unreleased_bytes);
+            stream.flow_control().release_capacity(bytes).map_err(failure)?;
+        }
+        Poll::Pending
+    }
+
+    /// Lets `h2` read and write for up to a turn each. The task is woken when there is more to do.
+    fn exchange(&mut self, context: &Context<'_>) {
+        let _ = self.poll_queue_frame(context);
+        while let Some(mut context_of_http) = self.woken.take(context) {
+            self.http.take_if(|http| http.as_mut().poll(&mut context_of_http).is_ready());
+            if self.poll_queue_frame(context).is_pending() {
+                break;
+            }
         }
     }
 
-    fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        let status = ready!(self.ended.as_mut().map_or(Poll::Pending, |ended| ended.as_mut().poll(context)));
-        self.ended = None;
-        Poll::Ready(status)
+    /// Gives `h2` the data of one frame. If the socket or the peer's window is full, `h2` wakes the task later.
+    ///
+    /// `h2` stops reading when it has a ping to send or answer and cannot write. It therefore gets data only when all
+    /// earlier data is in the socket, so that TLS always has room.
+    fn poll_queue_frame(&mut self, context: &Context<'_>) -> Poll<()> {
+        ready!(self.turn.poll_ready(context));
+        let Some(stream) = self.sending.as_mut().filter(|_| self.tls.is_flushed()) else {
+            return Poll::Pending;
+        };
+        if self.encoder.remaining() == 0 {
+            self.outbox.0.take(context, BATCH_BYTES, &mut self.batch);
+            if self.batch.is_empty() {
+                return Poll::Pending;
+            }
+            self.encoder.put_all(self.batch.drain(..));
+        }
+        let wanted = self.encoder.remaining().min(TRANSPORT_FRAME_BYTES as usize);
+        stream.reserve_capacity(wanted);
+        let bytes @ 1.. = stream.capacity().min(wanted) else { return Poll::Pending };
+        self.turn.add(bytes);
+        // If the call has ended, the other stream tells why.
+        stream.send_data(self.encoder.take(bytes), false).map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// The reason for a failure. One that the peer has given before it counts instead.
-    #[cold]
-    fn fail(&mut self, error: io::Error, context: &mut Context<'_>) -> Status {
-        self.has_failed = true;
-        let _ = self.http.poll_control(context);
-        match self.poll_ended(context) {
-            Poll::Ready(status) => status,
-            Poll::Pending if error.kind() == io::ErrorKind::UnexpectedEof => {
-                status::new(Code::Unavailable, message!("mirror-link-closed-by-peer"))
-            }
-            Poll::Pending => unavailable(error),
+    /// The next data that `h2` has read, or the reason why the peer's direction has ended. It needs no wake-up, because
+    /// `h2` reads only in [`Self::exchange`].
+    fn poll_data(&mut self) -> Poll<Result<Bytes, Status>> {
+        if let Some(data) = self.undecoded.take() {
+            return Poll::Ready(Ok(data));
         }
+        let Some(stream) = &mut self.receiving else { return Poll::Pending };
+        let context = &mut Context::from_waker(Waker::noop());
+        if let Some(data) = ready!(stream.poll_data(context)) {
+            return Poll::Ready(data.inspect(|data| self.unreleased_bytes += data.len()).map_err(failure));
+        }
+        let trailers = ready!(stream.poll_trailers(context)).map_err(failure)?;
+        let given =
+            trailers.as_ref().and_then(Status::from_header_map).filter(|status| status.code() != Code::Ok);
+        Poll::Ready(Err(
+            given.unwrap_or_else(|| status::new(Code::Ok, message!("mirror-link-closed-by-peer")))
+        ))
     }
 }
 
@@ -236,27 +257,17 @@ impl Ending {
     }
 }
 
-/// The status with which the peer ends its direction.
-async fn end_of(mut body: RecvStream) -> Status {
-    while let Some(empty) = body.data().await {
-        if let Err(error) = empty {
-            return unavailable(error);
+#[cold]
+fn failure(error: h2::Error) -> Status {
+    match error.get_io().map(io::Error::kind) {
+        Some(io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe) => {
+            status::new(Code::Unavailable, message!("mirror-link-closed-by-peer"))
         }
+        _ => unavailable(error),
     }
-    body.trailers().await.map_or_else(unavailable, |trailers| {
-        let failure =
-            trailers.as_ref().and_then(Status::from_header_map).filter(|status| status.code() != Code::Ok);
-        failure.unwrap_or_else(|| status::new(Code::Ok, message!("mirror-link-closed-by-peer")))
-    })
 }
-
-/// Once `bytes` fill a turn, yields until the event loop has polled its sockets.
-#[inline]
-fn poll_turn(bytes: usize, context: &mut Context<'_>) -> Poll<()> {
-    if bytes < TURN_BYTES { Poll::Ready(()) } else { pin!(tokio::task::yield_now()).poll(context) }
-}
-
-const TURN_BYTES: usize = TRANSPORT_FRAME_BYTES as usize;
 
 /// A frame is sent when it reaches this size or the queue is empty.
 const BATCH_BYTES: usize = TRANSPORT_FRAME_BYTES as usize / 2;
+/// Credit is returned to `h2` in steps of this size. It tells the peer after a third of the window.
+const RELEASE_BYTES: usize = STREAM_WINDOW_BYTES as usize / 8;

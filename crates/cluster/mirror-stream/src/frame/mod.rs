@@ -1,14 +1,15 @@
 //! The gRPC messages of a connection (`MirrorFrame` in `proto/peer.proto`), encoded and decoded as a stream.
 //!
-//! Generated code would copy each frame into one buffer on both ends. Here, TLS is handed the sender's own buffers,
+//! Generated code would copy each frame into one buffer on both ends. Here, `h2` is handed the sender's own buffers,
 //! and the blocks of a mirrored write are received into a page-aligned buffer that the store writes as it is.
 
 mod decoder;
 
 use std::collections::VecDeque;
+use std::io::IoSlice;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use prost::encoding::{self, WireType, encode_key, encode_varint, encoded_len_varint};
 use tonic::Status;
 
@@ -48,21 +49,30 @@ impl Outbox {
 /// The frame that is being sent. One after the other uses its memory.
 #[derive(Default)]
 pub(super) struct Encoder {
-    /// The frame without its large pieces, and how much of that is sent.
-    small: Vec<u8>,
-    sent: usize,
-    /// The large pieces, each with its offset in `small`.
+    /// The frame without its large pieces: what is left of that, and how much has been taken.
+    small: BytesMut,
+    taken: usize,
+    /// The large pieces, each with the number of small bytes before it.
     large: VecDeque<(usize, Bytes)>,
     large_bytes: usize,
     /// The start of the message that is being encoded.
     header: Vec<u8>,
 }
 
+/// A part of a frame, which refers to the memory of its messages. No piece is empty.
+#[derive(Default)]
+pub(super) struct Pieces {
+    pieces: smallvec::SmallVec<[Bytes; 4]>,
+    /// The first piece that has not been consumed.
+    next: usize,
+    remaining: usize,
+}
+
 impl Encoder {
-    /// The bytes that have not been sent.
+    /// The bytes that have not been taken.
     #[inline]
     pub(super) fn remaining(&self) -> usize {
-        self.small.len() - self.sent + self.large_bytes
+        self.small.len() + self.large_bytes
     }
 
     /// Begins the first frame of a direction.
@@ -75,41 +85,36 @@ impl Encoder {
         self.put_frame(|frame| batch.for_each(|outgoing| frame.put(outgoing)));
     }
 
-    /// Passes the next `bytes` bytes to `send`, in pieces.
-    pub(super) fn take<E>(
-        &mut self,
-        mut bytes: usize,
-        mut send: impl FnMut(&[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        while bytes > 0 {
-            bytes -= match self.large.front_mut() {
-                Some((offset, piece)) if *offset == self.sent => {
-                    let count = bytes.min(piece.len());
-                    send(&piece[..count])?;
-                    if count < piece.len() {
-                        piece.advance(count)
-                    } else {
-                        drop(self.large.pop_front())
+    /// Removes the next `bytes` bytes.
+    pub(super) fn take(&mut self, bytes: usize) -> Pieces {
+        let mut part = Pieces::default();
+        while let missing @ 1.. = bytes - part.remaining {
+            let piece = match self.large.front_mut() {
+                Some((offset, large)) if *offset == self.taken => {
+                    let piece = large.split_to(missing.min(large.len()));
+                    if large.is_empty() {
+                        self.large.pop_front();
                     }
-                    self.large_bytes -= count;
-                    count
+                    self.large_bytes -= piece.len();
+                    piece
                 }
                 next => {
-                    let count = bytes.min(next.map_or(self.small.len(), |(offset, _)| *offset) - self.sent);
-                    send(&self.small[self.sent..][..count])?;
-                    self.sent += count;
-                    count
+                    let count =
+                        missing.min(next.map_or(self.small.len(), |(offset, _)| *offset - self.taken));
+                    self.taken += count;
+                    self.small.split_to(count).freeze()
                 }
             };
+            part.remaining += piece.len();
+            part.pieces.push(piece);
         }
-        Ok(())
+        part
     }
 
     fn put_frame(&mut self, fill: impl FnOnce(&mut Self)) {
         assert_eq!(self.remaining(), 0, "the last frame has been sent");
-        self.small.clear();
-        self.small.extend([0; PREFIX_BYTES]);
-        self.sent = 0;
+        self.small.extend_from_slice(&[0; PREFIX_BYTES]);
+        self.taken = 0;
         fill(self);
         let length = (self.remaining() - PREFIX_BYTES) as u32;
         self.small[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -164,6 +169,33 @@ impl Encoder {
     }
 }
 
+impl Buf for Pieces {
+    fn remaining(&self) -> usize {
+        self.remaining
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.pieces.get(self.next).map_or(&[], |piece| piece)
+    }
+
+    fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        let pieces = &self.pieces[self.next..];
+        slices.iter_mut().zip(pieces).for_each(|(slice, piece)| *slice = IoSlice::new(piece));
+        pieces.len().min(slices.len())
+    }
+
+    fn advance(&mut self, mut bytes: usize) {
+        self.remaining -= bytes;
+        while bytes > 0 {
+            let piece = &mut self.pieces[self.next];
+            let count = bytes.min(piece.len());
+            piece.advance(count);
+            self.next += usize::from(piece.is_empty());
+            bytes -= count;
+        }
+    }
+}
+
 /// The status for a failure of the transport.
 pub(super) fn unavailable(error: impl std::error::Error) -> Status {
     Status::unavailable(root_cause(&error))
@@ -182,8 +214,7 @@ const MAX_COPIED_BYTES: usize = 512;
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
+    use bytes::BufMut;
     use prost::Message;
 
     use super::*;
@@ -202,7 +233,7 @@ mod tests {
             assert_eq!(encoder.large[0].1.as_ptr(), block.as_ptr());
             let mut sent = Vec::new();
             while encoder.remaining() > 0 {
-                encoder.take(step.min(encoder.remaining()), |piece| sent.write_all(piece)).unwrap();
+                sent.put(encoder.take(step.min(encoder.remaining())));
             }
             let mut frame = &sent[..];
             assert_eq!((frame.get_u8(), frame.get_u32() as usize), (0, frame.remaining()));
