@@ -7,6 +7,7 @@ mirror-link-connect-timeout = the connection attempt timed out
 mirror-link-request-timeout = the request timed out
 mirror-link-hello-timeout = timed out waiting for the peer's hello
 mirror-link-hello-expected = protocol error: the first frame is not a hello
+mirror-link-release-too-old = { $peer } runs a release that is too old to mirror with this one: upgrade every member to 1.1.0 first
 mirror-link-no-forwarding = this node does not accept forwarded commands
 mirror-link-node-stopping = this node is stopping
 

@@ -12,7 +12,3 @@ mirror-protocol-violated = the other node violated the mirror protocol
 resync-stream-ended = the stream to the replica has ended
 resync-volume-closed = the volume is closed
 resync-source-failed = the resync source failed: { $error }
-resync-blocks-unreadable = { $count ->
-    [one] block { $first } is unreadable on the source
-   *[other] { $count } blocks are unreadable on the source; the first is block { $first }
-}

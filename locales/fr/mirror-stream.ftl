@@ -7,6 +7,7 @@ mirror-link-connect-timeout = la tentative de connexion a expiré
 mirror-link-request-timeout = la requête a expiré
 mirror-link-hello-timeout = délai dépassé en attendant le message hello du pair
 mirror-link-hello-expected = erreur de protocole : la première trame n’est pas un message hello
+mirror-link-release-too-old = { $peer } exécute une version trop ancienne pour la mise en miroir avec celle-ci : mettre d’abord tous les membres à niveau vers 1.1.0
 mirror-link-no-forwarding = ce nœud n’accepte pas les commandes relayées
 mirror-link-node-stopping = ce nœud est en cours d’arrêt
 

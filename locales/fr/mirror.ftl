@@ -12,7 +12,3 @@ mirror-protocol-violated = l’autre nœud n’a pas respecté le protocole du m
 resync-stream-ended = le flux vers le réplica a pris fin
 resync-volume-closed = le volume est fermé
 resync-source-failed = la source de la resynchronisation a échoué : { $error }
-resync-blocks-unreadable = { $count ->
-    [one] le bloc { $first } est illisible sur la source
-   *[other] { $count } blocs sont illisibles sur la source ; le premier est le bloc { $first }
-}

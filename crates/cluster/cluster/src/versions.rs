@@ -104,20 +104,10 @@ const CONTROL: Versions =
 /// The control version of 1.1.0. A member of an earlier release is refused.
 pub const OLDEST_CONTROL: u32 = format::version_of(format::BASE_FORMAT);
 
-/// Since version 3 the mirror stream marks blocks that are shared with others, and blocks that are unreadable. Since
-/// version 4 both ends can request blocks that exist only in snapshots.
-const MIRROR: Versions = Versions { oldest: 2, newest: MIRROR_HEALS_HISTORY };
-
-/// The first mirror protocol version that supports every [`gemel_store_api::BlockWrite`].
-pub const MIRROR_EVERY_WRITE: u32 = 3;
-
-/// The first mirror protocol version that repairs blocks that exist only in snapshots.
-pub const MIRROR_HEALS_HISTORY: u32 = 4;
-
 impl Default for SupportedVersions {
     /// The versions that this release supports.
     fn default() -> Self {
-        Self { control: CONTROL, mirror: MIRROR, forward: Versions::only(1) }
+        Self { control: CONTROL, mirror: Versions::only(4), forward: Versions::only(1) }
     }
 }
 

@@ -29,7 +29,6 @@ use super::{
 use gemel_admission::Slots;
 use gemel_base::buffer::BufferPool;
 use gemel_base::woken::when_woken;
-use gemel_cluster::versions::MIRROR_HEALS_HISTORY;
 use gemel_message::{Message, message};
 use gemel_mirror::{FromReplica, ToReplica};
 use gemel_peer::incoming::ConnectionLimiter;
@@ -194,8 +193,7 @@ impl Session {
         connection: &mut Connection,
         over: oneshot::Receiver<()>,
     ) -> Status {
-        let mut delivering =
-            gemel_threads::spawn_local(self.clone().deliver(handler, connection.version, over));
+        let mut delivering = gemel_threads::spawn_local(self.clone().deliver(handler, over));
         let ending = tokio::select! {
             biased;
             _ = when_woken(&mut delivering) => return replaced(),
@@ -208,22 +206,14 @@ impl Session {
         ending
     }
 
-    async fn deliver(
-        self: Rc<Self>,
-        handler: Rc<dyn MirrorHandler>,
-        version: u32,
-        over: oneshot::Receiver<()>,
-    ) {
+    async fn deliver(self: Rc<Self>, handler: Rc<dyn MirrorHandler>, over: oneshot::Receiver<()>) {
         let outbox = self.outbox.clone();
         let receiver = handler.accept(Box::new(move |answer| {
             match answer {
-                // An older release would close the connection on this response.
-                FromReplica::DamagedAt { .. } if version < MIRROR_HEALS_HISTORY => return false,
                 FromReplica::Durable { .. } => outbox.push(Outgoing::Answer(answer), size_of::<Outgoing>()),
                 // Only encoding tells the size of the others.
                 _ => outbox.send(vec![answer.encode()]),
             }
-            true
         }));
         let mut over = pin!(when_woken(over));
         let mut messages = futures::stream::poll_fn(|context| match over.as_mut().poll(context) {

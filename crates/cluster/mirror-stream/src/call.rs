@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::accept::second_hello;
 use super::connection::{Connection, LANE_SLOTS, Role, spawn_lane};
-use super::dispatch::{Dispatcher, LaneKind, Sequenced};
+use super::dispatch::{Dispatcher, LaneKind};
 use super::forwards::{ForwardHandler, Forwards};
 use super::frame::{Inbound, Outbox};
 use super::transport::Ending;
@@ -22,7 +22,6 @@ use super::{
     Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorHandler, MirrorStatus, RejectionCallback, Service,
 };
 use gemel_base::woken::when_woken;
-use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
 use gemel_mirror::{ReplicaLink, ToReplica, WireError, wire};
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
@@ -48,11 +47,9 @@ struct Connected<'a> {
 /// Sends to the replica while the main connection is open. Never blocks.
 struct Link {
     outbox: Outbox,
-    /// `None` if the peer accepts no lanes, or the connection has ended.
+    /// `None` once the connection has ended.
     dispatcher: RefCell<Option<Dispatcher>>,
     threads: IoThreads,
-    /// The negotiated protocol version.
-    version: u32,
 }
 
 impl Dialer {
@@ -121,8 +118,8 @@ impl Dialer {
             let to_peer = &mut self.status.borrow_mut().to_peer;
             (to_peer.address, to_peer.is_refused) = (Some(address.clone()), false);
         }
-        let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
-        let connected = Connected::begin(self, outbox.clone(), role, version);
+        let outbox = Outbox::default();
+        let connected = Connected::begin(self, outbox.clone());
         let handler = match &self.handler {
             Handler::Mirrors(handler) => &**handler,
             Handler::Forwards(handler) => {
@@ -158,9 +155,9 @@ impl Dialer {
 }
 
 impl<'a> Connected<'a> {
-    fn begin(caller: &'a Dialer, outbox: Outbox, role: Role, version: u32) -> Self {
-        let dispatcher = RefCell::new((role != Role::Single).then(|| Dispatcher::new(outbox.clone())));
-        let link = Rc::new(Link { outbox, dispatcher, threads: IoThreads::current(), version });
+    fn begin(caller: &'a Dialer, outbox: Outbox) -> Self {
+        let dispatcher = RefCell::new(Some(Dispatcher::new(outbox.clone())));
+        let link = Rc::new(Link { outbox, dispatcher, threads: IoThreads::current() });
         match &caller.handler {
             Handler::Mirrors(handler) => handler.connected(link.clone()),
             Handler::Forwards(handler) => handler.connected(Rc::new(link.outbox.clone())),
@@ -204,8 +201,7 @@ impl<'a> Connected<'a> {
         let (greeting, mut wait) = (&self.caller.greeting, MAX_REDIAL_DELAY);
         loop {
             let (role, began) = (Role::Lane { session, lane }, Instant::now());
-            let dialed = Connection::dial(greeting, address, Service::Mirrors, role).await;
-            if let Some(connection) = dialed.ok().filter(|connection| connection.role == role) {
+            if let Ok(connection) = Connection::dial(greeting, address, Service::Mirrors, role).await {
                 let (outbox, (_keep, over)) = (Outbox::default(), oneshot::channel());
                 self.link.dispatch(|to| to.handle_lane_opened(lane, kind, outbox.clone()));
                 // Half the timeout leaves time to send its messages again before mirroring is suspended.
@@ -246,21 +242,7 @@ impl Link {
 
 impl ReplicaLink for Link {
     fn send(&self, message: ToReplica) {
-        match &mut *self.dispatcher.borrow_mut() {
-            Some(dispatcher) => dispatcher.send(message, self.threads.is_loaded()),
-            None => {
-                let (outgoing, bytes) = Sequenced::single(message);
-                self.outbox.push(outgoing, bytes);
-            }
-        }
-    }
-
-    fn knows_every_write(&self) -> bool {
-        self.version >= MIRROR_EVERY_WRITE
-    }
-
-    fn heals_history(&self) -> bool {
-        self.version >= MIRROR_HEALS_HISTORY
+        self.dispatch(|to| to.send(message, self.threads.is_loaded()));
     }
 }
 

@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::congestion::Congestion;
 use super::frame::{Inbound, Outbox, Pieces, unavailable};
@@ -25,14 +25,12 @@ use super::{CONNECTION_WINDOW_BYTES, Handshake, STREAM_WINDOW_BYTES, Service, TR
 use gemel_base::buffer::BufferPool;
 use gemel_message::message;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, LinkFailure};
+use gemel_peer::settings::PeerAddress;
 use gemel_peer::status;
 use gemel_threads::IoThreads;
 
 /// A call whose hellos have been exchanged.
 pub(super) struct Connection {
-    /// The negotiated protocol version.
-    pub(super) version: u32,
-    /// The role that both ends have agreed on.
     pub(super) role: Role,
     transport: Result<Transport, Status>,
     congestion: Congestion,
@@ -41,7 +39,7 @@ pub(super) struct Connection {
 /// A connection's role in its session. The caller requests it in the call's metadata, and the server repeats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The only connection. An older release knows no other role.
+    /// No session: the connection for forwarded commands.
     Single,
     /// The connection that opens a session.
     Main { session: u64 },
@@ -60,7 +58,6 @@ pub(super) struct Call {
 pub(super) struct Greeting {
     pub(super) service: Service,
     pub(super) role: Role,
-    version: u32,
 }
 
 impl Connection {
@@ -98,10 +95,12 @@ impl Connection {
             return Err(status.into());
         }
         let hello = transport.read_hello().await?;
-        let peer_identity = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer));
-        let version = peer_identity.map_err(|status| LinkFailure::refused(status::message(&status)))?.version;
-        let role = if Role::read(&headers) == role { role } else { Role::Single };
-        Ok(Self { version, role, transport: Ok(transport), congestion: handshake.congestion.clone() })
+        let refused = |status| LinkFailure::refused(status::message(&status));
+        if Role::read(&headers) != role {
+            return Err(refused(too_old(peer)));
+        }
+        introduction.check(&hello, service.protocol(), std::slice::from_ref(peer)).map_err(refused)?;
+        Ok(Self { role, transport: Ok(transport), congestion: handshake.congestion.clone() })
     }
 
     /// Moves it to the calling thread, where it will send from `outbox`. With `buffers`, it receives mirrored writes into them.
@@ -166,9 +165,13 @@ impl Call {
             let service = Service::ALL.into_iter().find(|service| service.path() == head.uri.path());
             let service = service.ok_or_else(|| Status::unimplemented(""))?;
             let hello = transport.read_hello().await?;
-            let peer_identity = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
+            let role = Role::read(&head.headers);
+            if (service, role) == (Service::Mirrors, Role::Single) {
+                return Err(too_old(peer));
+            }
+            introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
             caller.map_err(|error| Status::permission_denied(format!("{error}: {}", peer.name)))?;
-            Ok(Greeting { service, role: Role::read(&head.headers), version: peer_identity.version })
+            Ok(Greeting { service, role })
         };
         let greeting = greeting.await;
         Some((Self { transport, respond }, greeting))
@@ -176,17 +179,12 @@ impl Call {
 
     /// Answers with this node's hello. `None` if the caller has gone.
     pub(super) fn admit(mut self, handshake: &Handshake, greeting: Greeting) -> Option<Connection> {
-        let Greeting { service, role, version } = greeting;
+        let Greeting { service, role } = greeting;
         let mut response = Response::new(());
         role.write(response.headers_mut());
         self.transport.sending = Some(self.respond.send_response(response, false).ok()?);
         self.transport.encoder.put_hello(&handshake.introduction.hello(service.protocol()));
-        Some(Connection {
-            version,
-            role,
-            transport: Ok(self.transport),
-            congestion: handshake.congestion.clone(),
-        })
+        Some(Connection { role, transport: Ok(self.transport), congestion: handshake.congestion.clone() })
     }
 
     /// Rejects the call, and gives the caller time to read why.
@@ -217,6 +215,11 @@ impl Role {
             headers.insert(LANE_HEADER, lane.into());
         }
     }
+}
+
+/// The refusal of a peer that knows no sessions.
+fn too_old(peer: &PeerAddress) -> Status {
+    status::new(Code::FailedPrecondition, message!("mirror-link-release-too-old", peer = peer.name))
 }
 
 /// Runs the task of a lane on an I/O thread, or in place if there is none. The receiver completes when the task ends.

@@ -214,14 +214,6 @@ impl Dispatcher {
     }
 }
 
-impl Sequenced {
-    /// A message for a peer that has only one connection.
-    pub(super) fn single(message: ToReplica) -> (Outgoing, usize) {
-        let bytes = message.size_bytes() as usize;
-        (Outgoing::Mirror(Arc::new(Self { message, positions: Positions::new(), number: 0, bytes })), bytes)
-    }
-}
-
 impl Lane {
     fn send(&mut self, item: Arc<Sequenced>) {
         self.outbox.push(Outgoing::Mirror(item.clone()), item.bytes);

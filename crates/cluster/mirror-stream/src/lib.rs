@@ -4,7 +4,7 @@
 //! to mirror the volumes that it serves, and one connection to forward commands for the volumes that the peer serves.
 //! A session is a main connection and several *lanes*: further connections, over all links, that carry large writes and
 //! resync data towards the replica (`dispatch`, `merge`). It ends with its main connection, and survives the loss of a
-//! lane. A peer of an older release gets no lanes.
+//! lane.
 //!
 //! Lanes and the connections for forwarded commands run on the I/O threads, if there are any. Everything else, including
 //! the handlers, runs on the `LocalSet` in which [`MirrorConnections::start`] is called, so a lone small write never changes threads.
@@ -83,9 +83,8 @@ pub trait MirrorHandler {
     fn flooded(&self) {
         self.heartbeat();
     }
-    /// Accepts the connection that carries the peer's mirrored writes to this node. `answer` queues a response, and
-    /// returns whether the peer's release supports it.
-    fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming>;
+    /// Accepts the connection that carries the peer's mirrored writes to this node. `answer` queues a response.
+    fn accept(&self, answer: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming>;
 }
 
 /// The messages of a session, in the order of their delivery.
@@ -123,7 +122,7 @@ impl<S: LocalStore + 'static> MirrorHandler for Node<S> {
         Node::flooded(self, congestion::GRACE);
     }
 
-    fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
+    fn accept(&self, answer: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming> {
         Rc::new(Node::accept(self, answer).track_load(load_tracker()))
     }
 }

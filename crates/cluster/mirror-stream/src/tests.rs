@@ -138,7 +138,7 @@ struct Taker {
 
 struct Receiver {
     taker: Rc<Taker>,
-    answer: Box<dyn Fn(FromReplica) -> bool>,
+    answer: Box<dyn Fn(FromReplica)>,
 }
 
 impl MirrorHandler for Recorder {
@@ -156,7 +156,7 @@ impl MirrorHandler for Recorder {
         self.answers.borrow_mut().push(answer);
     }
 
-    fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
+    fn accept(&self, answer: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming> {
         Rc::new(Receiver { taker: self.taker.clone(), answer })
     }
 }
@@ -436,10 +436,11 @@ fn strangers_are_refused_with_a_reason() {
     });
 }
 
-/// Sends these raw frames to a node, and returns its final status message.
+/// Sends these raw frames to a node in `session`, and returns its final status message.
 async fn call_with(
     room: &Room,
     address: SocketAddr,
+    session: Option<u64>,
     frames: Vec<gemel_peer::messages::MirrorFrame>,
 ) -> String {
     use futures::StreamExt;
@@ -447,7 +448,10 @@ async fn call_with(
     let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{address}")).unwrap();
     let channel = endpoint.tls_config(tls).unwrap().connect().await.unwrap();
     let mut client = gemel_peer::messages::mirror_client::MirrorClient::new(channel);
-    let outgoing = futures::stream::iter(frames).chain(futures::stream::pending());
+    let mut outgoing = tonic::Request::new(futures::stream::iter(frames).chain(futures::stream::pending()));
+    if let Some(session) = session {
+        outgoing.metadata_mut().insert("gemel-session", session.into());
+    }
     let mut answers = match client.carry(outgoing).await {
         Ok(answers) => answers.into_inner(),
         Err(status) => return status.message().to_owned(),
@@ -486,7 +490,7 @@ fn an_invalid_frame_ends_the_connection_with_a_reason() {
         let a = Site::start(room.setup("a", listener, &["127.0.0.1:9".parse().unwrap()]));
         for (frames, expected) in cases {
             let was_accepted = frames.len() > 1;
-            let reason = call_with(&room, address, frames).await;
+            let reason = call_with(&room, address, Some(1), frames).await;
             assert!(reason.contains(expected), "{reason}");
             if was_accepted {
                 let from_peer = || a.connections.status().from_peer;

@@ -114,8 +114,7 @@ pub enum ToReplica {
         number: u64,
         address: BlockAddress,
     },
-    /// Requests a snapshot's block that the primary cannot read. Sent only if the peer supports it:
-    /// [`ReplicaLink::heals_history`](super::ReplicaLink).
+    /// Requests a snapshot's block that the primary cannot read.
     FetchAt {
         /// Volume of the block.
         volume: VolumeId,
@@ -288,7 +287,7 @@ pub enum FromReplica {
         stream: StreamId,
         address: BlockAddress,
     },
-    /// The replica cannot read a snapshot's block. Sent only if the peer supports it.
+    /// The replica cannot read a snapshot's block.
     DamagedAt {
         /// Volume of the block.
         volume: VolumeId,

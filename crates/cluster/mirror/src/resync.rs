@@ -101,14 +101,6 @@ pub enum ResyncError {
     Closed,
     /// The local store failed.
     Store(#[from] StoreError),
-    /// Some blocks are unreadable, and an older release prevents marking them so on the replica. All others were
-    /// copied.
-    Unreadable {
-        /// The first unreadable block.
-        first: BlockAddress,
-        /// The number of unreadable blocks.
-        count: u64,
-    },
 }
 
 impl ToMessage for ResyncError {
@@ -117,7 +109,6 @@ impl ToMessage for ResyncError {
             Self::StreamEnded(error) => error.to_message(),
             Self::Closed => message!("resync-volume-closed"),
             Self::Store(error) => message!("resync-source-failed", error),
-            Self::Unreadable { first, count } => message!("resync-blocks-unreadable", count, first = first.0),
         }
     }
 }
@@ -181,7 +172,6 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
             began,
             copies: VecDeque::new(),
             reported_cursor: BlockAddress(0),
-            first_unreported: None,
         };
         if self.is_unfinished.replace(true) {
             run.send_holes_first(&parts).await?;
@@ -192,12 +182,7 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
         run.drain(0, VOLUME_END).await?;
         self.is_unfinished.set(false);
         self.note(|progress| progress.common = None);
-        match run.first_unreported {
-            Some(first) => {
-                Err(ResyncError::Unreadable { first, count: self.progress.get().unreadable_blocks })
-            }
-            None => Ok(joiner.finish().await?),
-        }
+        Ok(joiner.finish().await?)
     }
 
     /// Estimates the number of blocks to copy from this node's changes. Fails if it has lost some of those.
@@ -319,8 +304,6 @@ struct Run<'a, S: BlockStore + 'static, V: BlockStore + 'static> {
     copies: VecDeque<CopyInFlight>,
     /// The cursor last sent to the replica.
     reported_cursor: BlockAddress,
-    /// The first unreadable block that could not be reported to the replica.
-    first_unreported: Option<BlockAddress>,
 }
 
 /// A copy in flight: the first block of its chunk, its block count, and the replica's acknowledgement.
@@ -522,8 +505,6 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
         if mutant::is(Mutant::CursorBeforeCopies) {
             cursor = at;
         }
-        // The cursor must not pass an unreadable block that could not be reported to the replica.
-        cursor = self.first_unreported.map_or(cursor, |first| first.min(cursor));
         self.resync.note(|progress| progress.cursor = cursor);
         let is_report_due = cursor.0.saturating_sub(self.reported_cursor.0) >= CURSOR_REPORT_INTERVAL_BLOCKS
             && cursor < VOLUME_END;

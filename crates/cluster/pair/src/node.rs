@@ -239,9 +239,8 @@ impl<S: LocalStore + 'static> Node<S> {
         }
     }
 
-    /// Accepts a connection that carries the peer's mirror streams to this node. `answer` queues a reply, and returns
-    /// whether the peer's release supports it.
-    pub fn accept(&self, answer: impl Fn(FromReplica) -> bool + 'static) -> ReplicaStream<S> {
+    /// Accepts a connection that carries the peer's mirror streams to this node. `answer` queues a reply.
+    pub fn accept(&self, answer: impl Fn(FromReplica) + 'static) -> ReplicaStream<S> {
         self.shared.replicas.connect(answer)
     }
 

@@ -464,7 +464,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
                 (Err(_), _, Some(reason)) => tell(message!("resync-postponed", volume = name, reason)),
                 (Err(error), _, None) => tell(message!("resync-interrupted", volume = name, error)),
             }
-            if is_unready || matches!(outcome, Err(ResyncError::Unreadable { .. } | ResyncError::Store(_))) {
+            if is_unready || matches!(outcome, Err(ResyncError::Store(_))) {
                 // The next attempt would fail the same way, unless a host has rewritten the blocks or the replica's
                 // store has become ready.
                 local.runtime.sleep(failed_resync).await;

@@ -20,7 +20,7 @@ use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::format;
-use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol, SupportedVersions};
+use gemel_cluster::versions::{Protocol, SupportedVersions};
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 
 /// The state of the links, and the open connections.
@@ -255,24 +255,9 @@ impl ReplicaLink for MirrorConnection {
             let _ = self.to_replica.unbounded_send((at, message));
         }
     }
-
-    fn knows_every_write(&self) -> bool {
-        self.supports(MIRROR_EVERY_WRITE)
-    }
-
-    fn heals_history(&self) -> bool {
-        self.supports(MIRROR_HEALS_HISTORY)
-    }
 }
 
 impl MirrorConnection {
-    /// Whether both ends support this protocol version.
-    fn supports(&self, version: u32) -> bool {
-        let [one, other] = &self.ends;
-        let agreed = one.cluster.network.agreed(one, other, Protocol::Mirror);
-        agreed.is_some_and(|agreed| agreed >= version)
-    }
-
     fn end(&self, cluster: &Cluster) {
         if !self.is_broken.replace(true) {
             // Messages in flight arrive late or never.
@@ -328,11 +313,9 @@ fn connect(
     let (answering, broken) = (peer.clone(), wire.clone());
     let stream = peer_data.node.accept(move |answer| {
         answering.cluster.check_promise(answering.index, &answer);
-        let is_known = broken.heals_history() || !matches!(answer, FromReplica::DamagedAt { .. });
-        if is_known && !broken.is_broken.get() {
+        if !broken.is_broken.get() {
             let _ = to_primary.sender.unbounded_send((to_primary.arrival(&answering), answer));
         }
-        is_known
     });
     let (carried, at) = (wire.clone(), peer.clone());
     peer.world.spawn(Box::pin(async move {

@@ -125,14 +125,14 @@ fn setup(
 struct Echo;
 
 struct EchoReceiver {
-    answer: Box<dyn Fn(FromReplica) -> bool>,
+    answer: Box<dyn Fn(FromReplica)>,
 }
 
 impl MirrorHandler for Echo {
     fn connected(&self, _: Rc<dyn ReplicaLink>) {}
     fn disconnected(&self) {}
     fn received(&self, _: FromReplica) {}
-    fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
+    fn accept(&self, answer: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming> {
         Rc::new(EchoReceiver { answer })
     }
 }
@@ -192,7 +192,7 @@ impl MirrorHandler for Sender {
         self.changed.notify_one();
     }
 
-    fn accept(&self, _: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
-        Rc::new(EchoReceiver { answer: Box::new(|_| true) })
+    fn accept(&self, _: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming> {
+        Rc::new(EchoReceiver { answer: Box::new(drop) })
     }
 }

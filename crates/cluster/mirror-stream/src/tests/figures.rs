@@ -10,14 +10,14 @@ use super::*;
 struct Echo;
 
 struct EchoReceiver {
-    answer: Box<dyn Fn(FromReplica) -> bool>,
+    answer: Box<dyn Fn(FromReplica)>,
 }
 
 impl MirrorHandler for Echo {
     fn connected(&self, _link: Rc<dyn ReplicaLink>) {}
     fn disconnected(&self) {}
     fn received(&self, _answer: FromReplica) {}
-    fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
+    fn accept(&self, answer: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming> {
         Rc::new(EchoReceiver { answer })
     }
 }
@@ -74,7 +74,7 @@ impl MirrorHandler for Load {
         self.send();
     }
 
-    fn accept(&self, _answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
+    fn accept(&self, _answer: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming> {
         unreachable!("the replica has no peer to call")
     }
 }

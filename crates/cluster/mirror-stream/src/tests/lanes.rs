@@ -1,7 +1,6 @@
-//! Sessions over real connections: both links, I/O threads, and a peer that knows only the generated gRPC code.
+//! Sessions over real connections: both links, I/O threads, and a peer that knows no sessions.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{Stream, StreamExt};
 use tonic::transport::Server;
@@ -12,7 +11,6 @@ use super::*;
 use gemel_base::buffer::is_block_aligned;
 use gemel_peer::messages::MirrorFrame;
 use gemel_peer::messages::mirror_server::{Mirror, MirrorServer};
-use gemel_peer::mirror_message::MirrorMessage;
 use gemel_threads::IoThreads;
 
 /// Sends a write of each size, and waits until all writes so far are acknowledged, in order.
@@ -69,8 +67,8 @@ fn lanes_work_on_io_threads() {
     });
 }
 
-/// A replica without sessions. It counts its calls, and acknowledges every write.
-struct OlderReplica(Arc<AtomicUsize>);
+/// A replica without sessions.
+struct OlderReplica;
 
 type Frames = Pin<Box<dyn Stream<Item = Result<MirrorFrame, Status>> + Send>>;
 
@@ -79,18 +77,8 @@ impl Mirror for OlderReplica {
     type CarryStream = Frames;
     type ForwardStream = Frames;
 
-    async fn carry(&self, request: Request<Streaming<MirrorFrame>>) -> Result<Response<Frames>, Status> {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        let acknowledge = |message: MirrorMessage| {
-            let decoded = ToReplica::decode(&message.into_bytes());
-            let Ok(ToReplica::Write { volume, stream, version, .. }) = decoded else { unreachable!() };
-            MirrorMessage::new(vec![FromReplica::Durable { volume, stream, version }.encode()])
-        };
-        let answer = move |frame: MirrorFrame| MirrorFrame {
-            hello: frame.hello.map(|_| introduction("b").hello(Protocol::Mirror)),
-            messages: frame.messages.into_iter().map(acknowledge).collect(),
-        };
-        Ok(Response::new(Box::pin(request.into_inner().map(move |frame| frame.map(answer)))))
+    async fn carry(&self, _: Request<Streaming<MirrorFrame>>) -> Result<Response<Frames>, Status> {
+        Ok(Response::new(Box::pin(futures::stream::iter([Ok(hello())]).chain(futures::stream::pending()))))
     }
 
     async fn forward(&self, _: Request<Streaming<MirrorFrame>>) -> Result<Response<Frames>, Status> {
@@ -98,19 +86,24 @@ impl Mirror for OlderReplica {
     }
 }
 
+fn hello() -> MirrorFrame {
+    MirrorFrame { hello: Some(introduction("b").hello(Protocol::Mirror)), messages: vec![] }
+}
+
 #[test]
-fn a_peer_without_sessions_gets_one_connection() {
+fn a_peer_without_sessions_is_refused_in_both_directions_with_the_step_to_take() {
     let room = Room::new();
     run(async {
-        let ((b, b_address), calls) = (listen(2), Arc::new(AtomicUsize::new(0)));
+        let ((a, a_address), (b, b_address)) = (listen(1), listen(2));
         let incoming = TcpIncoming::from(tokio::net::TcpListener::from_std(b).unwrap());
         let mut server = Server::builder().tls_config(room.keys("b").server()).unwrap();
-        tokio::spawn(
-            server.add_service(MirrorServer::new(OlderReplica(calls.clone()))).serve_with_incoming(incoming),
-        );
-        let a = Site::start(room.setup("a", listen(1).0, &[b_address]));
-        until("there is a connection", || a.node.is_connected()).await;
-        send_all(&a, &[1, 256, 1, 64, 256, 1]).await;
-        assert_eq!(calls.load(Ordering::Relaxed), 1);
+        tokio::spawn(server.add_service(MirrorServer::new(OlderReplica)).serve_with_incoming(incoming));
+        let a = Site::start(room.setup("a", a, &[b_address]));
+        until("it is refused", || a.to_peer().is_refused).await;
+        let step =
+            "b runs a release that is too old to mirror with this one: upgrade every member to 1.1.0 first";
+        assert!(a.to_peer().reason.contains(step), "{:?}", a.to_peer());
+        assert_eq!(call_with(&room, a_address, None, vec![hello()]).await, step);
+        assert_eq!((a.node.connects.get(), a.connections.status().from_peer.address), (0, None));
     });
 }

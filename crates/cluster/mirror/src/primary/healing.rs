@@ -102,7 +102,7 @@ impl<S: Restore + 'static> PrimaryVolume<S> {
     pub(super) async fn fetch_at(&self, at: Version, address: BlockAddress) -> Result<(), StoreError> {
         let (volume, lost) = (self.volume, StoreError::Medium { volume: self.volume, address });
         self.until_settled_through(at).await?;
-        if !self.chain.borrow().is_replica_whole() || !self.replica_heals_history() {
+        if !self.is_streaming_to_whole_replica() {
             return Err(lost);
         }
         let (sender, answer) = oneshot::channel();
@@ -152,7 +152,7 @@ impl<S: SnapshotStore + 'static> PrimaryVolume<S> {
             return self.repair(address).await;
         };
         let is_settled = self.until_settled_through(at).await.is_ok();
-        if !is_settled || !self.chain.borrow().is_replica_whole() || !self.replica_heals_history() {
+        if !is_settled || !self.is_streaming_to_whole_replica() {
             return; // the replica will ask again
         }
         let write = BlockWrite::block(address, data);

@@ -303,11 +303,8 @@ impl<S: Restore + 'static> BlockStore for Mirror<S> {
     fn reach(&self) -> WriteScope {
         let shared = &self.shared;
         match (shared.requirement.get(), &*shared.stream.borrow()) {
-            _ if shared.local.reach() == WriteScope::Unequal => WriteScope::Unequal,
             (Requirement::Local, Stream::None) => WriteScope::Here,
-            (_, Stream::Streaming { link, .. }) if link.knows_every_write() && self.is_replica_whole() => {
-                WriteScope::Both
-            }
+            (_, Stream::Streaming { .. }) if self.is_replica_whole() => WriteScope::Both,
             // This includes a replica that is waiting to join: it will receive the appends then in flight.
             _ => WriteScope::Unequal,
         }

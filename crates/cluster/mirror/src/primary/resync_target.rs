@@ -78,11 +78,6 @@ impl<S> ResyncTarget<S> {
         self.until(sent).await
     }
 
-    /// Whether the replica's release supports marking a block as unreadable.
-    pub fn knows_unreadable(&self) -> bool {
-        self.shared.stream.borrow().carrying().is_some_and(|(link, _)| link.knows_every_write())
-    }
-
     /// Waits until the window has room for a copy.
     ///
     /// # Errors

@@ -22,10 +22,6 @@ use gemel_store_api::StoreError;
 pub trait ReplicaLink {
     /// Queues a message after those sent earlier for its volume, and for [`ToReplica::shares_from`].
     fn send(&self, message: ToReplica);
-    /// Whether the replica supports every `BlockWrite`. An older release supports neither `Shared` nor `Unreadable`.
-    fn knows_every_write(&self) -> bool;
-    /// Whether the replica supports the repair of blocks that only snapshots reference. An older release does not.
-    fn heals_history(&self) -> bool;
 }
 
 /// What the replica's answer means for the volume's configuration.
@@ -119,9 +115,9 @@ pub(super) struct PrimaryVolume<S> {
 }
 
 impl<S> PrimaryVolume<S> {
-    /// See [`ReplicaLink::heals_history`]. False while no stream carries the chain.
-    pub(super) fn replica_heals_history(&self) -> bool {
-        self.stream.borrow().carrying().is_some_and(|(link, _)| link.heals_history())
+    /// Whether a stream carries the chain to a complete replica.
+    pub(super) fn is_streaming_to_whole_replica(&self) -> bool {
+        self.chain.borrow().is_replica_whole() && self.stream.borrow().carrying().is_some()
     }
 
     /// Sends on the current stream, if it carries the chain.

@@ -95,9 +95,7 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
 
     async fn begin(&self, volume: VolumeId, stream: StreamId) {
         let shared = &self.shared;
-        let answer = |said| {
-            (self.answer)(said);
-        };
+        let answer = &self.answer;
         let fenced = |promised| answer(FromReplica::Fenced { volume, stream, promised });
         let promised = shared.fence.promised(volume);
         if stream.epoch < promised {

@@ -56,9 +56,8 @@ impl<S: LocalStore + 'static> Replicas<S> {
         Self { shared: Rc::new(shared) }
     }
 
-    /// Handles a connection from a primary. `answer` queues a reply, and returns whether the primary's release supports
-    /// it.
-    pub fn connect(&self, answer: impl Fn(FromReplica) -> bool + 'static) -> ReplicaStream<S> {
+    /// Handles a connection from a primary. `answer` queues a reply.
+    pub fn connect(&self, answer: impl Fn(FromReplica) + 'static) -> ReplicaStream<S> {
         ReplicaStream::new(self.shared.clone(), Rc::new(answer))
     }
 
@@ -101,11 +100,12 @@ impl<S: LocalStore + 'static> Replicas<S> {
         self.shared.volumes.borrow().get(&volume).map_or(0, |replica| replica.newest.epoch)
     }
 
-    /// Sends a message to a volume's primary on the current stream. Returns false if there is no stream, or if the
-    /// primary does not support the message.
+    /// Sends a message to a volume's primary on the current stream. Returns false if there is no stream.
     fn send_to_primary(&self, volume: VolumeId, what: impl FnOnce(StreamId) -> FromReplica) -> bool {
         let chain = self.shared.newest_chain(volume).filter(|chain| !chain.has_ended.get());
-        chain.is_some_and(|chain| (chain.answer)(what(chain.stream)))
+        let Some(chain) = chain else { return false };
+        (chain.answer)(what(chain.stream));
+        true
     }
 
     /// Ends the stream of a complete replica whose map is damaged. The resync that follows repairs it. Returns

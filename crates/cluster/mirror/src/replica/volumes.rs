@@ -57,8 +57,8 @@ pub(super) struct ReplicaVolumes<S> {
     pub(super) volumes: RefCell<BTreeMap<VolumeId, Replica>>,
 }
 
-/// Queues a reply. Returns false if the primary runs an older release that does not support the message.
-pub(super) type Answer = Rc<dyn Fn(FromReplica) -> bool>;
+/// Queues a reply.
+pub(super) type Answer = Rc<dyn Fn(FromReplica)>;
 
 /// The state of one volume's replica.
 pub(super) struct Replica {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use gemel_base::units::{BlockAddress, Version};
-use gemel_store_api::{BlockRun, BlockWrite, Extent, LocalStore, SnapshotStore, StoreError, WriteScope};
+use gemel_store_api::{BlockRun, BlockWrite, Extent, LocalStore, SnapshotStore, StoreError};
 
 use super::{ResyncError, Run};
 use crate::mutant::{self, Mutant};
@@ -11,7 +11,7 @@ use crate::mutant::{self, Mutant};
 impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
     /// Reads the content of blocks, current or in a snapshot.
     pub(super) async fn contents(
-        &mut self,
+        &self,
         wanted: &[Range<u64>],
         snapshot: Option<Version>,
     ) -> Result<Vec<BlockWrite>, ResyncError> {
@@ -52,7 +52,7 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
 
     /// Reads mapped blocks, and counts the unreadable ones.
     async fn read(
-        &mut self,
+        &self,
         snapshot: Option<Version>,
         address: BlockAddress,
         count: u64,
@@ -71,35 +71,30 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
                     match read(block, 1).await {
                         Ok(pieces) => writes.extend(Extent::covering(block, &pieces).map(BlockWrite::Data)),
                         Err(StoreError::Medium { .. }) => {
-                            writes.extend(self.mark_unreadable(snapshot, block).await?)
+                            writes.push(self.mark_unreadable(snapshot, block).await?)
                         }
                         Err(error) => return Err(error.into()),
                     }
                 }
             }
-            Err(StoreError::Medium { .. }) => writes.extend(self.mark_unreadable(snapshot, address).await?),
+            Err(StoreError::Medium { .. }) => writes.push(self.mark_unreadable(snapshot, address).await?),
             Err(error) => return Err(error.into()),
         }
         Ok(())
     }
 
-    /// Counts an unreadable block, and returns the write that marks it on the replica, if the replica supports that.
+    /// Counts an unreadable block, and returns the write that marks it on the replica.
     async fn mark_unreadable(
-        &mut self,
+        &self,
         snapshot: Option<Version>,
         address: BlockAddress,
-    ) -> Result<Option<BlockWrite>, ResyncError> {
+    ) -> Result<BlockWrite, ResyncError> {
         self.resync.note(|progress| {
             progress.unreadable_blocks += 1;
             progress.first_unreadable.get_or_insert(address);
         });
-        // The block also must not be marked until every member runs a release that can still open the pool afterwards.
-        if !self.joiner.knows_unreadable() || self.resync.local.reach() == WriteScope::Unequal {
-            self.first_unreported.get_or_insert(address);
-            return Ok(None);
-        }
         let volume = self.resync.volume.id();
         let checksum = self.resync.local.checksum(volume, snapshot, address).await?;
-        Ok(Some(BlockWrite::Unreadable { address, checksum }))
+        Ok(BlockWrite::Unreadable { address, checksum })
     }
 }

@@ -12,7 +12,7 @@ use super::pair::{EPOCH, Pair, Promises, VOLUME, block};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_store_api::{BlockStore, Changes, StoreError, WriteScope};
+use gemel_store_api::{BlockStore, Changes, StoreError};
 use gemel_testkit::memory_store::MemoryStore;
 use gemel_volume::device::BlockDevice;
 
@@ -22,14 +22,6 @@ struct Recorder(RefCell<Vec<ToReplica>>);
 impl ReplicaLink for Recorder {
     fn send(&self, message: ToReplica) {
         self.0.borrow_mut().push(message);
-    }
-
-    fn knows_every_write(&self) -> bool {
-        true
-    }
-
-    fn heals_history(&self) -> bool {
-        true
     }
 }
 
@@ -74,7 +66,7 @@ pub(super) fn answers_of_an_older_stream_do_not_count() {
 #[test]
 pub(super) fn writes_of_an_older_stream_are_not_taken() {
     let pair = Pair::new(17, Requirement::Both);
-    let (old_link, new_link) = (pair.replicas.connect(|_| true), pair.replicas.connect(|_| true));
+    let (old_link, new_link) = (pair.replicas.connect(drop), pair.replicas.connect(drop));
     let stream = |number| StreamId { epoch: EPOCH, number };
     let begin = |number| ToReplica::Begin { volume: VOLUME, stream: stream(number) };
     let write = |number, sequence: u64, fill| ToReplica::Write {
@@ -328,21 +320,4 @@ fn the_copy_of_an_earlier_resync_survives_the_loss_of_its_source() {
         let is_readable = |address| pair.run(pair.mirror.read(VOLUME, BlockAddress(address), 1)).is_ok();
         assert_eq!([1, 2].map(is_readable), [!is_void, false]);
     }
-}
-
-#[test]
-fn no_block_is_marked_unreadable_while_an_older_release_may_open_the_pools() {
-    let pair = Pair::new(21, Requirement::Local);
-    let volume = pair.volume();
-    let data = vec![AlignedBuf::copy_of(&[1; 2 * BLOCK_SIZE]).freeze()];
-    pair.run(volume.write(0, data)).unwrap();
-    pair.here.spoil(VOLUME, BlockAddress(1));
-    pair.here.set_reach(WriteScope::Unequal);
-    pair.connect();
-    pair.executor.run_for(Duration::from_millis(5)).unwrap();
-    let joiner = pair.mirror.join().unwrap();
-    let resync = Resync::new(pair.here.clone(), volume.clone(), pair.world.clone());
-    let untold = ResyncError::Unreadable { first: BlockAddress(1), count: 1 };
-    assert_eq!(pair.run(resync.run(&joiner, common)), Err(untold));
-    assert_eq!(pair.blocks(&pair.there, 2), [1, 0], "it is left as it is");
 }

@@ -99,9 +99,8 @@ pub(super) fn an_append_meanwhile_is_never_undone() {
 }
 
 /// A pair with a snapshot, after which all blocks but the last were overwritten.
-fn with_history(seed: u64, is_older: bool) -> (Pair, Version) {
+fn with_history(seed: u64) -> (Pair, Version) {
     let pair = Pair::new(seed, Requirement::Both);
-    pair.is_older.set(is_older);
     pair.connect();
     let fill = |blocks: u64, fill: u8| {
         let writes: Vec<_> = (0..blocks).map(|n| pair.append(n, fill + n as u8)).collect();
@@ -135,7 +134,7 @@ pub(super) fn what_only_a_snapshot_shows_comes_from_the_other_one() {
         lost.iter().for_each(|(address, is_known)| store.spoil_at(VOLUME, at, *address, *is_known));
     };
     for seed in 0..30 {
-        let (pair, at) = with_history(seed, false);
+        let (pair, at) = with_history(seed);
         // The primary has lost the block, and a read of the snapshot or a scrub finds that.
         spoil(&pair.here, at);
         assert_eq!(shown(&pair, &pair.mirror, at), Ok((10..18).collect()));
@@ -159,7 +158,7 @@ pub(super) fn what_only_a_snapshot_shows_comes_from_the_other_one() {
 /// The primary has a block's current content. Neither node can read the block in the snapshot, although it is the same.
 #[test]
 fn a_block_that_only_the_snapshot_lacks_there_is_healed_as_it_is_now() {
-    let (pair, at) = with_history(3, false);
+    let (pair, at) = with_history(3);
     let last = BlockAddress(7);
     pair.here.spoil_at(VOLUME, at, last, true);
     assert_eq!(pair.run(pair.mirror.read(VOLUME, last, 1)).unwrap().concat()[0], 17);
@@ -173,7 +172,7 @@ fn a_block_that_only_the_snapshot_lacks_there_is_healed_as_it_is_now() {
 /// A snapshot shares the block, and there is no space for a second copy, so it is restored in place.
 #[test]
 fn a_block_is_restored_in_place_when_the_pool_is_full() {
-    let (pair, at) = with_history(4, false);
+    let (pair, at) = with_history(4);
     let last = BlockAddress(7);
     pair.here.limit_space(0);
     pair.here.spoil_at(VOLUME, at, last, true);
@@ -183,7 +182,7 @@ fn a_block_is_restored_in_place_when_the_pool_is_full() {
 
 #[test]
 fn what_a_snapshot_shows_and_nobody_has_is_an_error() {
-    let (pair, at) = with_history(1, false);
+    let (pair, at) = with_history(1);
     [&pair.here, &pair.there].iter().for_each(|store| store.spoil_at(VOLUME, at, LOST, true));
     let lost = Err(StoreError::Medium { volume: VOLUME, address: LOST });
     assert_eq!(shown(&pair, &pair.mirror, at), lost);
@@ -192,24 +191,9 @@ fn what_a_snapshot_shows_and_nobody_has_is_an_error() {
     assert_eq!(shown(&pair, &*pair.there, at), lost);
     assert_eq!(pair.blocks(&pair.there, 8), [30, 31, 32, 33, 34, 35, 36, 17]);
     // A replica that may be incomplete is not asked either.
-    let (pair, at) = with_history(2, false);
+    let (pair, at) = with_history(2);
     pair.mirror.require(Requirement::Local);
     pair.mirror.disconnected();
     pair.here.spoil_at(VOLUME, at, LOST, true);
     assert_eq!(shown(&pair, &pair.mirror, at), lost);
-}
-
-#[test]
-fn with_an_older_release_blocks_are_healed_and_snapshots_left_as_they_are() {
-    let (pair, at) = with_history(1, true);
-    pair.here.spoil_at(VOLUME, at, LOST, true);
-    assert_eq!(shown(&pair, &pair.mirror, at), Err(StoreError::Medium { volume: VOLUME, address: LOST }));
-    for address in [LOST, BlockAddress(7)] {
-        pair.there.spoil_at(VOLUME, at, address, true);
-        pair.run(pair.replicas.heal(VOLUME, address));
-    }
-    pair.executor.run_for(Duration::from_millis(20)).unwrap();
-    assert_eq!(pair.blocks(&pair.there, 8), [30, 31, 32, 33, 34, 35, 36, 17]);
-    assert_eq!(pair.mirror.healed(), (0, 1));
-    assert!(pair.events.borrow().len() == 1, "the stream goes on: {:?}", pair.events.borrow());
 }

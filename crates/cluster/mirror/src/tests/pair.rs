@@ -34,8 +34,6 @@ pub(super) struct Pair {
     pub(super) mirror: Mirror<MemoryStore>,
     pub(super) events: Rc<RefCell<Vec<MirrorEvent>>>,
     pub(super) sequence: Cell<u64>,
-    /// Both sides use the protocol of an older release.
-    pub(super) is_older: Cell<bool>,
 }
 
 /// In-memory promises and replica metadata.
@@ -91,7 +89,6 @@ impl Fence for Promises {
 struct Wire {
     to_replica: UnboundedSender<ToReplica>,
     is_broken: Rc<Cell<bool>>,
-    is_older: bool,
 }
 
 impl ReplicaLink for Wire {
@@ -99,14 +96,6 @@ impl ReplicaLink for Wire {
         if !self.is_broken.get() {
             self.to_replica.unbounded_send(message).unwrap();
         }
-    }
-
-    fn knows_every_write(&self) -> bool {
-        true
-    }
-
-    fn heals_history(&self) -> bool {
-        !self.is_older
     }
 }
 
@@ -128,8 +117,8 @@ impl Pair {
             settled: Cell::default(),
         });
         let replicas = Replicas::new(there.clone(), fence.clone(), fence.clone(), world.clone());
-        let (events, sequence, is_older) = (Rc::default(), Cell::new(9), Cell::new(false));
-        Self { executor, world, here, there, fence, replicas, mirror, events, sequence, is_older }
+        let (events, sequence) = (Rc::default(), Cell::new(9));
+        Self { executor, world, here, there, fence, replicas, mirror, events, sequence }
     }
 
     /// A new connection; breaks when the returned cell is set.
@@ -137,14 +126,8 @@ impl Pair {
         let is_broken = Rc::new(Cell::new(false));
         let (to_replica, mut at_replica) = unbounded::<ToReplica>();
         let (to_primary, mut at_primary) = unbounded::<FromReplica>();
-        let is_older = self.is_older.get();
-        let replica = self.replicas.connect(move |message| {
-            let is_known = !is_older || !matches!(message, FromReplica::DamagedAt { .. });
-            if is_known {
-                to_primary.unbounded_send(message).unwrap_or_default();
-            }
-            is_known
-        });
+        let replica =
+            self.replicas.connect(move |message| to_primary.unbounded_send(message).unwrap_or_default());
         let (world, broken) = (self.world.clone(), is_broken.clone());
         self.world.spawn(Box::pin(async move {
             while let Some(message) = at_replica.next().await {
@@ -166,7 +149,7 @@ impl Pair {
                 events.borrow_mut().extend(mirror.received(message));
             }
         }));
-        self.mirror.connected(Rc::new(Wire { to_replica, is_broken: is_broken.clone(), is_older }));
+        self.mirror.connected(Rc::new(Wire { to_replica, is_broken: is_broken.clone() }));
         is_broken
     }
 

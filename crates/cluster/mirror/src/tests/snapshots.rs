@@ -562,7 +562,7 @@ fn nothing_is_dropped_before_every_late_snapshot_is_taken() {
     // The store is ready at the second try.
     for number in 1..=2 {
         let stream = StreamId { epoch: EPOCH, number };
-        let replica = pair.replicas.connect(|_| true);
+        let replica = pair.replicas.connect(drop);
         let part =
             |after, through, list| ToReplica::Snapshots { volume: VOLUME, stream, after, through, list };
         pair.run(async {

@@ -106,6 +106,24 @@ fn a_resync_from_discarded_rows_does_not_complete() {
 }
 
 #[test]
+fn a_resync_that_its_source_could_not_end_is_tried_again() {
+    with_damaged_map(P, async |cluster, data, _| {
+        while !data.store.discard_damaged_map(VOLUME, data.store.suspect_blocks(VOLUME)).await {}
+        cluster.start(S).unwrap();
+        pass(&cluster, 400).await;
+        assert_eq!(cluster.in_sync(VOLUME), 1);
+        let host = host(&cluster, 1);
+        for suspect in data.store.suspect_blocks(VOLUME) {
+            for block in suspect.start..suspect.end.min(crate::SIZE_BYTES / 4096) {
+                assert!(host.write(P, sectors(block)).await);
+            }
+        }
+        cluster.until("it is tried again", 2000, || cluster.in_sync(VOLUME) == 2).await.unwrap();
+        compare(&cluster, VOLUME).await.unwrap();
+    });
+}
+
+#[test]
 fn a_rollback_from_discarded_rows_is_refused() {
     with_damaged_map(P, async |cluster, data, snapshot| {
         while !data.store.discard_damaged_map(VOLUME, data.store.suspect_blocks(VOLUME)).await {}

@@ -89,28 +89,3 @@ fn scenario_30_an_incompatible_release_is_excluded_and_loses_nothing() {
         heals(&cluster).await;
     });
 }
-
-#[test]
-fn a_resync_that_its_source_could_not_end_is_tried_again() {
-    scenario(|cluster| async move {
-        let host = host(&cluster, 0);
-        lose_replica(&cluster).await;
-        let write_all = async || {
-            for block in 0..12 {
-                assert!(host.write(P, sectors(block)).await);
-            }
-        };
-        write_all().await;
-        // Parity cannot repair this, and the other node's release cannot be sent unreadable blocks.
-        for medium in &cluster.rooms[P].media[..2] {
-            medium.rot(1 << 20..medium.size_bytes() - (1 << 20));
-        }
-        cluster.network.install(S, SupportedVersions::default().with(&["mirror=2..2".parse().unwrap()]));
-        cluster.start(S).unwrap();
-        pass(&cluster, 400).await;
-        assert_eq!(cluster.in_sync(VOLUME), 1);
-        write_all().await;
-        cluster.until("it is tried again", 2000, || cluster.in_sync(VOLUME) == 2).await.unwrap();
-        compare(&cluster, VOLUME).await.unwrap();
-    });
-}

@@ -49,14 +49,6 @@ impl ReplicaLink for Wire {
             self.to_replica.unbounded_send(message).unwrap_or_default();
         }
     }
-
-    fn knows_every_write(&self) -> bool {
-        true
-    }
-
-    fn heals_history(&self) -> bool {
-        true
-    }
 }
 
 impl Incarnation {
@@ -338,7 +330,6 @@ impl Primary {
         let stream = replicas.connect(move |answer: FromReplica| {
             let answer = FromReplica::decode(&answer.encode()).unwrap();
             to_primary.unbounded_send(answer).unwrap_or_default();
-            true
         });
         let (broken, world) = (wire.clone(), peer.world.clone());
         peer.world.spawn(Box::pin(async move {
