@@ -23,7 +23,7 @@ use super::{
 };
 use gemel_base::woken::when_woken;
 use gemel_message::message;
-use gemel_mirror::{ReplicaLink, ToReplica, WireError, wire};
+use gemel_mirror::{FromReplica, ReplicaLink, ToReplica, WireError};
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
 use gemel_peer::status;
 use gemel_peer::tls::until_authority_is_replaced;
@@ -176,7 +176,7 @@ impl<'a> Connected<'a> {
             Inbound::Hello(_) => return Err(second_hello()),
             Inbound::Receipt(receipt) => self.link.dispatch(|to| to.handle_receipt(receipt)),
             Inbound::Heartbeat => handler.heartbeat(),
-            Inbound::Message { start, .. } => handler.received(wire::decode_answer(start).map_err(invalid)?),
+            Inbound::Message { start, .. } => handler.received(FromReplica::decode(start).map_err(invalid)?),
         }
         Ok(())
     }

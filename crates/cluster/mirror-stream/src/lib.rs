@@ -11,8 +11,8 @@
 //!
 //! Guarantees: nothing is sent or received before both hellos have been checked. The messages of a volume are delivered
 //! in order, and a write that shares blocks also keeps its place among those of their source. All responses and all
-//! forwarded commands are delivered in order. A message is delivered only after [`Incoming::receive`] has completed for
-//! the previous one. A main connection that receives nothing is closed (`liveness`), and the other address is dialed.
+//! forwarded commands are delivered in order. A message is delivered only when [`Incoming::receive_all`] asks for the
+//! next one. A main connection that receives nothing is closed (`liveness`), and the other address is dialed.
 //! If the peer opens a second session, only the newer one is read.
 //!
 //! Memory: messages queued for the replica share their data with the mirror's chain, and are bounded by its windows.
@@ -80,9 +80,7 @@ pub trait MirrorHandler {
     /// The peer reports that it is still receiving data.
     fn heartbeat(&self) {}
     /// The link is flooded, and may be losing or delaying the peer's heartbeats. Repeated while that lasts.
-    fn flooded(&self) {
-        self.heartbeat();
-    }
+    fn flooded(&self) {}
     /// Accepts the connection that carries the peer's mirrored writes to this node. `answer` queues a response.
     fn accept(&self, answer: Box<dyn Fn(FromReplica)>) -> Rc<dyn Incoming>;
 }
@@ -92,13 +90,8 @@ pub type Messages<'a> = &'a mut (dyn futures::Stream<Item = ToReplica> + Unpin);
 
 /// A connection from the peer.
 pub trait Incoming {
-    /// Handles a message. Completes when the next one may be delivered.
-    fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()>;
-
     /// Handles all messages in turn. The handling of a message is never cancelled midway.
-    fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()> {
-        Box::pin(messages.for_each(|message| self.receive(message)))
-    }
+    fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()>;
 }
 
 impl<S: LocalStore + 'static> MirrorHandler for Node<S> {
@@ -128,10 +121,6 @@ impl<S: LocalStore + 'static> MirrorHandler for Node<S> {
 }
 
 impl<S: LocalStore + 'static> Incoming for ReplicaStream<S> {
-    fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()> {
-        Box::pin(ReplicaStream::receive(self, message))
-    }
-
     fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()> {
         Box::pin(async {
             while let Some(message) = messages.next().await {
@@ -218,6 +207,10 @@ pub struct MirrorSetup {
     pub listeners: Vec<TcpListener>,
     /// Called when one node rejects the other: once per reason, until a connection has been established.
     pub tell_refused: RejectionCallback,
+    /// A connection is dead after receiving nothing for this long.
+    pub timeout: Duration,
+    /// Mirrored blocks are received into these.
+    pub buffers: BufferPool,
 }
 
 /// Why the connections could not be set up.
@@ -266,34 +259,7 @@ impl MirrorConnections {
         mirrors: Rc<dyn MirrorHandler>,
         forwards: Option<Rc<dyn ForwardHandler>>,
     ) -> Result<Self, MirrorSetupError> {
-        Self::with_timeout(setup, mirrors, forwards, gemel_pair::Timeouts::LAN.replica)
-    }
-
-    /// Like [`Self::start`], but a connection is dead after receiving nothing for `timeout`.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub fn with_timeout(
-        setup: MirrorSetup,
-        mirrors: Rc<dyn MirrorHandler>,
-        forwards: Option<Rc<dyn ForwardHandler>>,
-        timeout: Duration,
-    ) -> Result<Self, MirrorSetupError> {
-        Self::with_buffers(setup, mirrors, forwards, timeout, BufferPool::new(KEPT_BUFFER_BYTES))
-    }
-
-    /// Like [`Self::with_timeout`], and receives mirrored blocks into `buffers`.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub fn with_buffers(
-        setup: MirrorSetup,
-        mirrors: Rc<dyn MirrorHandler>,
-        forwards: Option<Rc<dyn ForwardHandler>>,
-        timeout: Duration,
-        buffers: BufferPool,
-    ) -> Result<Self, MirrorSetupError> {
-        let MirrorSetup { introduction, keys, peer, listeners, tell_refused } = setup;
+        let MirrorSetup { introduction, keys, peer, listeners, tell_refused, timeout, buffers } = setup;
         let greeting =
             Arc::new(Handshake { introduction, keys, peer, timeout, congestion: Congestion::default() });
         let handlers = [Handler::Mirrors(mirrors)].into_iter().chain(forwards.map(Handler::Forwards));
@@ -339,8 +305,6 @@ struct Handshake {
     congestion: Congestion,
 }
 
-/// The released memory that is kept for reuse, unless the caller provides a pool.
-const KEPT_BUFFER_BYTES: usize = 16 << 20;
 /// How often the timeout of mirror connections may double while they keep timing out.
 const MAX_TIMEOUT_DOUBLINGS: u32 = 4;
 /// Bytes that may be in flight or unread, in each direction.

@@ -16,10 +16,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::StreamExt;
 use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, LocalSet};
 
-use super::{DirectionStatus, Incoming, MirrorConnections, MirrorHandler, MirrorSetup};
+use super::{DirectionStatus, Incoming, Messages, MirrorConnections, MirrorHandler, MirrorSetup};
+use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::quorum::SeatKind;
@@ -71,6 +73,8 @@ impl Room {
             },
             listeners: vec![listener],
             tell_refused: Arc::new(|_, _| {}),
+            timeout: gemel_pair::Timeouts::LAN.replica,
+            buffers: BufferPool::new(16 << 20),
         }
     }
 }
@@ -131,8 +135,7 @@ struct Recorder {
 #[derive(Default)]
 struct Taker {
     messages: RefCell<Vec<ToReplica>>,
-    is_busy: Cell<bool>,
-    /// While set, `receive` does not complete.
+    /// While set, it asks for no further message.
     is_held: Cell<bool>,
 }
 
@@ -162,9 +165,8 @@ impl MirrorHandler for Recorder {
 }
 
 impl Incoming for Receiver {
-    fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async move {
-            assert!(!self.taker.is_busy.replace(true), "the last one has been taken");
+    fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()> {
+        Box::pin(messages.for_each(async |message| {
             if let ToReplica::Write { volume, stream, version, .. } = &message {
                 (self.answer)(FromReplica::Durable { volume: *volume, stream: *stream, version: *version });
             }
@@ -172,8 +174,7 @@ impl Incoming for Receiver {
             while self.taker.is_held.get() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            self.taker.is_busy.set(false);
-        })
+        }))
     }
 }
 
@@ -443,7 +444,6 @@ async fn call_with(
     session: Option<u64>,
     frames: Vec<gemel_peer::messages::MirrorFrame>,
 ) -> String {
-    use futures::StreamExt;
     let tls = room.keys("b").client(&"a".parse().unwrap());
     let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{address}")).unwrap();
     let channel = endpoint.tls_config(tls).unwrap().connect().await.unwrap();

@@ -76,12 +76,6 @@ impl Coverage {
         self.steps(latest).iter().fold(latest, |common, step| common.common_with(step.through))
     }
 
-    /// The former name of [`Self::complete_through`].
-    #[deprecated(note = "renamed to `complete_through`")]
-    pub fn least(&self, latest: Version) -> Version {
-        self.complete_through(latest)
-    }
-
     /// Returns this coverage with the blocks before `end` complete through `through`.
     pub fn raised(&self, end: BlockAddress, through: Version) -> Self {
         let Self::Partial(steps) = self else { return Self::Whole };

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::StreamExt;
+use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::quorum::SeatKind;
@@ -16,7 +18,7 @@ use gemel_cluster::raft::MemberId;
 use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::versions::SupportedVersions;
 use gemel_mirror::{FromReplica, ReplicaLink, StreamId, ToReplica};
-use gemel_mirror_stream::{Incoming, MirrorConnections, MirrorHandler, MirrorSetup};
+use gemel_mirror_stream::{Incoming, Messages, MirrorConnections, MirrorHandler, MirrorSetup};
 use gemel_peer::authority::Authority;
 use gemel_peer::hello::LocalIdentity;
 use gemel_peer::settings::PeerAddress;
@@ -118,6 +120,8 @@ fn setup(
         },
         listeners: vec![listener],
         tell_refused: Arc::new(|service, reason| eprintln!("{service}: {reason}")),
+        timeout: Duration::from_secs(1),
+        buffers: BufferPool::new(16 << 20),
     })
 }
 
@@ -138,11 +142,12 @@ impl MirrorHandler for Echo {
 }
 
 impl Incoming for EchoReceiver {
-    fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()> {
-        if let ToReplica::Write { volume, stream, version, .. } = message {
-            (self.answer)(FromReplica::Durable { volume, stream, version });
-        }
-        Box::pin(std::future::ready(()))
+    fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()> {
+        Box::pin(messages.for_each(async |message| {
+            if let ToReplica::Write { volume, stream, version, .. } = message {
+                (self.answer)(FromReplica::Durable { volume, stream, version });
+            }
+        }))
     }
 }
 

@@ -17,7 +17,7 @@ use super::dispatch::Sequenced;
 use super::queue::Queue;
 
 pub(super) use decoder::{Decoder, Inbound};
-use gemel_mirror::{FromReplica, wire};
+use gemel_mirror::FromReplica;
 use gemel_peer::link::root_cause;
 use gemel_peer::messages::{Hello, MirrorPosition, MirrorReceipt};
 
@@ -129,7 +129,7 @@ impl Encoder {
                 self.put_message(data, &item.positions);
             }
             Outgoing::Answer(answer) => {
-                wire::encode_answer(&answer, &mut self.header);
+                answer.encode_into(&mut self.header);
                 self.put_message(std::iter::empty(), &[]);
             }
             Outgoing::Receipt(receipt) => {

@@ -23,11 +23,12 @@ impl MirrorHandler for Echo {
 }
 
 impl Incoming for EchoReceiver {
-    fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()> {
-        if let ToReplica::Write { volume, stream, version, .. } = message {
-            (self.answer)(FromReplica::Durable { volume, stream, version });
-        }
-        Box::pin(std::future::ready(()))
+    fn receive_all<'a>(&'a self, messages: Messages<'a>) -> LocalBoxFuture<'a, ()> {
+        Box::pin(messages.for_each(async |message| {
+            if let ToReplica::Write { volume, stream, version, .. } = message {
+                (self.answer)(FromReplica::Durable { volume, stream, version });
+            }
+        }))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use futures::{Stream, StreamExt};
+use futures::Stream;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
@@ -28,9 +28,8 @@ async fn use_two_links_and_lose_one(room: &Room) {
     let ((a, a_address), (b, b_address)) = (listen(1), listen(2));
     let (first, second) = (Cable::to(b_address), Cable::to(b_address));
     // Long enough that a busy machine does not end the session.
-    let (node, setup) = (Rc::new(Recorder::default()), room.setup("a", a, &[first.address, second.address]));
-    let connections = MirrorConnections::with_timeout(setup, node.clone(), None, Duration::from_secs(3));
-    let a = Site { node, connections: connections.unwrap() };
+    let setup = room.setup("a", a, &[first.address, second.address]);
+    let a = Site::start(MirrorSetup { timeout: Duration::from_secs(3), ..setup });
     let b = Site::start(room.setup("b", b, &[a_address]));
     until("there is a connection", || a.node.is_connected()).await;
     while first.carried_bytes.get().min(second.carried_bytes.get()) < 1 << 20 {

@@ -10,10 +10,9 @@ fn answers_arrive_while_the_socket_takes_nothing_and_pings_are_due() {
     let room = Room::new();
     run(async {
         let ((a, a_address), (b, b_address)) = (listen(1), listen(2));
-        let (cable, node) = (Cable::to(b_address), Rc::new(Recorder::default()));
-        let setup = room.setup("a", a, &[cable.address]);
-        let connections = MirrorConnections::with_timeout(setup, node.clone(), None, LIMIT).unwrap();
-        let (a, b) = (Site { node, connections }, Site::start(room.setup("b", b, &[a_address])));
+        let cable = Cable::to(b_address);
+        let a = Site::start(MirrorSetup { timeout: LIMIT, ..room.setup("a", a, &[cable.address]) });
+        let b = Site::start(room.setup("b", b, &[a_address]));
         until("there is a connection", || a.node.is_connected()).await;
         b.node.taker.is_held.set(true);
         (0..2).for_each(|number| a.node.send(write(number, 1)));

@@ -140,7 +140,7 @@ impl<S: LocalStore + 'static> Replicas<S> {
     }
 
     /// Makes this node's data the volume's content, on an administrator's order. Returns whether that was recorded
-    /// durably. The history through [`Coverage::least`] is what survives.
+    /// durably. The history through [`Coverage::complete_through`] is what survives.
     pub async fn adopt(&self, volume: VolumeId) -> bool {
         self.shared.end_chain(volume);
         self.shared.drop_incomplete(volume).await;

@@ -209,7 +209,8 @@ impl FromReplica {
         header.into()
     }
 
-    fn encode_into(&self, header: &mut Vec<u8>) {
+    /// Replaces `header` with the encoded message.
+    pub fn encode_into(&self, header: &mut Vec<u8>) {
         let (volume, stream) = self.belongs_to();
         let kind = match self {
             Self::Ready { .. } => 1,
@@ -260,11 +261,7 @@ impl FromReplica {
     ///
     /// # Errors
     /// If the bytes are not a valid message.
-    pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
-        Self::decode_slice(bytes)
-    }
-
-    fn decode_slice(bytes: &[u8]) -> Result<Self, WireError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let Opened { kind, volume, stream, mut fields, data } = open(bytes)?;
         let fields = &mut fields;
         let message = match kind {
@@ -292,16 +289,6 @@ impl FromReplica {
         };
         close(fields, data.is_empty(), message)
     }
-}
-
-/// [`FromReplica::encode`] into a buffer, whose contents it replaces.
-pub fn encode_answer(answer: &FromReplica, bytes: &mut Vec<u8>) {
-    answer.encode_into(bytes);
-}
-
-/// [`FromReplica::decode`] of borrowed bytes.
-pub fn decode_answer(bytes: &[u8]) -> Result<FromReplica, WireError> {
-    FromReplica::decode_slice(bytes)
 }
 
 /// A message whose common header fields have been read.

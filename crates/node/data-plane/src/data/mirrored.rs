@@ -225,16 +225,12 @@ impl Mirrored {
             peer: peer.cloned().ok_or_else(|| message!("pair-peers-has-no-node"))?,
             listeners: listeners.map_err(Message::plain)?,
             tell_refused,
+            timeout: self.timeouts.replica,
+            buffers: self.buffers.clone(),
         };
         let forwards = Rc::new((self.luns.front.clone(), self.luns.service.clone()));
-        MirrorConnections::with_buffers(
-            setup,
-            Rc::new(self.node.clone()),
-            Some(forwards),
-            self.timeouts.replica,
-            self.buffers.clone(),
-        )
-        .map_err(|error| error.to_message())
+        MirrorConnections::start(setup, Rc::new(self.node.clone()), Some(forwards))
+            .map_err(|error| error.to_message())
     }
 
     /// Stops forwarding at shutdown, so that no command waits for the other node.
