@@ -57,8 +57,8 @@ impl Congestion {
         };
         // After a short cut everything is sent again too, but it gets through at once.
         let is_repaired = now.unacknowledged < MIN_LOST_PACKETS;
-        if is_heavy(|own| own.retransmitted, |own| own.sent) && !is_repaired
-            || is_heavy(|own| own.out_of_order, |own| own.received)
+        if is_heavy(|packets| packets.retransmitted, |packets| packets.sent) && !is_repaired
+            || is_heavy(|packets| packets.out_of_order, |packets| packets.received)
         {
             self.seen().loss = Some(Instant::now());
         } else if now.round_trip >= LONG_ROUND_TRIP

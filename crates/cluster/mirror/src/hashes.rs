@@ -105,7 +105,7 @@ impl<S: LocalStore> LocalCopy<'_, S> {
         let suspects = self.store.suspect_blocks(self.volume);
         // Their rows of the map may still be in memory, but would be lost at the next start.
         let mut unreadable =
-            blocks & mask(|offset| suspects.iter().any(|own| own.contains(&(first + offset))));
+            blocks & mask(|offset| suspects.iter().any(|suspect| suspect.contains(&(first + offset))));
         let (mut left, mut data, mut max_count) = (blocks & !unreadable, Vec::new(), CHUNK_BLOCKS);
         while left != 0 {
             let start = u64::from(left.trailing_zeros());
@@ -139,7 +139,7 @@ impl<S: LocalStore> LocalCopy<'_, S> {
         let mut span = CHUNK_BLOCKS;
         while from < END {
             if let Some(suspect) =
-                self.store.suspect_blocks(self.volume).iter().find(|own| own.contains(&from))
+                self.store.suspect_blocks(self.volume).iter().find(|suspect| suspect.contains(&from))
             {
                 return suspect.end.min(END);
             }

@@ -212,10 +212,12 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
             return Err(error);
         }
         let end = blocks.end.min(self.volume.size_bytes().div_ceil(BLOCK_SIZE as u64));
-        let suspects =
-            local.suspect_blocks(volume).into_iter().map(|own| own.start.max(blocks.start)..own.end.min(end));
+        let suspects = local
+            .suspect_blocks(volume)
+            .into_iter()
+            .map(|suspect| suspect.start.max(blocks.start)..suspect.end.min(end));
         for suspect in
-            suspects.filter(|own| local.check_changes(volume, stages.common(), own.clone()).is_err())
+            suspects.filter(|suspect| local.check_changes(volume, stages.common(), suspect.clone()).is_err())
         {
             // What is overwritten in the oldest view is in the others too.
             for address in suspect.map(BlockAddress) {
