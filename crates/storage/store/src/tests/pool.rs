@@ -58,9 +58,10 @@ impl Pool {
         Self::formatted(shape, options, Features { is_double: false, is_keyed: false })
     }
 
-    /// The same, with pages and only these `stripes` until it is reopened, as an earlier release writes it.
+    /// The same, as an earlier release writes it until it is reopened: with only these `stripes`, and with pages if the map
+    /// has memory.
     pub(super) fn earlier(stripes: Stripes, shape: (u64, u64, u64), options: StoreOptions) -> Self {
-        let first = StoreOptions { stripes, keeps_pages: true, ..options.clone() };
+        let first = StoreOptions { stripes, keeps_pages: options.map_memory_bytes > 0, ..options.clone() };
         Self { options, ..Self::unkeyed(shape, first) }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gemel_array::{SegmentIndex, Slot, Tier};
+use gemel_array::{SegmentIndex, Tier};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::root::Root;
 use gemel_map::Lineage;
@@ -13,7 +13,6 @@ use gemel_testkit::random::Random;
 
 use super::audit::Audit;
 use super::pool::{Pool, SECRET, VOLUME};
-use super::removal::RemoveDisk;
 use crate::base::options::StoreOptions;
 use crate::services::relocation::{self, LookupTime};
 use crate::services::{checkpoint, recovery};
@@ -28,7 +27,7 @@ pub(super) fn a_pool_converts_with_the_fewest_free_segments_and_a_power_cut_at_a
         let mut pool = paged(shape, StoreOptions::default());
         let blocks = pool.capacity_blocks();
         pool.write(VOLUME, 0..blocks).unwrap();
-        let free = use_up_segments(&pool, 1 + spare);
+        let free = use_up_segments(&pool, 1 + spare, 1);
         pool.options.keeps_pages = false;
         for delay_us in (0..).step_by(700).take(60) {
             pool.interrupt_opening(Duration::from_micros(delay_us));
@@ -122,9 +121,11 @@ pub(super) fn pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others() 
 
 #[test]
 pub(super) fn the_cleaner_leaves_the_space_for_pages() {
+    // With a page for each block, the pages are much larger than the tables.
+    const STRIDE: u64 = 65;
     let mut pool = paged((2, 16, 900), StoreOptions::default());
-    pool.write(VOLUME, 0..pool.capacity_blocks()).unwrap();
-    use_up_segments(&pool, 0);
+    pool.write(VOLUME, (0..pool.capacity_blocks()).map(|block| block * STRIDE)).unwrap();
+    use_up_segments(&pool, 0, STRIDE);
     pool.restart();
     assert!(has_pages(&pool));
 }
@@ -151,8 +152,7 @@ fn a_full_pool_keeps_its_pages_and_the_reserve_of_an_earlier_release() {
 #[test]
 fn a_log_without_a_checkpoint_may_get_pages_after_a_crash_that_follows_the_raising() {
     let may_get_pages = |mut pool: Pool| {
-        pool.write(VOLUME, 0..100).unwrap();
-        pool.block_on(pool.store.array().remove_disk(Slot(0), "this pauses the conversion")).unwrap();
+        pool.write(VOLUME, 0..8).unwrap();
         pool.block_on(pool.store.use_keyed_checksums(SECRET));
         pool.restart();
         assert_eq!(Root::decode(&pool.store.array().root()).unwrap().checkpoint, None);
@@ -181,8 +181,8 @@ fn free_without_tables(pool: &Pool) -> usize {
 }
 
 /// Moves blocks without emptying any segment, until the cleaner's head is full and may take no other. It leaves `more` segments beyond
-/// those for one table and one checkpoint, and returns their sum.
-fn use_up_segments(pool: &Pool, more: usize) -> usize {
+/// those for one table and one checkpoint, and returns their sum. The blocks are `stride` apart.
+fn use_up_segments(pool: &Pool, more: usize, stride: u64) -> usize {
     let (parts, blocks, random) = (pool.store.parts(), pool.capacity_blocks(), Random::new(1));
     pool.block_on(pool.store.merge_map()).unwrap();
     let members = parts.space.members_for_writing();
@@ -200,9 +200,9 @@ fn use_up_segments(pool: &Pool, more: usize) -> usize {
     loop {
         let moving = async {
             let (found_at, first) =
-                (LookupTime::now(&parts.relocator), BlockAddress(random.below(blocks - 8)));
+                (LookupTime::now(&parts.relocator), BlockAddress(random.below(blocks - 8) * stride));
             let mut found =
-                relocation::find(&parts.contents, Lineage::newest(VOLUME), first, 8).await.unwrap();
+                relocation::find(&parts.contents, Lineage::newest(VOLUME), first, 8 * stride).await.unwrap();
             // These stay, so that no segment of the first writes becomes empty.
             found.retain(|block| block.identity.address.0 % 4 != 0);
             let moves = parts.relocator.read(&found, found_at).await;

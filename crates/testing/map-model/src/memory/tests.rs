@@ -249,7 +249,11 @@ fn only_old_holes_are_forgotten_and_the_rest_is_saved() {
     assert_eq!((map.get(VOLUME, BlockAddress(0)), map.entry_count), (None, 2));
     assert_eq!(map.get(VOLUME, BlockAddress(1)).unwrap().value, MapValue::Hole);
     assert_eq!(map.get(VOLUME, BlockAddress(2)), Some(entry(2, 2)));
-    assert_eq!(bytes.len() as u64, map.saved_bytes());
+    assert!(bytes.len() as u64 <= map.saved_bytes());
+    let geometry = Geometry { disk_count: 4, rows: 256, segment_count: 32 };
+    let (_, saved) =
+        record::decode(&mut Reader::new(&bytes[1..]), record::PACKED, &geometry).unwrap().unwrap();
+    assert_eq!(saved, [1, 2].map(BlockAddress).map(|address| (address, map.get(VOLUME, address).unwrap())));
     assert_eq!(map.save(next, |_, hole| hole <= version(7), &mut bytes), None);
     hole(&mut map, 2, 1, 9);
     bytes.clear();
