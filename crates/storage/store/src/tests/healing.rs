@@ -110,9 +110,18 @@ fn what_an_earlier_release_wrote_over_one_disk_of_two_is_moved_to_both() {
 }
 
 #[test]
-pub(super) fn data_on_one_disk_is_moved_without_rests_although_that_slows_hosts() {
-    let mut pool = Pool::new(2, ROWS, 60, StoreOptions::default());
+fn data_on_one_disk_is_moved_without_rests_although_that_slows_hosts() {
+    assert_moved_without_rests(with_data_on_one_disk());
+}
+
+/// It disables any other mutant.
+pub(super) fn with_data_on_one_disk() -> Pool {
+    let pool = Pool::new(2, ROWS, 60, StoreOptions::default());
     with(Mutant::WrittenOverOneDisk, || write_while_degraded(&pool));
+    pool
+}
+
+pub(super) fn assert_moved_without_rests(mut pool: Pool) {
     pool.restart();
     let (parts, is_moving) = (pool.store.parts().clone(), Rc::new(RefCell::new(Vec::new())));
     let (world, noted) = (pool.world.clone(), is_moving.clone());

@@ -102,7 +102,10 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::MergeTakesLastSegments => stuck::a_merge_leaves_the_segments_of_the_next_checkpoint,
         Mutant::TornStripeCountsAsError => hostile::recovery_repairs_an_old_block_with_the_right_checksum,
         Mutant::FixedShareYields => dense::only_work_that_may_yield_waits_for_lone_writes,
-        Mutant::RestOnOneDisk => healing::data_on_one_disk_is_moved_without_rests_although_that_slows_hosts,
+        Mutant::RestOnOneDisk => || {
+            let pool = healing::with_data_on_one_disk();
+            with(Mutant::RestOnOneDisk, || healing::assert_moved_without_rests(pool));
+        },
         Mutant::DetachCountsExtents => pressure::the_blocks_that_detaching_copies_count_as_a_long_copy,
         Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
             large_pool::a_checkpoint_writes_only_what_has_changed
