@@ -12,9 +12,9 @@ use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of an iSCSI name, in bytes (RFC 7143 section 4.2.7.2).
-pub const MAX_ISCSI_NAME_BYTES: usize = 223;
+pub(crate) const MAX_ISCSI_NAME_BYTES: usize = 223;
 
-pub const TARGET_NAME_PREFIX: &str = "iqn.2026-11.io.gemel:";
+pub(crate) const TARGET_NAME_PREFIX: &str = "iqn.2026-11.io.gemel:";
 
 /// Why a name is invalid. The message describes a valid one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -179,7 +179,7 @@ impl Remedy {
 
 impl Wait {
     /// The wait for a volume's second copy.
-    pub fn for_mirror() -> Self {
+    pub(crate) fn for_mirror() -> Self {
         Remedy::RestoreMirror.because(message!("detach-waits-for-resync"))
     }
 }

@@ -47,7 +47,7 @@ impl Permit {
     }
 
     /// Whether the permit is valid now.
-    pub fn is_given(&self) -> bool {
+    pub(crate) fn is_given(&self) -> bool {
         !self.has_ended.get() && (self.is_given)()
     }
 

@@ -211,7 +211,7 @@ impl Authority {
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
-    pub fn certify(&self, subject: &Subject, key: &MemberKey) -> Result<String, AuthorityError> {
+    pub(crate) fn certify(&self, subject: &Subject, key: &MemberKey) -> Result<String, AuthorityError> {
         let (name, names, usages) = match subject {
             Subject::Node(name) => {
                 (name, vec![server_name(name, self.cluster), any_node_name(self.cluster)], BOTH_DIRECTIONS)
@@ -258,7 +258,7 @@ impl AuthorityKey {
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
-    pub fn trust_anchor(&self, cluster: ClusterUuid) -> Result<TrustAnchor<'static>, AuthorityError> {
+    pub(crate) fn trust_anchor(&self, cluster: ClusterUuid) -> Result<TrustAnchor<'static>, AuthorityError> {
         // A trust anchor is a name and a key (RFC 5280 section 6.1.1 d), taken here from a certificate that has both.
         // Its signer does not matter, because the signature of an anchor is not checked.
         let parameters = parameters(cluster)?;

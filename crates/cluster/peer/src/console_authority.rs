@@ -42,7 +42,7 @@ impl Authority {
     /// # Errors
     /// [`AuthorityError::NoKey`] if the key is not of the type that [`Self::create`] generates;
     /// [`AuthorityError::Make`].
-    pub fn of_consoles(&self, name: &ClusterName) -> Result<ConsoleAuthority, AuthorityError> {
+    pub(crate) fn of_consoles(&self, name: &ClusterName) -> Result<ConsoleAuthority, AuthorityError> {
         self.console_authority(name, ConsoleNames::of(self))
     }
 

@@ -24,7 +24,7 @@ use gemel_cluster::state::ClusterUuid;
 use gemel_service::small_file;
 
 /// The file in a node's key directory with further host names and addresses, one on each line.
-pub const NAMES_FILE: &str = "console.names";
+pub(crate) const NAMES_FILE: &str = "console.names";
 
 /// Creates the CA of a new cluster, whose consoles have these host names and addresses. Invalid ones are left out.
 ///

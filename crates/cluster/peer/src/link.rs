@@ -203,7 +203,7 @@ impl Links {
     }
 
     /// From now on, rejects peers that support only versions older than `version`.
-    pub fn refuse_before(&self, version: u32) {
+    pub(crate) fn refuse_before(&self, version: u32) {
         self.oldest_version.store(version, Ordering::Relaxed);
     }
 

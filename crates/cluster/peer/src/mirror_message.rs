@@ -22,7 +22,7 @@ impl MirrorMessage {
     }
 
     /// The length of the encoded message.
-    pub fn byte_count(&self) -> usize {
+    pub(crate) fn byte_count(&self) -> usize {
         self.encoded.len()
     }
 }

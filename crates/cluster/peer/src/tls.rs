@@ -147,7 +147,7 @@ impl Keys {
     }
 
     /// The key that this machine had when the files were first read.
-    pub fn own_key(&self) -> &KeyFingerprint {
+    pub(crate) fn own_key(&self) -> &KeyFingerprint {
         &self.own
     }
 
@@ -406,12 +406,12 @@ pub fn is_distrust(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// The name shared by the certificates of all nodes of a cluster. It cannot clash, because member names have no dots.
-pub fn any_node_name(cluster: ClusterUuid) -> String {
+pub(crate) fn any_node_name(cluster: ClusterUuid) -> String {
     format!("any.nodes.{cluster}.gemel")
 }
 
 /// The name in an administrator's certificate.
-pub fn administrator_name(name: &NodeName, cluster: ClusterUuid) -> String {
+pub(crate) fn administrator_name(name: &NodeName, cluster: ClusterUuid) -> String {
     format!("{name}.{ADMINISTRATORS}.{cluster}.gemel")
 }
 
@@ -444,7 +444,7 @@ pub fn check_own_certificate(
 }
 
 /// The name of a member in its certificate.
-pub fn server_name(member: &NodeName, cluster: ClusterUuid) -> String {
+pub(crate) fn server_name(member: &NodeName, cluster: ClusterUuid) -> String {
     format!("{member}.{cluster}.gemel")
 }
 

@@ -29,7 +29,7 @@ use gemel_message::message;
 /// The version of the protocol.
 pub const PROTOCOL: u8 = 1;
 /// Maximum blocks of data in a frame.
-pub const MAX_DATA_BLOCKS: u64 = 64;
+pub(crate) const MAX_DATA_BLOCKS: u64 = 64;
 /// Maximum runs in a frame.
 pub const MAX_RUNS: usize = 256;
 /// Maximum volumes in a group, as in a group snapshot.
@@ -37,7 +37,7 @@ pub const MAX_GROUP_VOLUMES: usize = 1024;
 /// Up to this size, a group's records are changed and listed as a whole.
 pub const SMALL_GROUP_VOLUMES: usize = 64;
 /// Maximum size of a part of an announcement.
-pub const MAX_PART_BYTES: usize = 256 << 10;
+pub(crate) const MAX_PART_BYTES: usize = 256 << 10;
 /// Maximum size of an encoded frame.
 pub const MAX_FRAME_BYTES: usize = 320 << 10;
 

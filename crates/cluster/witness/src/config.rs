@@ -11,7 +11,7 @@ pub use gemel_service::config::ConfigError;
 use gemel_service::config::ConfigFile;
 
 /// Default path of the configuration file.
-pub const DEFAULT_PATH: &str = "/etc/gemel/witness.toml";
+pub(crate) const DEFAULT_PATH: &str = "/etc/gemel/witness.toml";
 
 /// The whole configuration.
 #[derive(Clone, Debug, Deserialize)]

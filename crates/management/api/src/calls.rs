@@ -429,7 +429,7 @@ fn source_label(source: CallSource) -> Message {
 }
 
 /// The caller's role, as determined by [`Calls`]. The lowest role if the caller is unknown.
-pub fn role_of<T>(request: &Request<T>) -> Role {
+pub(crate) fn role_of<T>(request: &Request<T>) -> Role {
     request.extensions().get::<Actor>().map_or(Role::Viewer, |actor| actor.role)
 }
 

@@ -1,13 +1,13 @@
 //! Command errors and their exit codes.
 
 /// Exit code: usage error.
-pub const USAGE: u8 = gemel_service::program::USAGE;
+pub(crate) const USAGE: u8 = gemel_service::program::USAGE;
 /// Exit code: the node understood the command and refused it.
-pub const REFUSED: u8 = 65;
+pub(crate) const REFUSED: u8 = 65;
 /// Exit code: no node could be reached.
-pub const UNREACHABLE: u8 = 69;
+pub(crate) const UNREACHABLE: u8 = 69;
 /// Exit code: a local error, with a file, a process or the network.
-pub const LOCAL: u8 = 74;
+pub(crate) const LOCAL: u8 = 74;
 
 /// Why a command failed. The message ends with what to do.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +46,7 @@ impl CliError {
     }
 
     /// Whether the reader closed standard output, as in `gemel event follow | head`.
-    pub fn is_closed_output(&self) -> bool {
+    pub(crate) fn is_closed_output(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == std::io::ErrorKind::BrokenPipe)
     }
 }

@@ -4,7 +4,7 @@ use gemel_model::attention::{Kind, Risk};
 use gemel_rpc::management::{Attention, Health, PoolState, Severity, Status, VolumeState};
 
 /// The health, with its meaning.
-pub fn headline(status: &Status) -> &'static str {
+pub(crate) fn headline(status: &Status) -> &'static str {
     let is_reduced =
         missing_redundancy(status).is_some() || problems(status).any(|alert| risk(alert) == Risk::Redundancy);
     match status.health() {
@@ -16,7 +16,7 @@ pub fn headline(status: &Status) -> &'static str {
 }
 
 /// The first alert that speaks against stopping a member, unless its kind is `ignored`. An unknown kind does.
-pub fn obstacle<'a>(status: &'a Status, ignored: &[String]) -> Option<&'a Attention> {
+pub(crate) fn obstacle<'a>(status: &'a Status, ignored: &[String]) -> Option<&'a Attention> {
     let is_harmless = |alert: &Attention| match alert.kind.as_str() {
         _ if risk(alert) == Risk::None => true,
         // A resync needs space.
@@ -42,7 +42,7 @@ fn missing_redundancy(status: &Status) -> Option<String> {
 }
 
 /// Why stopping a node would be a risk to data or service. An alert explains more than a state, so it comes first.
-pub fn failover_risk(status: &Status) -> Option<String> {
+pub(crate) fn failover_risk(status: &Status) -> Option<String> {
     obstacle(status, &[]).map(|alert| alert.message.clone()).or_else(|| missing_redundancy(status))
 }
 
@@ -55,7 +55,7 @@ fn risk(alert: &Attention) -> Risk {
 }
 
 /// The end of the status page.
-pub fn notices(notices: &[Attention]) -> String {
+pub(crate) fn notices(notices: &[Attention]) -> String {
     let lines = notices.iter().map(|notice| format!("  {}\n    -> {}\n", notice.message, notice.action));
     if notices.is_empty() { String::new() } else { format!("\nNotices\n{}", String::from_iter(lines)) }
 }

@@ -188,7 +188,7 @@ pub async fn reservations(
 
 /// Names the hosts that would lose their last path if `node` stopped, and asks at a terminal unless `is_confirmed`. By
 /// default, that is the connected node.
-pub async fn check_last_paths(
+pub(crate) async fn check_last_paths(
     client: &mut Client,
     node: Option<&str>,
     is_confirmed: bool,
@@ -210,14 +210,14 @@ pub async fn check_last_paths(
 }
 
 /// The nodes, with the hosts that depend on each at this moment.
-pub async fn nodes_with_hosts(client: &mut Client) -> Result<Vec<Node>, CliError> {
+pub(crate) async fn nodes_with_hosts(client: &mut Client) -> Result<Vec<Node>, CliError> {
     // This makes the node fetch the sessions.
     let _ = client.list_hosts(ListHostsRequest::default()).await;
     Ok(client.get_status(GetStatusRequest {}).await?.into_inner().nodes)
 }
 
 /// Warns of the hosts that depend on these nodes, and asks at a terminal unless `is_confirmed`.
-pub fn warn_of_last_paths<'a>(
+pub(crate) fn warn_of_last_paths<'a>(
     nodes: impl Iterator<Item = &'a Node>,
     is_confirmed: bool,
 ) -> Result<(), CliError> {
@@ -239,7 +239,7 @@ pub fn items(typed: &[String]) -> Vec<String> {
 }
 
 /// The first names of a long list.
-pub fn some_of(names: &[String]) -> String {
+pub(crate) fn some_of(names: &[String]) -> String {
     match names.split_at_checked(MAX_VOLUMES) {
         Some((named, more)) if !more.is_empty() => format!("{} and {} more", named.join(" "), more.len()),
         _ => names.join(" "),

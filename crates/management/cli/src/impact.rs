@@ -34,7 +34,7 @@ pub async fn run(
 }
 
 /// Whether a command changes things only through the node's management service, which makes the dry run.
-pub fn has_dry_run(noun: &Noun) -> bool {
+pub(crate) fn has_dry_run(noun: &Noun) -> bool {
     use ClusterVerb::{Backup, Init, Join, Rejoin, Restore};
     let is_local = matches!(noun, Noun::Setup(_) | Noun::Demo(_) | Noun::Initiator(_) | Noun::Man { .. })
         || matches!(noun, Noun::Cluster(Init(_) | Join(_) | Restore(_) | Rejoin(_) | Backup { .. }));
@@ -50,7 +50,7 @@ pub fn has_dry_run(noun: &Noun) -> bool {
 }
 
 /// Prints what these failures would do. Returns the exit code that the status would have.
-pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<String>) -> Result<u8, CliError> {
+pub(crate) async fn of_failures(client: &mut Client, output: Output, failures: Vec<String>) -> Result<u8, CliError> {
     // A room's name may contain a comma.
     let parts = |text: &String| match text.to_ascii_lowercase().starts_with("room:") {
         true => vec![text.clone()],
@@ -70,7 +70,7 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
 
 /// Warns of what gives way to an image's data, on `node` or else on both. That is an estimate, because zeros take no
 /// space. The node stops the import if it comes true.
-pub async fn warn_of_import(client: &mut Client, file: &Path, node: Option<String>) {
+pub(crate) async fn warn_of_import(client: &mut Client, file: &Path, node: Option<String>) {
     let written_bytes = file.metadata().map_or(0, |file| file.blocks() * 512);
     let request =
         GetImpactRequest { failures: Vec::new(), written_bytes, written_node: node.unwrap_or_default() };
@@ -93,7 +93,7 @@ pub async fn warn_of_import(client: &mut Client, file: &Path, node: Option<Strin
 }
 
 /// The plan of an import into an existing volume. The node plans no streams.
-pub async fn of_import(client: &mut Client, file: &Path, volume: &str) -> Result<Impact, CliError> {
+pub(crate) async fn of_import(client: &mut Client, file: &Path, volume: &str) -> Result<Impact, CliError> {
     if client.get_volume(GetVolumeRequest { name: volume.to_owned() }).await?.get_ref().sessions > 0 {
         return Err(CliError::Refused(format!("volume {volume} has host sessions: log the hosts out first")));
     }

@@ -25,7 +25,7 @@ pub fn find(endpoint: &str) -> Option<PathBuf> {
 ///
 /// # Errors
 /// Why no directory could be used.
-pub fn of_own_node(address: SocketAddr) -> Result<PathBuf, String> {
+pub(crate) fn of_own_node(address: SocketAddr) -> Result<PathBuf, String> {
     let mut reasons = Vec::new();
     for folder in folders() {
         match DirBuilder::new().mode(0o700).create(&folder) {
@@ -42,7 +42,7 @@ pub fn of_own_node(address: SocketAddr) -> Result<PathBuf, String> {
 }
 
 /// Parses an endpoint, if it is a loopback address.
-pub fn loopback(endpoint: &str) -> Option<SocketAddr> {
+pub(crate) fn loopback(endpoint: &str) -> Option<SocketAddr> {
     let text = with_port(endpoint, MANAGEMENT_PORT);
     let address = match text.strip_prefix("localhost:") {
         Some(port) => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port.parse().ok()?),

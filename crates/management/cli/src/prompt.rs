@@ -18,7 +18,7 @@ pub fn confirm(question: &str) -> Result<(), CliError> {
 }
 
 /// Requires the volume's name as confirmation before an operation that loses data.
-pub fn confirm_by_name(
+pub(crate) fn confirm_by_name(
     volume: &str,
     given: Option<String>,
     warning: impl FnOnce() -> String,
@@ -28,7 +28,7 @@ pub fn confirm_by_name(
 }
 
 /// The same for any name. `what` says what it names.
-pub fn confirm_typed(
+pub(crate) fn confirm_typed(
     what: &str,
     name: &str,
     given: Option<String>,
@@ -49,7 +49,7 @@ pub fn confirm_typed(
 }
 
 /// Like [`confirm_by_name`], but a script is not prompted.
-pub fn confirm_at_terminal(
+pub(crate) fn confirm_at_terminal(
     volume: &str,
     given: Option<String>,
     warning: impl FnOnce() -> String,
@@ -58,7 +58,7 @@ pub fn confirm_at_terminal(
 }
 
 /// Whether somebody can answer.
-pub fn is_interactive() -> bool {
+pub(crate) fn is_interactive() -> bool {
     std::io::IsTerminal::is_terminal(&std::io::stdin())
 }
 

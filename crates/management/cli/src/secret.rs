@@ -5,7 +5,7 @@ use gemel_service::terminal;
 
 /// The secret in `line`, the first line of `source`. Whitespace around it is invisible in the file, and nobody would
 /// type it on the host, so it is dropped with a warning.
-pub fn in_line(line: &str, source: &str) -> Result<String, CliError> {
+pub(crate) fn in_line(line: &str, source: &str) -> Result<String, CliError> {
     let line = line.split(['\r', '\n']).next().unwrap_or_default();
     let secret = line.trim_matches(|c: char| c.is_whitespace() || ZERO_WIDTH.contains(&c));
     if secret.is_empty() {

@@ -8,7 +8,7 @@ use gemel_rpc::management::ListVolumesRequest;
 use gemel_service::terminal;
 
 /// The help text of an argument that selects volumes.
-pub const HELP: &str = "Volume names, or label:KEY=VALUE for all volumes with that label";
+pub(crate) const HELP: &str = "Volume names, or label:KEY=VALUE for all volumes with that label";
 
 /// The names that `typed` stands for, each once. A label that no volume has is an error.
 pub async fn names(client: &mut Client, typed: &[String], deleted: bool) -> Result<Vec<String>, CliError> {

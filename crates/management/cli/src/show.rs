@@ -133,7 +133,7 @@ pub fn maintenance(node: &Node) -> String {
 }
 
 /// The command for joining with a token.
-pub fn join_token(token: &JoinToken) -> String {
+pub(crate) fn join_token(token: &JoinToken) -> String {
     let options = match token.kind.as_str() {
         "node" => " --console ADDRESS:3262 --disk /dev/disk/by-id/… (repeat for each disk)",
         _ => "",
@@ -235,7 +235,7 @@ fn snapshots_of(volume: &Volume) -> String {
 }
 
 /// The result of a cluster shutdown.
-pub fn cluster_shutdown(stopped: &ShutdownClusterResponse) -> String {
+pub(crate) fn cluster_shutdown(stopped: &ShutdownClusterResponse) -> String {
     let mut text = format!("Stopped: {}\n", stopped.nodes.join(", "));
     if !stopped.on_both.is_empty() {
         let volumes = stopped.on_both.join(", ");
@@ -391,7 +391,7 @@ pub fn volumes(volumes: &[Volume]) -> String {
 }
 
 /// A table of deleted volumes.
-pub fn deleted_volumes(volumes: &[Volume]) -> String {
+pub(crate) fn deleted_volumes(volumes: &[Volume]) -> String {
     let time = |unix_ms: Option<u64>| unix_ms.map(gemel_rpc::time::show_seconds).unwrap_or_default();
     let rows = volumes.iter().map(|volume| {
         let used = size(volume.used_bytes + volume.snapshot_bytes);

@@ -77,13 +77,13 @@ pub async fn remove(endpoints: Endpoints<'_>, timeout: Duration, host: &ChapSecr
 }
 
 /// The commands that do the same.
-pub fn removal(host: &ChapSecret) -> String {
+pub(crate) fn removal(host: &ChapSecret) -> String {
     let named = host_name(host).map(|name| format!("; gemel host remove {name}"));
     format!("gemel access chap clear {}{}", host.name, named.unwrap_or_default())
 }
 
 /// Runs `work`. Gives it up with the error `reason` at SIGINT or SIGTERM.
-pub async fn unless_interrupted<T>(
+pub(crate) async fn unless_interrupted<T>(
     reason: &str,
     work: impl Future<Output = Result<T, CliError>>,
 ) -> Result<T, CliError> {
@@ -96,7 +96,7 @@ pub async fn unless_interrupted<T>(
 }
 
 /// The result of a run, given that of the clean-up after it.
-pub fn with_clean_up<T>(run: Result<T, CliError>, clean_up: Result<(), CliError>) -> Result<T, CliError> {
+pub(crate) fn with_clean_up<T>(run: Result<T, CliError>, clean_up: Result<(), CliError>) -> Result<T, CliError> {
     match (run, clean_up) {
         (Err(error), Err(left)) => Err(CliError::Refused(format!("{error}. In addition, {left}"))),
         (run, clean_up) => clean_up.and(run),
@@ -104,7 +104,7 @@ pub fn with_clean_up<T>(run: Result<T, CliError>, clean_up: Result<(), CliError>
 }
 
 /// Retries a request until a node carries it out, or `timeout` has passed. `NotFound` counts as success.
-pub async fn retry_request(
+pub(crate) async fn retry_request(
     endpoints: Endpoints<'_>,
     timeout: Duration,
     act: impl AsyncFn(Client) -> Result<(), tonic::Status>,

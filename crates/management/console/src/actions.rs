@@ -24,7 +24,7 @@ use gemel_rpc::management::management_server::Management;
 use gemel_rpc::schema::{self, Call, ReadError};
 
 /// The field with which a plan accepts its losses.
-pub const ACCEPT_LOSS: &str = "accept_loss";
+pub(crate) const ACCEPT_LOSS: &str = "accept_loss";
 /// The field with the labels that a form had when it was rendered.
 pub(crate) const SHOWN_LABELS: &str = "shown_labels";
 /// The number of results that the notice of a bulk action lists.
@@ -315,7 +315,7 @@ pub fn back(wanted: &str, is_done: bool) -> &str {
 }
 
 /// `page` if it is a path of this console, so that no link or form can redirect a user to another site. Otherwise the start page.
-pub fn own_page(page: &str) -> &str {
+pub(crate) fn own_page(page: &str) -> &str {
     let is_own =
         page.starts_with('/') && !page.starts_with("//") && page.bytes().all(|byte| byte.is_ascii_graphic());
     if is_own && !page.contains('\\') { page } else { "/" }

@@ -43,7 +43,7 @@ pub async fn alerts(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// The first `most` alerts, each with its cause, what is safe, and what to do.
-pub fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Markup {
+pub(crate) fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Markup {
     let language = words.language;
     html! {
         @if alerts.is_empty() { p.empty { (words.none) } }
@@ -70,7 +70,7 @@ pub fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Markup
 }
 
 /// Marks what a text has in backticks as code.
-pub fn with_code(text: &Markup) -> Markup {
+pub(crate) fn with_code(text: &Markup) -> Markup {
     html! {
         @for (index, part) in text.0.split('`').enumerate() {
             @if index % 2 == 1 { code { (PreEscaped(part)) } } @else { (PreEscaped(part)) }
@@ -79,7 +79,7 @@ pub fn with_code(text: &Markup) -> Markup {
 }
 
 /// What is safe during an alert. The English comes from the runbook, and `safe.ftl` translates it by the alert's kind.
-pub fn what_is_safe(alert: &Attention) -> Message {
+pub(crate) fn what_is_safe(alert: &Attention) -> Message {
     Message::from_parts(alert.safe.clone(), format!("safe-{}", alert.kind), Vec::new())
 }
 

@@ -89,7 +89,7 @@ impl Certificate {
     }
 
     /// The CA certificate for clients to trust, if the cluster's CA issued this certificate.
-    pub fn authority_pem(&self) -> Option<&str> {
+    pub(crate) fn authority_pem(&self) -> Option<&str> {
         self.own.as_ref()?.authority_pem()
     }
 

@@ -94,7 +94,7 @@ impl Page {
 
 impl Dialog<'_> {
     /// Submits to another handler than that of the calls.
-    pub fn posting_to(self, path: &str) -> Self {
+    pub(crate) fn posting_to(self, path: &str) -> Self {
         Self { action: path.to_owned(), ..self }
     }
 
@@ -102,7 +102,7 @@ impl Dialog<'_> {
         Self { least, ..self }
     }
 
-    pub fn for_administrators(self) -> Self {
+    pub(crate) fn for_administrators(self) -> Self {
         self.role(Role::Administrator)
     }
 
@@ -115,7 +115,7 @@ impl Dialog<'_> {
         Self { presentation: Presentation::Open, ..self }
     }
 
-    pub fn inline(self) -> Self {
+    pub(crate) fn inline(self) -> Self {
         Self { presentation: Presentation::Inline, ..self }
     }
 
@@ -125,7 +125,7 @@ impl Dialog<'_> {
     }
 
     /// Names the subject, and submits it as `field`.
-    pub fn acting_on(self, field: &'static str, subject: &str) -> Self {
+    pub(crate) fn acting_on(self, field: &'static str, subject: &str) -> Self {
         self.about(subject).hidden(field, subject)
     }
 
@@ -135,7 +135,7 @@ impl Dialog<'_> {
     }
 
     /// Returns to where an earlier form would have.
-    pub fn returning(self, back: &str) -> Self {
+    pub(crate) fn returning(self, back: &str) -> Self {
         Self { back: back.to_owned(), ..self }
     }
 
@@ -262,7 +262,7 @@ impl Field {
     }
 
     /// A text field that offers these values, each with a description.
-    pub fn suggesting(name: &'static str, label: &'static str, values: Vec<(String, String)>) -> Self {
+    pub(crate) fn suggesting(name: &'static str, label: &'static str, values: Vec<(String, String)>) -> Self {
         Self::new(name, label, Kind::Text(values))
     }
 
@@ -295,7 +295,7 @@ impl Field {
     }
 
     /// The field in which the user types `name` to confirm.
-    pub fn confirmation(label: &'static str, name: &str) -> Self {
+    pub(crate) fn confirmation(label: &'static str, name: &str) -> Self {
         Self::new("confirm", label, Kind::Confirmation(name.to_owned()))
     }
 
@@ -303,7 +303,7 @@ impl Field {
         Self { value: value.to_string(), ..self }
     }
 
-    pub fn optional(self) -> Self {
+    pub(crate) fn optional(self) -> Self {
         Self { is_required: false, ..self }
     }
 

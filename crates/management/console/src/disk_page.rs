@@ -37,7 +37,7 @@ pub async fn disks(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// The name of a node's pool, with its state, or with that of the node if the pool is unknown.
-pub fn pool_title(language: Language, node: &Node, pool: Option<&Pool>) -> Markup {
+pub(crate) fn pool_title(language: Language, node: &Node, pool: Option<&Pool>) -> Markup {
     html! {
         (language.render(&message!("console-pool-of-node", node = node.name))) " "
         @match pool {
@@ -47,12 +47,12 @@ pub fn pool_title(language: Language, node: &Node, pool: Option<&Pool>) -> Marku
     }
 }
 
-pub fn unknown_pool(language: Language) -> Markup {
+pub(crate) fn unknown_pool(language: Language) -> Markup {
     html! { p.empty { (language.label("console-pool-unknown")) } }
 }
 
 /// The pool use, in percent, from which an alert is raised.
-pub fn warning_percent(console: &Console) -> u8 {
+pub(crate) fn warning_percent(console: &Console) -> u8 {
     console.control.core.state().settings().space_warning_percent
 }
 

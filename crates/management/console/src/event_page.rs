@@ -173,7 +173,7 @@ pub async fn events(Query(mut query): Query<EventQuery>, page: Page) -> Response
 }
 
 /// The severities, for a drop-down list.
-pub fn severities(language: Language) -> [(&'static str, &'static str); 3] {
+pub(crate) fn severities(language: Language) -> [(&'static str, &'static str); 3] {
     ["info", "warning", "error"].map(|severity| (severity, language.words().term(severity)))
 }
 

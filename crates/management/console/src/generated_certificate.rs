@@ -20,7 +20,7 @@ use gemel_peer::console_authority::ConsoleAuthority;
 use gemel_peer::console_names;
 
 /// The file name of the CA certificate, in the state directory and for download. Windows and Debian expect `.crt`.
-pub const AUTHORITY_NAME: &str = "console-ca.crt";
+pub(crate) const AUTHORITY_NAME: &str = "console-ca.crt";
 
 /// The validity period.
 const VALIDITY: Duration = Duration::from_secs(397 * 24 * 3600);
@@ -52,7 +52,7 @@ impl GeneratedCertificate {
     }
 
     /// The certificate of the issuing CA; `None` for a single node, or without the CA key.
-    pub fn authority_pem(&self) -> Option<&str> {
+    pub(crate) fn authority_pem(&self) -> Option<&str> {
         self.issuer().map(|issuer| issuer.0.certificate_pem())
     }
 
@@ -64,7 +64,7 @@ impl GeneratedCertificate {
     ///
     /// # Errors
     /// If the CA's files cannot be read or belong to another cluster.
-    pub fn find_authority(&self) -> Result<(), AuthorityError> {
+    pub(crate) fn find_authority(&self) -> Result<(), AuthorityError> {
         if let Some((name, uuid, directory)) = &self.cluster {
             let found = console_names::load_authority(directory, *uuid, name)?;
             if self.authority_pem() != Some(found.certificate_pem()) {
@@ -109,7 +109,7 @@ impl GeneratedCertificate {
 }
 
 /// The expiry date (year, month, day) of a certificate that is generated now.
-pub fn last_day() -> (i32, u8, u8) {
+pub(crate) fn last_day() -> (i32, u8, u8) {
     let text = humantime::format_rfc3339_seconds(SystemTime::now() + VALIDITY).to_string();
     let mut parts = text[..10].split('-').map(|part| part.parse::<i32>().unwrap_or(1));
     let mut next = || parts.next().unwrap_or(1);
@@ -143,7 +143,7 @@ pub fn host() -> String {
 }
 
 /// Whether the name is valid in a certificate.
-pub fn is_plain(name: &str) -> bool {
+pub(crate) fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-".contains(&byte))
 }
 

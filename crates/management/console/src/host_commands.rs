@@ -15,7 +15,7 @@ use gemel_node::own_addresses::expand_portals;
 use gemel_rpc::management::{AccessEntry, Host, Volume};
 
 /// The kinds of host, by their name in a query.
-pub const KINDS: [(&str, &str); 5] = [
+pub(crate) const KINDS: [(&str, &str); 5] = [
     ("linux", "Linux, KVM"),
     ("proxmox", "Proxmox VE"),
     ("esxi", "VMware ESXi"),

@@ -58,7 +58,7 @@ fn known_initiators(page: &Page, groups: &[HostGroup]) -> Vec<(String, String)> 
 }
 
 /// The field for the initiator or the group of an access entry.
-pub fn initiator_field(page: &Page) -> Field {
+pub(crate) fn initiator_field(page: &Page) -> Field {
     Field::suggesting("initiator", "console-initiator-or-group", known_entries(page))
 }
 
@@ -80,7 +80,7 @@ fn known_hosts(page: &Page) -> Vec<(String, String)> {
 }
 
 /// Links to the events about rejected logins. Each node logs only its own rejections.
-pub fn rejected_logins_part(page: &Page) -> Markup {
+pub(crate) fn rejected_logins_part(page: &Page) -> Markup {
     html! {
         p.muted {
             (page.label("console-rejected-logins"))
@@ -129,7 +129,7 @@ pub async fn connected(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// The table of connected hosts.
-pub fn connected_part(page: &Page, hosts: Vec<&Host>) -> Markup {
+pub(crate) fn connected_part(page: &Page, hosts: Vec<&Host>) -> Markup {
     let columns: [Column<Host>; 6] = [
         Column::by_text(page.label("console-initiator"), "initiator", |host| &host.initiator),
         Column::plain(page.label("console-paths")),
@@ -176,7 +176,7 @@ fn host_row(page: &Page, host: &Host) -> Row {
 }
 
 /// Whether an entry allows writing, its LUN and its CHAP.
-pub fn access_mode(page: &Page, entry: &AccessEntry) -> Markup {
+pub(crate) fn access_mode(page: &Page, entry: &AccessEntry) -> Markup {
     html! {
         (page.label(if entry.read_only { "console-read-only" } else { "console-read-write" }))
         @if entry.shared_target { " " span.tag { "LUN " (entry.lun) } }
@@ -184,7 +184,7 @@ pub fn access_mode(page: &Page, entry: &AccessEntry) -> Markup {
     }
 }
 
-pub fn revoke_dialog<'a>(page: &'a Page, entry: &AccessEntry) -> Dialog<'a> {
+pub(crate) fn revoke_dialog<'a>(page: &'a Page, entry: &AccessEntry) -> Dialog<'a> {
     page.dialog("deny_access", "console-revoke-access-title", "console-revoke")
         .about(&entry.initiator)
         .hidden("volume", &entry.volume)

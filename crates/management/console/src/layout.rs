@@ -128,12 +128,12 @@ impl Page {
     }
 
     /// Fails without a status, for a page that shows nothing else.
-    pub fn require_status(&self) -> Result<(), Unavailable> {
+    pub(crate) fn require_status(&self) -> Result<(), Unavailable> {
         self.status_error.as_ref().map_or(Ok(()), |error| Err(self.unavailable(error)))
     }
 
     /// The answer to a query that the page cannot do without.
-    pub fn require<T>(&self, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Unavailable> {
+    pub(crate) fn require<T>(&self, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Unavailable> {
         answer.map(tonic::Response::into_inner).map_err(|error| self.unavailable(&error))
     }
 
@@ -160,7 +160,7 @@ impl Page {
     }
 
     /// The input and the error of the form `id`, if it has just been refused.
-    pub fn take_refusal(&self, id: &str) -> Option<(&RefusedForm, &str)> {
+    pub(crate) fn take_refusal(&self, id: &str) -> Option<(&RefusedForm, &str)> {
         let form = self.session.refused_form.as_ref().filter(|form| form.id == id)?;
         self.is_notice_shown.store(true, Ordering::Relaxed);
         Some((form, self.session.notice.as_ref().map_or("", |notice| &notice.html)))

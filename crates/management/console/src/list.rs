@@ -47,16 +47,16 @@ impl<T: 'static> Column<T> {
         Self { title: title.render(), order: None, is_largest_first: false }
     }
 
-    pub fn by_text(title: &str, name: &'static str, text: fn(&T) -> &str) -> Self {
+    pub(crate) fn by_text(title: &str, name: &'static str, text: fn(&T) -> &str) -> Self {
         Self { order: Some((name, Box::new(move |item| Key::text(text(item))))), ..Self::plain(title) }
     }
 
-    pub fn by_smallest(title: &str, name: &'static str, number: fn(&T) -> u64) -> Self {
+    pub(crate) fn by_smallest(title: &str, name: &'static str, number: fn(&T) -> u64) -> Self {
         Self { order: Some((name, Box::new(move |item| Key::Number(number(item))))), ..Self::plain(title) }
     }
 
     /// Sorts in descending order, until the user reverses that.
-    pub fn by_largest(title: &str, name: &'static str, number: fn(&T) -> u64) -> Self {
+    pub(crate) fn by_largest(title: &str, name: &'static str, number: fn(&T) -> u64) -> Self {
         Self { is_largest_first: true, ..Self::by_smallest(title, name, number) }
     }
 }

@@ -27,7 +27,7 @@ pub fn page(report: &EngineReport, status: &Status) -> String {
 }
 
 /// The same for thousands of volumes: latency histograms are for the whole node, and a volume has only its reads and writes.
-pub fn compact_page(report: &EngineReport, status: &Status) -> String {
+pub(crate) fn compact_page(report: &EngineReport, status: &Status) -> String {
     render(report, status, true)
 }
 

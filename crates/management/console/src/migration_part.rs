@@ -18,7 +18,7 @@ pub fn dialog(page: &Page) -> Dialog<'_> {
         .field(Field::check("local", "console-migrate-local"))
 }
 
-pub fn migration_part(page: &Page, own: &Migration) -> Markup {
+pub(crate) fn migration_part(page: &Page, own: &Migration) -> Markup {
     let change = plan_page::dialog(page, "migrate_volume", "console-migration-settings").for_administrators();
     let phase = page.label(match own.phase.as_str() {
         "copying" => "console-migration-copying",

@@ -22,7 +22,7 @@ const DISKS_PER_ROW: usize = 9;
 const ROOM_CHARACTERS: usize = 32;
 
 /// The diagram as SVG.
-pub fn draw(status: &Status, words: &Words) -> String {
+pub(crate) fn draw(status: &Status, words: &Words) -> String {
     let mut shapes = String::new();
     let mut described = Vec::new();
     let nodes: Vec<_> = status.nodes.iter().take(2).collect();

@@ -29,7 +29,7 @@ pub fn dialog(page: &Page) -> Dialog<'_> {
 }
 
 /// The dialog for an existing volume, which it asks for unless it is given.
-pub fn allow_dialog<'a>(page: &'a Page, volume: Option<&str>) -> Dialog<'a> {
+pub(crate) fn allow_dialog<'a>(page: &'a Page, volume: Option<&str>) -> Dialog<'a> {
     let dialog = page.dialog("", "console-allow-host-title", "console-allow").posting_to("/present");
     let dialog = match volume {
         Some(name) => dialog.acting_on("volume", name),

@@ -86,7 +86,7 @@ pub fn state(page: &Page, own: &Replication) -> Markup {
 }
 
 /// A volume's role, and the other end.
-pub fn direction(page: &Page, own: &Replication) -> Markup {
+pub(crate) fn direction(page: &Page, own: &Replication) -> Markup {
     let arrow = match own.role.as_str() {
         "source" => " → ",
         "replica" => " ← ",
@@ -183,7 +183,7 @@ fn remote_row(page: &Page, remote: &Remote) -> Vec<Markup> {
     ]
 }
 
-pub fn remote_choice(remotes: &[Remote]) -> Field {
+pub(crate) fn remote_choice(remotes: &[Remote]) -> Field {
     Field::choice("remote", "console-remote", remotes.iter().map(|remote| (&remote.name, &remote.name)))
 }
 

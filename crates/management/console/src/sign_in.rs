@@ -41,7 +41,7 @@ pub async fn sign_in(State(console): State<Console>, visitor: Visitor, body: Byt
 }
 
 /// `POST /logout`
-pub async fn sign_out(
+pub(crate) async fn sign_out(
     State(console): State<Console>,
     SignedInUser { session, .. }: SignedInUser,
     body: Bytes,
@@ -55,7 +55,7 @@ pub async fn sign_out(
 }
 
 /// `GET /welcome`
-pub async fn ask_for_password(visitor: Visitor, uri: axum::http::Uri) -> Response {
+pub(crate) async fn ask_for_password(visitor: Visitor, uri: axum::http::Uri) -> Response {
     let fields = Fields::parse(&Bytes::copy_from_slice(uri.query().unwrap_or_default().as_bytes()));
     welcome_page(visitor.language, fields.get("user"), fields.get("key"), None).into_response()
 }

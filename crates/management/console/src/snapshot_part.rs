@@ -17,7 +17,7 @@ use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{ListSnapshotsRequest, Snapshot, Volume};
 
 /// The snapshots of a volume, oldest first. `None` if the volume is offline or its primary does not respond in time.
-pub async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapshot>> {
+pub(crate) async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapshot>> {
     let wanted =
         Request::new(ListSnapshotsRequest { volume: volume.to_owned(), only_here: false, space: true });
     let listed =
@@ -25,7 +25,7 @@ pub async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapsho
     Some(listed.ok()?.ok()?.into_inner().snapshots)
 }
 
-pub fn snapshot_parts(page: &Page, volume: &Volume, snapshots: Option<&[Snapshot]>) -> Markup {
+pub(crate) fn snapshot_parts(page: &Page, volume: &Volume, snapshots: Option<&[Snapshot]>) -> Markup {
     let columns: [Column<Snapshot>; 7] = [
         Column::by_largest(page.label("console-created"), "created", |snapshot| snapshot.taken_ms),
         Column::by_text(page.label("console-name"), "name", |snapshot| &snapshot.name),
@@ -48,7 +48,7 @@ pub fn snapshot_parts(page: &Page, volume: &Volume, snapshots: Option<&[Snapshot
     }
 }
 
-pub fn create_dialog<'a>(page: &'a Page, volume: &str) -> Dialog<'a> {
+pub(crate) fn create_dialog<'a>(page: &'a Page, volume: &str) -> Dialog<'a> {
     page.dialog("create_snapshot", "console-create-snapshot-title", "console-create")
         .acting_on("volume", volume)
         .fields([
@@ -59,7 +59,7 @@ pub fn create_dialog<'a>(page: &'a Page, volume: &str) -> Dialog<'a> {
 }
 
 /// Clones the volume's current state, unless the caller adds a snapshot or a time.
-pub fn clone_dialog<'a>(page: &'a Page, volume: &str, opener: &'static str) -> Dialog<'a> {
+pub(crate) fn clone_dialog<'a>(page: &'a Page, volume: &str, opener: &'static str) -> Dialog<'a> {
     let dialog = page.dialog("clone_volume", opener, "console-clone").acting_on("volume", volume);
     dialog.fields([
         Field::text("name", "console-clone-name"),

@@ -152,7 +152,7 @@ pub fn served(status: &Status, words: &Words) -> Answer {
 }
 
 /// Must I do something?
-pub fn must_act(status: &Status, words: &Words) -> Answer {
+pub(crate) fn must_act(status: &Status, words: &Words) -> Answer {
     let active_alerts = || status.attention.iter().filter(|item| item.severity() >= Severity::Warning);
     if !active_alerts().all(needs_no_action) {
         let is_bad = active_alerts().any(|item| item.severity() == Severity::Error);

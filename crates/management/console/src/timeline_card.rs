@@ -13,7 +13,7 @@ use gemel_rpc::size::show;
 use gemel_rpc::time::show_seconds;
 
 /// The card. Points after `at_ms` are dimmed.
-pub async fn timeline(page: &Page, label: &str, at_ms: Option<u64>) -> Markup {
+pub(crate) async fn timeline(page: &Page, label: &str, at_ms: Option<u64>) -> Markup {
     let request = GetRecoveryTimelineRequest { label: label.to_owned(), remote: String::new(), at_ms };
     let listed = page.service().get_recovery_timeline(Request::new(request)).await;
     let machines = listed.map(|listed| listed.into_inner().machines).unwrap_or_default();

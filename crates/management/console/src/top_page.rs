@@ -60,11 +60,11 @@ pub async fn top(page: Page) -> Response {
 }
 
 /// Says which nodes a page's figures leave out.
-pub fn missing_nodes(page: &Page, nodes: &[String]) -> Markup {
+pub(crate) fn missing_nodes(page: &Page, nodes: &[String]) -> Markup {
     html! { @for node in nodes { p.notice { (page.text(&message!("console-node-not-included", node))) } } }
 }
 
-pub fn throughput(bytes_per_second: u64) -> String {
+pub(crate) fn throughput(bytes_per_second: u64) -> String {
     format!("{}/s", size(bytes_per_second))
 }
 

@@ -149,7 +149,7 @@ fn qr_code(text: &str) -> Markup {
 }
 
 /// `POST /account/second-factor`
-pub async fn change_second_factor(form: Submission) -> Response {
+pub(crate) async fn change_second_factor(form: Submission) -> Response {
     let (password, code) = (form.fields.get("present"), form.fields.get("code"));
     let changed = form.console.accounts.change_second_factor(&form.session, password, code).await;
     audit(&form, "second-factor", changed.as_ref().err());
@@ -196,7 +196,7 @@ fn token_part(page: &Page) -> Markup {
 }
 
 /// `POST /account/password`
-pub async fn change_password(form: Submission) -> Response {
+pub(crate) async fn change_password(form: Submission) -> Response {
     let (present, new) = (form.fields.get("present"), form.fields.get("password"));
     let changed = if new == form.fields.get("again") {
         form.console.accounts.change_password(&form.session, present, new).await

@@ -7,7 +7,7 @@ use super::layout::Page;
 use super::widgets::{card, facts, meter};
 use gemel_rpc::management::Verification;
 
-pub fn verification_part(page: &Page, own: &Verification) -> Markup {
+pub(crate) fn verification_part(page: &Page, own: &Verification) -> Markup {
     let action = match own.running {
         true => page.button("verify_volume", "console-cancel-verify").hidden("cancel", true),
         false => page.button("verify_volume", "console-verify"),

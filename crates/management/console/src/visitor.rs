@@ -105,7 +105,7 @@ pub async fn answer(request: Request, next: Next) -> Response {
 }
 
 /// A cookie that keeps a language for a year.
-pub fn language_cookie(code: &str) -> String {
+pub(crate) fn language_cookie(code: &str) -> String {
     let cookie = Cookie::build((LANGUAGE_COOKIE, code)).path("/").same_site(SameSite::Lax);
     cookie.max_age(Duration::days(365)).to_string()
 }
@@ -120,7 +120,7 @@ pub fn language_of(headers: &HeaderMap, query: &str) -> Language {
 
 impl Console {
     /// Whether this client may read metrics without signing in.
-    pub fn may_read_openly(&self, peer: Peer) -> bool {
+    pub(crate) fn may_read_openly(&self, peer: Peer) -> bool {
         match self.open_metrics {
             OpenMetrics::Everyone => true,
             OpenMetrics::Local => peer.address.ip().to_canonical().is_loopback(),
@@ -179,7 +179,7 @@ impl Fields {
     }
 
     /// Whether the form has this session's CSRF token.
-    pub fn is_of(&self, session: &Session) -> bool {
+    pub(crate) fn is_of(&self, session: &Session) -> bool {
         is_same_text(self.get(FORM_KEY), &session.form_key)
     }
 
@@ -202,7 +202,7 @@ pub(crate) const EACH_FIELD: &str = "each_field";
 const LANGUAGE_COOKIE: &str = "gemel-lang";
 
 /// The name of the session cookie. With TLS, its prefix keeps other hosts from setting it (RFC 6265bis section 4.1.3.2).
-pub fn session_cookie(is_tls: bool) -> &'static str {
+pub(crate) fn session_cookie(is_tls: bool) -> &'static str {
     if is_tls { "__Host-gemel" } else { "gemel-session" }
 }
 

@@ -157,7 +157,7 @@ fn compression(page: &Page, volume: &Volume) -> Markup {
 }
 
 /// The choice between compression and none.
-pub fn compression_field(page: &Page, label: &'static str, is_on: bool) -> Field {
+pub(crate) fn compression_field(page: &Page, label: &'static str, is_on: bool) -> Field {
     Field::choice("compress", label, page.switch([true, false])).value(is_on)
 }
 
@@ -184,7 +184,7 @@ fn connection(page: &Page, volume: &Volume) -> Markup {
 }
 
 /// The nodes that export a volume.
-pub fn serving_nodes<'a>(page: &'a Page, volume: &'a Volume) -> impl Iterator<Item = &'a Node> {
+pub(crate) fn serving_nodes<'a>(page: &'a Page, volume: &'a Volume) -> impl Iterator<Item = &'a Node> {
     page.status.nodes.iter().filter(|node| volume.mirrored != Some(false) || node.name == volume.primary)
 }
 
@@ -222,12 +222,12 @@ fn tier_policy(page: &Page, volume: &Volume) -> Markup {
     }
 }
 
-pub fn tier_field(page: &Page) -> Field {
+pub(crate) fn tier_field(page: &Page) -> Field {
     Field::choice("tier", "console-tier-policy", tier_policies(page))
 }
 
 /// The nodes, for a drop-down list. `none` labels an empty first choice.
-pub fn node_choices<'a>(
+pub(crate) fn node_choices<'a>(
     page: &'a Page,
     none: Option<&'static str>,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {

@@ -11,7 +11,7 @@ use gemel_rpc::management::{NodeState, Pool};
 use gemel_rpc::size::show as size;
 
 /// A titled section, with buttons beside the title.
-pub fn card(title: impl Render, actions: impl Render, body: impl Render) -> Markup {
+pub(crate) fn card(title: impl Render, actions: impl Render, body: impl Render) -> Markup {
     html! { section.card { div.heading { h2 { (title) } div.actions { (actions) } } (body) } }
 }
 
@@ -23,7 +23,7 @@ pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Markup)>) -> Markup {
 }
 
 /// Links to alternative views: the address, the text, and whether it is the current one.
-pub fn tabs<'a>(title: &str, tabs: impl IntoIterator<Item = (String, &'a str, bool)>) -> Markup {
+pub(crate) fn tabs<'a>(title: &str, tabs: impl IntoIterator<Item = (String, &'a str, bool)>) -> Markup {
     html! {
         nav.tabs aria-label=(title) {
             @for (address, text, is_current) in tabs {
@@ -34,22 +34,22 @@ pub fn tabs<'a>(title: &str, tabs: impl IntoIterator<Item = (String, &'a str, bo
 }
 
 /// The buttons of a table row.
-pub fn row_actions(buttons: impl Render) -> Markup {
+pub(crate) fn row_actions(buttons: impl Render) -> Markup {
     html! { div.actions { (buttons) } }
 }
 
 /// A state of the protocol, as a coloured badge.
-pub fn badge<E: Named>(language: Language, state: i32) -> Markup {
+pub(crate) fn badge<E: Named>(language: Language, state: i32) -> Markup {
     html! { span class={ "state " (word::<E>(state)) } { (language.words().state_of::<E>(state)) } }
 }
 
 /// A node's name, with its state unless it is up.
-pub fn node_name(page: &Page, name: &str) -> Markup {
+pub(crate) fn node_name(page: &Page, name: &str) -> Markup {
     let unusual = page.node(name).filter(|node| node.state() != NodeState::Up);
     html! { (name) @if let Some(node) = unusual { " " (badge::<NodeState>(page.language, node.state)) } }
 }
 
-pub fn volume_link(name: &str) -> Markup {
+pub(crate) fn volume_link(name: &str) -> Markup {
     html! { a href={ "/volumes/" (name) } { (name) } }
 }
 
@@ -63,7 +63,7 @@ fn segment(class: &str, percent: f64) -> Markup {
 }
 
 /// A bar beside a text that states the same.
-pub fn meter(part: u64, whole: u64, text: impl Render) -> Markup {
+pub(crate) fn meter(part: u64, whole: u64, text: impl Render) -> Markup {
     html! { span.meter { svg.bar aria-hidden="true" { (segment("used", percent(part, whole))) } span { (text) } } }
 }
 
@@ -99,7 +99,7 @@ pub fn capacity(language: Language, pool: &Pool, warning_percent: u8) -> Markup 
     }
 }
 
-pub fn logo() -> Markup {
+pub(crate) fn logo() -> Markup {
     html! {
         strong.logo {
             svg viewBox="0 0 24 24" aria-hidden="true" {
@@ -112,7 +112,7 @@ pub fn logo() -> Markup {
 }
 
 /// A decorative icon, by the name of a page or an action.
-pub fn icon(name: &str) -> Markup {
+pub(crate) fn icon(name: &str) -> Markup {
     let path = match name {
         "volumes" => "M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0",
         "hosts" => "M3 4h18v12H3zM8 20h8M12 16v4",

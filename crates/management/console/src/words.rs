@@ -82,7 +82,7 @@ pub struct Words {
 
 impl Words {
     /// "yes", "no", or nothing if the value is unknown.
-    pub fn yes_or_no(&self, fact: Option<bool>) -> &'static str {
+    pub(crate) fn yes_or_no(&self, fact: Option<bool>) -> &'static str {
         match fact {
             Some(true) => self.yes,
             Some(false) => self.no,

@@ -19,7 +19,7 @@ use gemel_peer::authority::write_public;
 use gemel_volume::statistics::OperationKind;
 
 /// Sampling interval.
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of fine samples kept.
 const FINE: usize = 360;
 /// Fine samples per coarse sample.

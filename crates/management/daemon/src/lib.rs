@@ -6,7 +6,7 @@
 
 mod check_config;
 mod features;
-pub mod gateway;
+mod gateway;
 mod joining;
 mod pool_restart;
 pub mod services;

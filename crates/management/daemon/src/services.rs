@@ -52,7 +52,7 @@ type Failure = Box<dyn std::error::Error>;
 const MAX_JOIN_BYTES: usize = 4 << 10;
 
 /// The services that share the cluster port with the quorum protocol.
-pub fn cluster_port_routes(late: &DeferredRoutes) -> Routes {
+pub(crate) fn cluster_port_routes(late: &DeferredRoutes) -> Routes {
     let control = tokio::runtime::Handle::current();
     let management = Gateway::<ManagementServer<Calls>>::new(late.clone(), control.clone());
     let joining = Gateway::<JoiningServer<JoinRpcService>>::new(late.clone(), control);

@@ -101,12 +101,12 @@ impl Progress {
     }
 
     /// Whether setup is complete on this machine.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.step == Step::Over && self.failure.is_none()
     }
 
     /// Whether a step is running that needs no user input.
-    pub fn is_working(&self) -> bool {
+    pub(crate) fn is_working(&self) -> bool {
         self.failure.is_none() && self.step < Step::AddUser
     }
 }

@@ -37,7 +37,7 @@ use gemel_service::program::{self, StopSignals};
 use gemel_service::terminal;
 
 /// The driver's name in Kubernetes.
-pub const DRIVER: &str = "csi.gemel.io";
+pub(crate) const DRIVER: &str = "csi.gemel.io";
 
 /// The Kubernetes storage driver (CSI) of a gemel storage array.
 #[derive(Debug, Parser)]

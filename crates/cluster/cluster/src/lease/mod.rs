@@ -37,7 +37,7 @@ impl LeaseTerms {
     pub const LAN: Self = Self { duration_ms: 2000, renewal_ms: 300, drift_parts: 100 };
 
     /// How long a voter is bound, on its own clock. Allows for a slow holder clock and a fast voter clock.
-    pub fn bound_ms(&self) -> u64 {
+    pub(crate) fn bound_ms(&self) -> u64 {
         let margin = if mutant::is(Mutant::NoDriftMargin) {
             0
         } else {
@@ -97,7 +97,7 @@ impl Holder {
     }
 
     /// Returns a request to send to the leader, when one is due. A node whose store is stuck requests nothing.
-    pub fn poll_request(&mut self, now_ms: u64, is_store_healthy: bool) -> Option<LeaseRequest> {
+    pub(crate) fn poll_request(&mut self, now_ms: u64, is_store_healthy: bool) -> Option<LeaseRequest> {
         if self.has_stopped || !is_store_healthy || now_ms < self.next_request_ms {
             return None;
         }
@@ -111,7 +111,7 @@ impl Holder {
     }
 
     /// Handles a grant, however late it arrives.
-    pub fn handle_grant(&mut self, now_ms: u64, grant: LeaseRequest) {
+    pub(crate) fn handle_grant(&mut self, now_ms: u64, grant: LeaseRequest) {
         let asked = self.asked.iter().find(|(number, _)| *number == grant.number);
         let Some((_, asked_ms)) = asked.filter(|_| grant.life == self.incarnation && !self.has_stopped)
         else {
@@ -171,13 +171,13 @@ impl Voter {
     }
 
     /// Records a new term that Raft has made durable on this member.
-    pub fn handle_term(&mut self, term: u64) {
+    pub(crate) fn handle_term(&mut self, term: u64) {
         self.term = self.term.max(term);
     }
 
     /// Handles a change of voters. A majority of the new voters may not overlap the majority that confirmed a lease, so
     /// this voter is bound again for one lease period.
-    pub fn handle_voters_changed(&mut self, now_ms: u64) {
+    pub(crate) fn handle_voters_changed(&mut self, now_ms: u64) {
         self.bound_by_past_ms = self.bound_by_past_ms.max(now_ms + self.terms.bound_ms());
     }
 
@@ -200,7 +200,7 @@ impl Voter {
 
     /// Tells the leader of `term` how long this voter remains bound to `holder`. `None` if the voter is in another
     /// term.
-    pub fn bound_for(&self, now_ms: u64, term: u64, holder: &NodeName) -> Option<u64> {
+    pub(crate) fn bound_for(&self, now_ms: u64, term: u64, holder: &NodeName) -> Option<u64> {
         if term != self.term {
             return None;
         }
@@ -236,7 +236,7 @@ impl Granter {
     }
 
     /// Switches to a new set of voters and discards the answers received so far.
-    pub fn handle_voters_changed(&mut self, voters: BTreeSet<MemberId>) {
+    pub(crate) fn handle_voters_changed(&mut self, voters: BTreeSet<MemberId>) {
         self.voters = voters;
         self.confirming.clear();
         self.deposing.values_mut().for_each(BTreeSet::clear);
@@ -249,7 +249,7 @@ impl Granter {
 
     /// Handles a request. Returns true if the voters should be asked to confirm it. A holder that is being deposed gets
     /// no lease.
-    pub fn handle_request(&mut self, holder: &NodeName, request: LeaseRequest) -> bool {
+    pub(crate) fn handle_request(&mut self, holder: &NodeName, request: LeaseRequest) -> bool {
         if self.deposing.contains_key(holder) {
             return false;
         }
@@ -262,7 +262,7 @@ impl Granter {
     }
 
     /// Handles a voter's confirmation. Returns true if the lease should be granted now.
-    pub fn handle_confirmed(&mut self, voter: MemberId, holder: &NodeName, request: LeaseRequest) -> bool {
+    pub(crate) fn handle_confirmed(&mut self, voter: MemberId, holder: &NodeName, request: LeaseRequest) -> bool {
         let (majority, is_voter) = (self.majority(), self.voters.contains(&voter));
         let Some(requests) = self.confirming.get_mut(holder) else { return false };
         let Some(at) = requests.iter().position(|(asked, _)| *asked == request) else { return false };
@@ -277,7 +277,7 @@ impl Granter {
     }
 
     /// Starts deposing a holder. The caller then asks the voters how long they are bound.
-    pub fn depose(&mut self, holder: &NodeName) {
+    pub(crate) fn depose(&mut self, holder: &NodeName) {
         if !mutant::is(Mutant::GrantWhileDeposing) {
             self.confirming.remove(holder);
         }
@@ -286,7 +286,7 @@ impl Granter {
 
     /// Handles a voter's answer. Returns true if the deposition should be proposed now, in this term. The caller asks a
     /// bound voter again after the time that it reported.
-    pub fn handle_bound(&mut self, voter: MemberId, holder: &NodeName, bound_ms: u64) -> bool {
+    pub(crate) fn handle_bound(&mut self, voter: MemberId, holder: &NodeName, bound_ms: u64) -> bool {
         let (majority, is_voter) = (self.majority(), self.voters.contains(&voter));
         let Some(free) = self.deposing.get_mut(holder) else { return false };
         if is_voter && bound_ms == 0 {
@@ -296,7 +296,7 @@ impl Granter {
     }
 
     /// Ends a deposition that was accepted, rejected, or abandoned before it was proposed.
-    pub fn end_deposing(&mut self, holder: &NodeName) {
+    pub(crate) fn end_deposing(&mut self, holder: &NodeName) {
         self.deposing.remove(holder);
     }
 

@@ -209,7 +209,7 @@ impl Message {
 ///
 /// # Panics
 /// Never: commands always encode.
-pub fn encode_entry(proposal: ProposalId, command: &Command) -> Vec<u8> {
+pub(crate) fn encode_entry(proposal: ProposalId, command: &Command) -> Vec<u8> {
     let mut bytes = vec![ENTRY_VERSION];
     bytes.put_u64(proposal.life);
     bytes.put_u64(proposal.number);
@@ -221,7 +221,7 @@ pub fn encode_entry(proposal: ProposalId, command: &Command) -> Vec<u8> {
 ///
 /// # Errors
 /// [`MessageError`], also for an entry written by a newer release.
-pub fn decode_entry(bytes: &[u8]) -> Result<(ProposalId, Command), MessageError> {
+pub(crate) fn decode_entry(bytes: &[u8]) -> Result<(ProposalId, Command), MessageError> {
     let mut reader = Reader::new(bytes);
     let version = reader.u8()?;
     if version != ENTRY_VERSION {

@@ -147,7 +147,7 @@ impl<M: Medium> Member<M> {
     }
 
     /// Whether this leader's whole log is committed and `voter` has all of it.
-    pub fn is_level_with(&self, voter: MemberId) -> bool {
+    pub(crate) fn is_level_with(&self, voter: MemberId) -> bool {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
         raft.raft_log.committed == last
@@ -155,7 +155,7 @@ impl<M: Medium> Member<M> {
     }
 
     /// Number of entries that a snapshot would replace.
-    pub fn log_length(&self) -> usize {
+    pub(crate) fn log_length(&self) -> usize {
         self.node.store().entries.len()
     }
 

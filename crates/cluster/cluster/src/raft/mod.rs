@@ -172,4 +172,4 @@ pub enum ConsensusError {
 }
 
 /// Maximum entry size: twice the largest reservations in hexadecimal.
-pub const MAX_ENTRY_BYTES: usize = 4 << 20;
+pub(crate) const MAX_ENTRY_BYTES: usize = 4 << 20;

@@ -25,7 +25,7 @@ pub enum WireError {
     Trailing,
 }
 
-pub fn encode_message(message: &Message) -> Vec<u8> {
+pub(crate) fn encode_message(message: &Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     bytes.put_u8(VERSION);
     bytes.put_u8(KINDS.iter().position(|kind| *kind == message.msg_type).map_or(u8::MAX, truncated));
@@ -50,7 +50,7 @@ pub fn encode_message(message: &Message) -> Vec<u8> {
 ///
 /// # Errors
 /// [`WireError`].
-pub fn decode_message(bytes: &[u8]) -> Result<Message, WireError> {
+pub(crate) fn decode_message(bytes: &[u8]) -> Result<Message, WireError> {
     let mut reader = Reader::new(bytes);
     let version = reader.u8()?;
     if version != VERSION {

@@ -82,7 +82,7 @@ pub struct InitiatorChap {
 
 impl ControlState {
     /// Whether `initiator` may see and use the volume.
-    pub fn may_access(&self, volume: &VolumeName, initiator: &InitiatorName) -> bool {
+    pub(crate) fn may_access(&self, volume: &VolumeName, initiator: &InitiatorName) -> bool {
         self.volume(volume).is_some_and(|record| {
             let names = self.let_in(record);
             names.contains(EVERYONE) || names.contains(initiator.as_str())

@@ -63,7 +63,7 @@ impl ControlState {
     }
 
     /// The volume that was deleted first.
-    pub fn oldest_deleted_volume(&self) -> Option<&VolumeRecord> {
+    pub(crate) fn oldest_deleted_volume(&self) -> Option<&VolumeRecord> {
         self.deleted_volumes().min_by_key(|record| record.deleted_unix_ms)
     }
 

@@ -20,7 +20,7 @@ impl ControlState {
     }
 
     /// Names of the volumes whose access lists include the group.
-    pub fn volumes_of_group(&self, name: &HostGroupName) -> impl Iterator<Item = &VolumeName> {
+    pub(crate) fn volumes_of_group(&self, name: &HostGroupName) -> impl Iterator<Item = &VolumeName> {
         let entry = AllowedInitiator::Group(name.clone());
         self.live_volumes().filter(move |record| record.access.contains(&entry)).map(|record| &record.name)
     }

@@ -229,7 +229,7 @@ impl ControlState {
     ///
     /// # Errors
     /// [`Rejection`] if the state does not allow the command. The entry still counts as applied.
-    pub fn apply_proposed(
+    pub(crate) fn apply_proposed(
         &mut self,
         index: u64,
         incarnation: u64,

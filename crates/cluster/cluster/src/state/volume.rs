@@ -239,7 +239,7 @@ impl ControlState {
     }
 
     /// All volumes as shared records. An unchanged record is the same `Arc` in later states, so it compares quickly.
-    pub fn shared_volumes(&self) -> impl Iterator<Item = &Arc<VolumeRecord>> {
+    pub(crate) fn shared_volumes(&self) -> impl Iterator<Item = &Arc<VolumeRecord>> {
         self.volumes.values()
     }
 
@@ -635,7 +635,7 @@ impl VolumeRecord {
 }
 
 /// Maximum stored length of an epoch's reason, in characters.
-pub const MAX_REASON: usize = 400;
+pub(crate) const MAX_REASON: usize = 400;
 
 fn check_size(size_bytes: u64) -> Result<(), Rejection> {
     if !(1..=MAX_VOLUME_BYTES).contains(&size_bytes) || !size_bytes.is_multiple_of(BLOCK_SIZE as u64) {

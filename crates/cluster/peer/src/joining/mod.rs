@@ -16,4 +16,4 @@ pub mod token;
 pub mod token_store;
 
 /// The version of the join protocol.
-pub const JOINING_PROTOCOL: u32 = 1;
+pub(crate) const JOINING_PROTOCOL: u32 = 1;

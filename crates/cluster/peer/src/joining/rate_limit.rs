@@ -15,7 +15,7 @@ pub struct RateLimiter {
 
 impl RateLimiter {
     /// Whether an address may try now.
-    pub fn may_try(&self, from: IpAddr, now_ms: u64) -> bool {
+    pub(crate) fn may_try(&self, from: IpAddr, now_ms: u64) -> bool {
         let counted = self.wrong.get(&from).is_some_and(|(count, since_ms)| {
             *count >= MAX_WRONG && now_ms < since_ms.saturating_add(PERIOD_MS)
         });
@@ -23,7 +23,7 @@ impl RateLimiter {
     }
 
     /// Counts an invalid token. Returns true if the address has just reached its limit.
-    pub fn handle_wrong(&mut self, from: IpAddr, now_ms: u64) -> bool {
+    pub(crate) fn handle_wrong(&mut self, from: IpAddr, now_ms: u64) -> bool {
         self.wrong.retain(|_, (_, since_ms)| now_ms < since_ms.saturating_add(PERIOD_MS));
         if self.wrong.len() >= MAX_ADDRESSES && !self.wrong.contains_key(&from) {
             // Too many addresses: evict the first.
@@ -36,7 +36,7 @@ impl RateLimiter {
 }
 
 /// Maximum invalid tokens from one address in a period.
-pub const MAX_WRONG: u32 = 5;
+pub(crate) const MAX_WRONG: u32 = 5;
 const PERIOD_MS: u64 = 60_000;
 const MAX_ADDRESSES: usize = 1024;
 

@@ -139,7 +139,7 @@ impl TokenStore {
     ///
     /// # Errors
     /// [`TokenStoreError`].
-    pub fn redeem(
+    pub(crate) fn redeem(
         &self,
         secret: &[u8],
         asked: &Seat,

@@ -93,7 +93,7 @@ impl Limit {
 }
 
 /// Finds the limit.
-pub fn diagnose(seen: &Observation) -> Diagnosis {
+pub(crate) fn diagnose(seen: &Observation) -> Diagnosis {
     let rules =
         [rate_limit, single_command, cleaner, map_cache, cpu, generator, outside_node, mirror_link, disks];
     rules.iter().find_map(|rule| rule(seen)).unwrap_or_else(|| match seen.primary {

@@ -49,7 +49,7 @@ pub struct ThreadShare {
 
 impl NodeFigures {
     /// The figures between two readings. `None` if a counter decreased, because the node restarted.
-    pub fn between(before: &Performance, after: &Performance, elapsed: Duration) -> Option<Self> {
+    pub(crate) fn between(before: &Performance, after: &Performance, elapsed: Duration) -> Option<Self> {
         let seconds = elapsed.as_secs_f64().max(1e-6);
         let rate = |counter: fn(&Performance) -> u64| {
             Some(counter(after).checked_sub(counter(before))? as f64 / seconds)

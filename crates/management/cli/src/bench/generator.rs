@@ -20,7 +20,7 @@ pub struct Run {
 }
 
 /// Waits until a login succeeds. New access rules take a moment to reach the other node.
-pub async fn wait_for_access(endpoint: &Endpoint) -> Result<(), CliError> {
+pub(crate) async fn wait_for_access(endpoint: &Endpoint) -> Result<(), CliError> {
     let began = Instant::now();
     loop {
         match with_load(endpoint, Workload::random(0, 4096, 1), |_, _| Ok(())).await {

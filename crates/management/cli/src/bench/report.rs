@@ -119,7 +119,7 @@ impl CaseResult {
 }
 
 /// A warning if any case read mostly unwritten blocks.
-pub fn unwritten_note(cases: &[CaseResult]) -> Option<String> {
+pub(crate) fn unwritten_note(cases: &[CaseResult]) -> Option<String> {
     let sparse: Vec<_> =
         cases.iter().filter(|case| case.written_percent < 50).map(|case| case.title).collect();
     (!sparse.is_empty()).then(|| {

@@ -38,7 +38,7 @@ pub fn keep(path: &Path, backup: &str) -> Result<(), CliError> {
 ///
 /// # Errors
 /// [`CliError::Local`] if the file exists.
-pub fn check_new(path: &Path) -> Result<(), CliError> {
+pub(crate) fn check_new(path: &Path) -> Result<(), CliError> {
     if path != Path::new("-") && path.symlink_metadata().is_ok() {
         return Err(failed("write", path, &rustix::io::Errno::EXIST.into()));
     }

@@ -82,7 +82,7 @@ impl NodeConfiguration<'_> {
 }
 
 /// The text of `witness.toml`.
-pub fn witness_text(places: &MemberPaths, members: &MembersConfiguration<'_>) -> String {
+pub(crate) fn witness_text(places: &MemberPaths, members: &MembersConfiguration<'_>) -> String {
     let (name, state) = (&members.own.name, quoted(&places.state_dir));
     format!("{HEAD}name = \"{name}\"\nstate_dir = {state}\n{}", members.text(places))
 }

@@ -16,7 +16,7 @@ use gemel_rpc::size::show as show_size;
 ///
 /// # Errors
 /// [`CliError::Usage`].
-pub fn check_pool(local: &LocalArguments) -> Result<(), CliError> {
+pub(crate) fn check_pool(local: &LocalArguments) -> Result<(), CliError> {
     check(&[&local.disk[..], &local.fast_disk].concat())?;
     if local.parity.is_none() && parity::is_double_recommended_for(&local.disk) {
         gemel_service::terminal::notice(
@@ -58,12 +58,12 @@ pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
 }
 
 /// Whether any of the disks belongs to a pool, encrypted or not (docs/internals/on-disk-format.md).
-pub fn contain_pool(disks: &[PathBuf]) -> bool {
+pub(crate) fn contain_pool(disks: &[PathBuf]) -> bool {
     contain(disks, b"gemelSB\n") || contain_encrypted_pool(disks)
 }
 
 /// Whether any of the disks is encrypted.
-pub fn contain_encrypted_pool(disks: &[PathBuf]) -> bool {
+pub(crate) fn contain_encrypted_pool(disks: &[PathBuf]) -> bool {
     contain(disks, b"gemel encrypted\0")
 }
 
@@ -80,7 +80,7 @@ fn contain(disks: &[PathBuf], magic: &[u8]) -> bool {
 ///
 /// # Errors
 /// [`CliError::Local`] if the current directory is unknown.
-pub fn absolute(disks: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
+pub(crate) fn absolute(disks: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
     let absolute = |disk: &PathBuf| std::path::absolute(disk).map_err(|error| failed("find", disk, &error));
     disks.iter().map(absolute).collect()
 }

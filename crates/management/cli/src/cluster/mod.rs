@@ -12,4 +12,4 @@ pub mod join;
 pub mod pair;
 pub mod paths;
 mod protection;
-pub mod rotation;
+pub(crate) mod rotation;

@@ -93,7 +93,7 @@ impl MemberPaths {
     }
 
     /// The command that formats the disks.
-    pub fn format_command(&self) -> String {
+    pub(crate) fn format_command(&self) -> String {
         match self.is_standard {
             true => "gemeld format".to_owned(),
             false => format!("gemeld --config {} format", self.configuration.display()),

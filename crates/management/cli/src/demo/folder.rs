@@ -46,13 +46,13 @@ impl DemoMember {
     }
 
     /// `node` or `witness`.
-    pub fn noun(&self) -> &'static str {
+    pub(crate) fn noun(&self) -> &'static str {
         if self.is_node() { "node" } else { "witness" }
     }
 }
 
 /// The members of a demo with this number of nodes.
-pub fn demo_members(nodes: u32) -> &'static [DemoMember] {
+pub(crate) fn demo_members(nodes: u32) -> &'static [DemoMember] {
     if nodes == 1 { &MEMBERS[..1] } else { &MEMBERS }
 }
 
@@ -107,7 +107,7 @@ impl DemoDirectory {
     }
 
     /// Creates or opens the directory at `path`, and locks it against other demos.
-    pub fn prepare(path: &Path) -> Result<Self, CliError> {
+    pub(crate) fn prepare(path: &Path) -> Result<Self, CliError> {
         let path = absolute(path)?;
         fs::create_dir_all(&path).or_cannot_use("create the directory", &path)?;
         let lock_path = path.join("demo.lock");
@@ -137,7 +137,7 @@ impl DemoDirectory {
     }
 
     /// The settings of an earlier demo, if one was fully created here.
-    pub fn existing_settings(&self) -> Result<Option<Settings>, CliError> {
+    pub(crate) fn existing_settings(&self) -> Result<Option<Settings>, CliError> {
         if self.path.join("demo.json").exists() { self.settings().map(Some) } else { Ok(None) }
     }
 
@@ -163,7 +163,7 @@ impl DemoDirectory {
     }
 
     /// Saves the settings atomically.
-    pub fn write_settings(&self, settings: &Settings) -> Result<(), CliError> {
+    pub(crate) fn write_settings(&self, settings: &Settings) -> Result<(), CliError> {
         let text = serde_json::to_string(settings).or_cannot("write the demo's settings")?;
         let (new, path) = (self.path.join("demo.json.new"), self.path.join("demo.json"));
         fs::write(&new, text).or_cannot_use("write", &new)?;
@@ -197,7 +197,7 @@ impl DemoDirectory {
     }
 
     /// The arguments of `gemel cluster init` for the first node.
-    pub fn init_arguments(&self, nodes: u32, ports: Ports) -> Result<InitArguments, CliError> {
+    pub(crate) fn init_arguments(&self, nodes: u32, ports: Ports) -> Result<InitArguments, CliError> {
         let first = &MEMBERS[0];
         let others = |seat: &DemoMember| -> Result<MemberArgument, CliError> {
             Ok(MemberArgument {
@@ -223,7 +223,7 @@ impl DemoDirectory {
     }
 
     /// The arguments of `gemel cluster join` for another member.
-    pub fn join_arguments(
+    pub(crate) fn join_arguments(
         &self,
         seat: &DemoMember,
         ports: Ports,
@@ -250,7 +250,7 @@ impl DemoDirectory {
     }
 
     /// Whether every node still has its disks.
-    pub fn has_disks(&self, nodes: u32) -> bool {
+    pub(crate) fn has_disks(&self, nodes: u32) -> bool {
         demo_members(nodes).iter().filter(|seat| seat.is_node()).all(|seat| !self.disks(seat).is_empty())
     }
 
@@ -260,7 +260,7 @@ impl DemoDirectory {
     }
 
     /// Rewrites the members' configuration files, because the ports may have changed or the directory may have moved.
-    pub fn write_configurations(&self, settings: &Settings) -> Result<(), CliError> {
+    pub(crate) fn write_configurations(&self, settings: &Settings) -> Result<(), CliError> {
         let Settings { nodes, ports, cluster_uuid, .. } = settings;
         let all = demo_members(*nodes)
             .iter()
@@ -296,7 +296,7 @@ impl DemoDirectory {
     }
 
     /// Adds the replication port to a node's configuration. By default it would be open on all of the machine's addresses.
-    pub fn configure_replication(&self, seat: &DemoMember, ports: Ports, nodes: u32) -> Result<(), CliError> {
+    pub(crate) fn configure_replication(&self, seat: &DemoMember, ports: Ports, nodes: u32) -> Result<(), CliError> {
         if !seat.is_node() {
             return Ok(());
         }

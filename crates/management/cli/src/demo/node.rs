@@ -32,7 +32,7 @@ impl<'a> Node<'a> {
     }
 
     /// The demo's directory.
-    pub fn folder_path(&self) -> &Path {
+    pub(crate) fn folder_path(&self) -> &Path {
         self.folder.path()
     }
 
@@ -77,7 +77,7 @@ impl<'a> Node<'a> {
     }
 
     /// The pid of the running process, whichever process started it. A pid reused by another program is ignored.
-    pub fn running_pid(&self) -> Option<u32> {
+    pub(crate) fn running_pid(&self) -> Option<u32> {
         if let Some(child) = self.child.borrow_mut().as_mut()
             && matches!(child.try_wait(), Ok(None))
         {
@@ -94,7 +94,7 @@ impl<'a> Node<'a> {
     }
 
     /// Reaps the child process if it has exited.
-    pub fn reap(&self) {
+    pub(crate) fn reap(&self) {
         let mut child = self.child.borrow_mut();
         if child.as_mut().is_some_and(|child| !matches!(child.try_wait(), Ok(None))) {
             *child = None;
@@ -119,7 +119,7 @@ impl<'a> Node<'a> {
     }
 
     /// The last lines of its log.
-    pub fn end_of_log(&self) -> String {
+    pub(crate) fn end_of_log(&self) -> String {
         let path = self.log_path();
         let text = gemel_service::files::read_lossy(&path)
             .unwrap_or_else(|error| format!("cannot read it: {error}"));

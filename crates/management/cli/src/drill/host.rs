@@ -60,7 +60,7 @@ impl Host {
     }
 
     /// Returns and resets the longest command time.
-    pub fn take_longest(&self) -> Duration {
+    pub(crate) fn take_longest(&self) -> Duration {
         std::mem::take(&mut self.seen.lock().longest)
     }
 }

@@ -42,7 +42,7 @@ pub struct Step {
 
 impl Report {
     /// Whether all data was correct and every pause was shorter than the shortest host timeout.
-    pub fn is_passed(&self) -> bool {
+    pub(crate) fn is_passed(&self) -> bool {
         self.wrong == 0 && self.worst() < Duration::from_secs(LIMITS[0].1)
     }
 

@@ -8,7 +8,7 @@ use super::refused;
 
 pub const BLOCK_BYTES: u64 = 4096;
 /// The maximum data in one change.
-pub const PIECE_BYTES: u64 = 1 << 20;
+pub(crate) const PIECE_BYTES: u64 = 1 << 20;
 
 /// Collects ranges, and passes them on as changes.
 pub struct Blocks<'a> {
@@ -32,7 +32,7 @@ impl<'a> Blocks<'a> {
     }
 
     /// Whether zeros must be distinguished from gaps.
-    pub fn is_increment(&self) -> bool {
+    pub(crate) fn is_increment(&self) -> bool {
         self.is_increment
     }
 

@@ -46,12 +46,12 @@ impl ImageFile {
     }
 
     /// The same file, which may not refer to others.
-    pub fn of_guessed_format(self) -> Self {
+    pub(crate) fn of_guessed_format(self) -> Self {
         Self { is_format_guessed: true, ..self }
     }
 
     /// An image inside another file.
-    pub fn part_of(file: &File, offset: u64, length: u64) -> io::Result<Self> {
+    pub(crate) fn part_of(file: &File, offset: u64, length: u64) -> io::Result<Self> {
         Ok(Self { file: file.try_clone()?, offset, length, origin: Origin::Part, is_format_guessed: false })
     }
 
@@ -66,7 +66,7 @@ impl ImageFile {
     }
 
     /// Up to `limit` bytes from `at` on.
-    pub fn bytes_at(&self, at: u64, limit: u64) -> io::Result<Vec<u8>> {
+    pub(crate) fn bytes_at(&self, at: u64, limit: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.length.saturating_sub(at).min(limit) as usize];
         self.file.read_exact_at(&mut bytes, self.offset + at.min(self.length))?;
         Ok(bytes)
@@ -96,7 +96,7 @@ impl ImageFile {
     }
 
     /// Opens a file that the image refers to.
-    pub fn open_referenced(&self, name: &str) -> io::Result<Self> {
+    pub(crate) fn open_referenced(&self, name: &str) -> io::Result<Self> {
         let outside = || refused(format!("it needs the file {name:?}, which is not in its directory"));
         let Origin::File(own_path, stamps) = &self.origin else {
             return Err(refused(format!("{}, because it was not read from an uncompressed file", outside())));

@@ -124,7 +124,7 @@ impl Promise {
     }
 
     /// Whether it is a VHD, which may begin with raw data.
-    pub fn is_vhd(self) -> bool {
+    pub(crate) fn is_vhd(self) -> bool {
         matches!(self.extension, Some("vhd" | "vpc"))
     }
 
@@ -139,14 +139,14 @@ impl Promise {
 }
 
 /// How many bytes tell what a file is: enough for a partition table with 4096-byte sectors.
-pub const HEAD_BYTES: u64 = 24 << 10;
+pub(crate) const HEAD_BYTES: u64 = 24 << 10;
 /// The shortest message of a web server: a status code.
 const MIN_MESSAGE_BYTES: usize = 3;
 /// Bytes of a VHD's footer.
-pub const VHD_FOOTER_BYTES: usize = 512;
+pub(crate) const VHD_FOOTER_BYTES: usize = 512;
 
 /// Recognizes a file by its first [`HEAD_BYTES`].
-pub fn signature(head: &[u8]) -> Signature {
+pub(crate) fn signature(head: &[u8]) -> Signature {
     use Signature::{Changes, Compressed, Image, Unsupported};
     const KNOWN: [(usize, &[u8], Signature); 29] = [
         (0, b"QFI\xfb", Image(ImageFormat::Qcow2)),
@@ -218,7 +218,7 @@ fn is_vmdk_descriptor(head: &[u8]) -> bool {
 }
 
 /// Whether this is the footer of a fixed VHD, which is `data_bytes` of raw data and then the footer.
-pub fn is_fixed_vhd_footer(footer: &[u8], data_bytes: u64) -> bool {
+pub(crate) fn is_fixed_vhd_footer(footer: &[u8], data_bytes: u64) -> bool {
     footer.len() == VHD_FOOTER_BYTES
         && footer.starts_with(b"conectix")
         && footer[48..56] == data_bytes.to_be_bytes()
@@ -226,13 +226,13 @@ pub fn is_fixed_vhd_footer(footer: &[u8], data_bytes: u64) -> bool {
 }
 
 /// Whether a member of an OVA is named like a disk.
-pub fn is_disk_name(name: &str) -> bool {
+pub(crate) fn is_disk_name(name: &str) -> bool {
     let name = name.strip_suffix(".gz").unwrap_or(name);
     by_name(Path::new(name)).0.is_some_and(|format| format != ImageFormat::Ova) || name.ends_with(".img")
 }
 
 /// The format and compression implied by a name such as `db.qcow2.zst`.
-pub fn by_name(path: &Path) -> (Option<ImageFormat>, Option<Compression>) {
+pub(crate) fn by_name(path: &Path) -> (Option<ImageFormat>, Option<Compression>) {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let mut extensions = name.split('.').skip(1).collect::<Vec<_>>().into_iter().rev().peekable();
     let compression = extensions.peek().and_then(|extension| Compression::by_extension(extension));

@@ -77,7 +77,7 @@ pub fn disk_bytes(file: &ImageFile, format: ImageFormat) -> io::Result<Option<u6
 ///
 /// The geometry is usually rounded down, and QEMU before version 10 trusts it for most creators. It counts only where
 /// it is larger and the creator let guests use all of it.
-pub fn vhd_size(footer: &[u8]) -> (u64, &'static str) {
+pub(crate) fn vhd_size(footer: &[u8]) -> (u64, &'static str) {
     let current_bytes = u64::from_be_bytes(field(footer, 48));
     let [high, low, heads, sectors] = field(footer, 56);
     let cylinders = u16::from_be_bytes([high, low]);

@@ -14,7 +14,7 @@ pub struct Interruption(watch::Receiver<bool>);
 
 impl Interruption {
     /// From now on, these signals no longer terminate the process.
-    pub fn catch() -> Self {
+    pub(crate) fn catch() -> Self {
         let (sender, receiver) = watch::channel(false);
         let hangup = (!is_hangup_ignored()).then(SignalKind::hangup);
         let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
@@ -46,7 +46,7 @@ impl Interruption {
     }
 
     /// Runs `work` on a thread of its own, until a signal arrives. A thread that is blocked then is left behind.
-    pub async fn run_blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self,
         work: impl AsyncFnOnce() -> Result<T, CliError> + Send + 'static,
     ) -> Result<T, CliError> {

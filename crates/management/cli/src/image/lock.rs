@@ -59,7 +59,7 @@ impl Stamps {
     }
 
     /// Fails if a file was written to or replaced since it was opened.
-    pub fn check_unchanged(&self) -> io::Result<()> {
+    pub(crate) fn check_unchanged(&self) -> io::Result<()> {
         let stamps = self.0.lock();
         match stamps.iter().find(|(path, before)| path.metadata().is_ok_and(|now| stamp(&now) != *before)) {
             Some((path, _)) => Err(in_use(path, "it changed while it was being read")),

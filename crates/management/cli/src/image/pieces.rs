@@ -25,7 +25,7 @@ impl Pieces {
     }
 
     /// The same under whatever name the volume with this WWID has by then.
-    pub fn following(self, wwid: &str) -> Self {
+    pub(crate) fn following(self, wwid: &str) -> Self {
         Self { wwid: wwid.to_owned(), ..self }
     }
 
@@ -35,7 +35,7 @@ impl Pieces {
     }
 
     /// The same with the node's error.
-    pub async fn next_or_status(&mut self) -> Result<Option<VolumePiece>, tonic::Status> {
+    pub(crate) async fn next_or_status(&mut self) -> Result<Option<VolumePiece>, tonic::Status> {
         loop {
             match self.try_next().await {
                 Ok(Some(piece)) => {
@@ -68,7 +68,7 @@ impl Pieces {
 }
 
 /// Gives `name` the present name of the volume with this WWID. Returns whether that is another one.
-pub async fn follow_rename(client: &Client, wwid: &str, name: &mut String) -> bool {
+pub(crate) async fn follow_rename(client: &Client, wwid: &str, name: &mut String) -> bool {
     if wwid.is_empty() {
         return false;
     }
@@ -78,7 +78,7 @@ pub async fn follow_rename(client: &Client, wwid: &str, name: &mut String) -> bo
 }
 
 /// How long to retry after this error.
-pub fn retry_timeout(status: &tonic::Status) -> Duration {
+pub(crate) fn retry_timeout(status: &tonic::Status) -> Duration {
     match status.code() {
         // Long enough for the node to restart.
         _ if connection_error(status).is_some() => Duration::from_secs(60),
@@ -91,4 +91,4 @@ pub fn retry_timeout(status: &tonic::Status) -> Duration {
 }
 
 /// The time between two attempts.
-pub const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -46,7 +46,7 @@ impl Program {
     }
 
     /// Its standard output, which has to be a pipe.
-    pub fn into_output(mut self) -> io::Result<ProgramOutput> {
+    pub(crate) fn into_output(mut self) -> io::Result<ProgramOutput> {
         let output = self.child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         Ok(ProgramOutput { program: self, output, may_warn: true })
     }
@@ -82,7 +82,7 @@ impl Read for ProgramOutput {
 }
 
 /// The decompressed contents of `input`.
-pub fn decompress(compression: Compression, mut input: Box<dyn Read + Send>) -> io::Result<ProgramOutput> {
+pub(crate) fn decompress(compression: Compression, mut input: Box<dyn Read + Send>) -> io::Result<ProgramOutput> {
     let mut command = Command::new(compression.program().0);
     command.arg("-dc").stdin(Stdio::piped()).stdout(Stdio::piped());
     if compression == Compression::Zstd {

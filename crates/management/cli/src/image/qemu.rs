@@ -58,7 +58,7 @@ impl QemuImage {
     }
 
     /// Adds the backing files, down to the last one.
-    pub fn with_backing_files(mut self) -> io::Result<Self> {
+    pub(crate) fn with_backing_files(mut self) -> io::Result<Self> {
         while let Some(below) = self.layers.last().map_or(Ok(None), Layer::backing)? {
             if self.layers.len() == MAX_LAYERS {
                 return Err(refused(format!(
@@ -212,7 +212,7 @@ impl Layer {
 }
 
 /// Checks the reference counts of a qcow2 image that can be read without QEMU.
-pub fn check_if_installed(file: &ImageFile) -> io::Result<()> {
+pub(crate) fn check_if_installed(file: &ImageFile) -> io::Result<()> {
     let name = format!("json:{}", options(file, ImageFormat::Qcow2, Value::Null)?);
     qemu_img(&["check", "-q", &name], Stdio::null()).map_or(Ok(()), check)
 }

@@ -64,7 +64,7 @@ impl RawStream {
 }
 
 /// Passes a file to `blocks`, without reading its holes.
-pub fn read_file(image: &ImageFile, blocks: &mut Blocks<'_>) -> io::Result<()> {
+pub(crate) fn read_file(image: &ImageFile, blocks: &mut Blocks<'_>) -> io::Result<()> {
     use rustix::fs::{SeekFrom, seek};
     let (mut at, end) = (image.offset, image.offset + image.length);
     let mut buffer = vec![0; PIECE_BYTES as usize];
@@ -86,7 +86,7 @@ pub fn read_file(image: &ImageFile, blocks: &mut Blocks<'_>) -> io::Result<()> {
 }
 
 /// Refuses a raw image that ends before its last partition does, or before the length that an OVA gives.
-pub fn check_length(length: u64, min_bytes: u64) -> io::Result<()> {
+pub(crate) fn check_length(length: u64, min_bytes: u64) -> io::Result<()> {
     if length >= min_bytes {
         return Ok(());
     }
@@ -99,6 +99,6 @@ pub fn check_length(length: u64, min_bytes: u64) -> io::Result<()> {
 }
 
 /// The error for a file that should be a fixed VHD.
-pub fn no_footer() -> io::Error {
+pub(crate) fn no_footer() -> io::Error {
     refused("it has no VHD footer: it is truncated, or is raw (--format raw)")
 }

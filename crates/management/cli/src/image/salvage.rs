@@ -30,7 +30,7 @@ impl Salvage {
     }
 
     /// As [`Pieces::following`].
-    pub fn following(self, wwid: &str) -> Self {
+    pub(crate) fn following(self, wwid: &str) -> Self {
         Self { pieces: self.pieces.following(wwid), ..self }
     }
 

@@ -57,7 +57,7 @@ impl Precaution {
     }
 
     /// For a resumed import, whose volume no longer shows the previous contents.
-    pub fn of_resumed() -> Self {
+    pub(crate) fn of_resumed() -> Self {
         Self { keeps_previous: true, earlier: Vec::new() }
     }
 
@@ -78,7 +78,7 @@ impl Precaution {
 }
 
 /// Warns if the volume keeps data beyond the end of an increment, whose own volume may have been shrunk.
-pub async fn warn_of_rest(client: &Client, volume: &str, end_bytes: u64) {
+pub(crate) async fn warn_of_rest(client: &Client, volume: &str, end_bytes: u64) {
     let request = ReadVolumeRequest {
         volume: volume.to_owned(),
         from: end_bytes,

@@ -64,12 +64,12 @@ impl Sink {
     }
 
     /// The directory of the partial file. Dropping the sink removes it.
-    pub fn staging_directory(&self) -> Option<PathBuf> {
+    pub(crate) fn staging_directory(&self) -> Option<PathBuf> {
         self.staging.as_ref().map(|(folder, _)| folder.path().to_owned())
     }
 
     /// Writes disk data. Offsets must be ascending.
-    pub fn put_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn put_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         match &mut self.writer {
             Writer::File(file) => file.write_all_at(data, offset),
             Writer::Qemu(image) => image.write(offset, data),
@@ -80,7 +80,7 @@ impl Sink {
     }
 
     /// Fills with zeros up to this disk offset.
-    pub fn end_at(&mut self, offset: u64) -> io::Result<()> {
+    pub(crate) fn end_at(&mut self, offset: u64) -> io::Result<()> {
         match &self.writer {
             Writer::File(file) => file.set_len(offset),
             Writer::Qemu(_) => Ok(()),

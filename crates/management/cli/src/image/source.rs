@@ -119,7 +119,7 @@ impl Source {
     }
 
     /// `None` if the format records the disk's length.
-    pub fn unchecked_length(&self) -> Option<UncheckedLength> {
+    pub(crate) fn unchecked_length(&self) -> Option<UncheckedLength> {
         match (self.format, &self.contents) {
             (ImageFormat::Raw, Contents::Stream(_)) => Some(UncheckedLength::Stream),
             (ImageFormat::Raw, Contents::Raw(file)) => Some(UncheckedLength::File(file.length)),
@@ -128,7 +128,7 @@ impl Source {
     }
 
     /// The digest of an increment's base: as recorded, or computed from its backing file.
-    pub fn base_digest(&self) -> io::Result<Option<BaseDigest>> {
+    pub(crate) fn base_digest(&self) -> io::Result<Option<BaseDigest>> {
         let (None, Contents::Qemu(image)) = (self.recorded_base, &self.contents) else {
             return Ok(self.recorded_base);
         };

@@ -28,7 +28,7 @@ pub struct Spool {
 
 impl Spool {
     /// Unpacks one image. `volume_bytes` is the size of the volume that it is for, if that exists.
-    pub fn unpack(input: impl Read, volume_bytes: Option<u64>) -> io::Result<ImageFile> {
+    pub(crate) fn unpack(input: impl Read, volume_bytes: Option<u64>) -> io::Result<ImageFile> {
         let mut spool = Self::new()?;
         spool.append(input, 0, volume_bytes)?;
         spool.finish()
@@ -108,7 +108,7 @@ impl Spool {
 }
 
 /// Fails if a disk of at least `disk_bytes` does not fit the volume, or any volume.
-pub fn check_fit(disk_bytes: u64, volume_bytes: Option<u64>) -> io::Result<()> {
+pub(crate) fn check_fit(disk_bytes: u64, volume_bytes: Option<u64>) -> io::Result<()> {
     match volume_bytes {
         Some(volume_bytes) if disk_bytes > volume_bytes => Err(refused(format!(
             "it is larger than the volume ({}): resize the volume first",
@@ -148,7 +148,7 @@ fn no_room(folder: &std::path::Path, error: &io::Error) -> io::Error {
 }
 
 /// What an image of any size may take for headers, logs and padding.
-pub const SLACK_BYTES: u64 = 32 << 20;
+pub(crate) const SLACK_BYTES: u64 = 32 << 20;
 const MAX_VHDX_BLOCK_BYTES: u64 = 256 << 20;
 /// A twentieth of the file system stays free, but no more than this.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;

@@ -38,7 +38,7 @@ impl Descriptor {
     }
 
     /// Fails unless QEMU has found the disk size that the extents add up to.
-    pub fn check_size(&self, size_bytes: u64) -> io::Result<()> {
+    pub(crate) fn check_size(&self, size_bytes: u64) -> io::Result<()> {
         let sectors = self.extent_lines().filter_map(|words| words.get(1)?.parse::<u64>().ok());
         let listed_bytes = sectors.fold(0, u64::saturating_add).saturating_mul(512);
         if self.has_extents && listed_bytes != size_bytes {
@@ -65,12 +65,12 @@ impl Descriptor {
     }
 
     /// Whether this is the parent of `child`, and has not been written to since.
-    pub fn is_parent_of(&self, child: &Self) -> bool {
+    pub(crate) fn is_parent_of(&self, child: &Self) -> bool {
         self.id("CID").is_some_and(|id| Some(id) == child.id("parentCID"))
     }
 
     /// A snapshot of this disk in `folder`, which has what was written since.
-    pub fn child_in(&self, folder: &Path) -> Option<PathBuf> {
+    pub(crate) fn child_in(&self, folder: &Path) -> Option<PathBuf> {
         let is_child = |path: &Path| {
             let file = File::open(path)?;
             let (text, has_extents) = text_of(&ImageFile::part_of(&file, 0, file.metadata()?.len())?)?;

@@ -32,7 +32,7 @@ pub fn tag(route: &Route, object: &Value) -> Option<String> {
 }
 
 /// Whether a changing request has a condition.
-pub fn is_conditional(route: &Route, headers: &HeaderMap) -> bool {
+pub(crate) fn is_conditional(route: &Route, headers: &HeaderMap) -> bool {
     route.method != "GET"
         && [header::IF_MATCH, header::IF_NONE_MATCH].iter().any(|name| headers.contains_key(name))
 }

@@ -22,7 +22,7 @@ pub struct PutBack {
 }
 
 impl PutBack {
-    pub fn recognize(route: &Route, body: &Map<String, Value>) -> Option<Self> {
+    pub(crate) fn recognize(route: &Route, body: &Map<String, Value>) -> Option<Self> {
         let with = |method| super::preconditions::beside(route, method);
         let (get, put) = (with("GET")?, with("PUT").filter(|put| put.call == route.call)?);
         let (answer, request) = (get.response()?.fields, put.request()?.fields);

@@ -11,7 +11,7 @@ use gemel_message::{Message, message};
 use gemel_rpc::schema::{Field, Kind};
 
 /// The largest page.
-pub const MAX_LIMIT: usize = 10_000;
+pub(crate) const MAX_LIMIT: usize = 10_000;
 
 /// The parameters of a request that apply to the call's response.
 #[derive(Debug, Default)]

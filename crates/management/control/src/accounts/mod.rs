@@ -34,12 +34,12 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventReporter;
 use gemel_node::ldap::{DirectoryError, LdapConfig};
 
-pub const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+pub(crate) const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum lifetime of a session.
 pub const MAX_SESSION_AGE: Duration = Duration::from_secs(12 * 3600);
 /// Maximum lifetime of an LDAP user's session. It is shorter because this node is not notified when the user is
 /// removed.
-pub const MAX_LDAP_SESSION_AGE: Duration = Duration::from_secs(2 * 3600);
+pub(crate) const MAX_LDAP_SESSION_AGE: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of sessions. The least recently used one is evicted.
 const MAX_SESSIONS: usize = 1024;
 

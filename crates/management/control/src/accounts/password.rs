@@ -58,7 +58,7 @@ pub async fn is_right(password: &str, hash: &PasswordHash) -> bool {
 }
 
 /// Takes as long as a password check. Used for a user who does not exist.
-pub async fn dummy_verify(password: &str) {
+pub(crate) async fn dummy_verify(password: &str) {
     let filled: String = password.chars().chain(".".repeat(MIN_LENGTH).chars()).take(MAX_LENGTH).collect();
     // Only the elapsed time matters.
     let _ = hash(&filled).await;

@@ -76,7 +76,7 @@ impl Control {
     }
 
     /// The part of that which detaches clones, follows rollbacks, completes shrinks, and frees deleted origins.
-    pub async fn run_volume_work(&self) {
+    pub(crate) async fn run_volume_work(&self) {
         let (runner, mut started, mut finished) = (self.runner(), Default::default(), Default::default());
         futures::future::join4(
             runner.run(Detaches(self)),

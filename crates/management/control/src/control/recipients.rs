@@ -58,7 +58,7 @@ impl Recipients {
     }
 
     /// The alert recipients with their secrets opened. A secret that cannot be opened stays sealed.
-    pub fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
+    pub(crate) fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
         let state = self.core.state();
         let targets = state.alerts().map(|(name, target)| {
             let mut target = target.clone();

@@ -111,12 +111,12 @@ impl Users {
         Ok(access(&name, Some(link)))
     }
 
-    pub async fn set_own_password(&self, name: &UserName, password: &str) -> Result<PasswordHash, Refusal> {
+    pub(crate) async fn set_own_password(&self, name: &UserName, password: &str) -> Result<PasswordHash, Refusal> {
         self.keep_password(name, password, None).await
     }
 
     /// Sets a user's password, given the key of a valid password link.
-    pub async fn set_password_by_link(
+    pub(crate) async fn set_password_by_link(
         &self,
         name: &str,
         key: &str,

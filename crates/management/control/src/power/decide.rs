@@ -90,7 +90,7 @@ impl Supply {
     /// The state to assume if the UPS last reported `self` and has not responded since. A battery that cannot be
     /// monitored counts as low.
     #[must_use]
-    pub fn after_silence(self, silent_for: Duration) -> Self {
+    pub(crate) fn after_silence(self, silent_for: Duration) -> Self {
         match self {
             Self::OnBattery if silent_for < SILENCE_ON_BATTERY => Self::OnBattery,
             Self::OnBattery | Self::Low => Self::Low,
@@ -132,7 +132,7 @@ pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Ste
 }
 
 /// Whether stopping this node would take a mirrored volume from a host, or stop them all.
-pub fn strands_hosts(volumes: &[Mirrored]) -> bool {
+pub(crate) fn strands_hosts(volumes: &[Mirrored]) -> bool {
     volumes.iter().any(|volume| volume.is_only_here && volume.has_hosts)
         || !volumes.is_empty() && volumes.iter().all(|volume| volume.is_only_here)
 }

@@ -65,7 +65,7 @@ impl PowerReport {
     }
 
     /// The active power alert of `node`, if any.
-    pub fn matter(&self, node: &str) -> Option<PowerAlert> {
+    pub(crate) fn matter(&self, node: &str) -> Option<PowerAlert> {
         match self.supply {
             Supply::OnBattery => Some(PowerAlert {
                 is_silence: false,

@@ -169,7 +169,7 @@ impl NodeView<'_> {
 }
 
 /// Whether a condition may last on a healthy cluster. Others of severity info are about to end, or to become warnings.
-pub fn is_notice(condition: &Attention) -> bool {
+pub(crate) fn is_notice(condition: &Attention) -> bool {
     condition.severity() == Severity::Info
         && match Kind::named(&condition.kind) {
             Some(Kind::NodesDiffer) => {

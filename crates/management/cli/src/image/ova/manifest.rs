@@ -18,7 +18,7 @@ pub struct Entry {
 
 impl Entry {
     /// Parses a manifest. A line that cannot be read is an error, because it might be the disk's.
-    pub fn parse_all(text: &str) -> io::Result<Vec<Self>> {
+    pub(crate) fn parse_all(text: &str) -> io::Result<Vec<Self>> {
         let lines = (1..)
             .zip(text.lines())
             .flat_map(|(number, line)| line.split('\r').map(move |part| (number, part)));

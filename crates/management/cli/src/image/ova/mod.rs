@@ -36,7 +36,7 @@ struct Member {
 
 impl Appliance {
     /// Lists the members of an archive.
-    pub fn of_file(archive: ImageFile) -> io::Result<Self> {
+    pub(crate) fn of_file(archive: ImageFile) -> io::Result<Self> {
         let mut members = Vec::new();
         (&archive.file).rewind()?;
         for entry in tar::Archive::new(&archive.file).entries_with_seek()? {
@@ -52,7 +52,7 @@ impl Appliance {
     }
 
     /// Unpacks what is needed for the disk `wanted`. Members that come before the descriptor may all be needed.
-    pub fn of_stream(input: Stream, wanted: Option<&str>, volume_bytes: Option<u64>) -> io::Result<Self> {
+    pub(crate) fn of_stream(input: Stream, wanted: Option<&str>, volume_bytes: Option<u64>) -> io::Result<Self> {
         let (mut spool, mut members) = (Spool::new()?, Vec::new());
         let (mut archive, mut chosen, mut start) = (tar::Archive::new(input), None::<Vec<String>>, 0);
         for entry in archive.entries()? {

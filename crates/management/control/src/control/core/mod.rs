@@ -234,7 +234,7 @@ impl Core {
     }
 
     /// The local (unmirrored) volumes that this node serves.
-    pub fn volume_specs(&self) -> Vec<VolumeSpec> {
+    pub(crate) fn volume_specs(&self) -> Vec<VolumeSpec> {
         self.look(|state| {
             let is_own = |record: &&VolumeRecord| record.primary == self.node && record.recovery.is_none();
             let own = state.volumes_of(VolumeKind::Local).filter(is_own);

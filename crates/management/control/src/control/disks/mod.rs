@@ -151,7 +151,7 @@ impl Disks {
 
     /// Has a spare replace a failing disk. If that `is_read`, it stays in service until the spare is complete. Returns whether the
     /// replacement has begun.
-    pub async fn retire_disk(&self, disk: &DiskReport, reason: &Message, is_read: bool) -> bool {
+    pub(crate) async fn retire_disk(&self, disk: &DiskReport, reason: &Message, is_read: bool) -> bool {
         let _change_lock = self.core.change_lock().await;
         let DiskReport { id, path, .. } = disk;
         let why = message!("disk-retired-reason", reason);
@@ -320,7 +320,7 @@ impl Disks {
     }
 
     /// Stores the health that the pool's devices report.
-    pub fn set_disk_health(&self, health: HealthByPath) {
+    pub(crate) fn set_disk_health(&self, health: HealthByPath) {
         *self.disk_health.lock() = health;
     }
 }

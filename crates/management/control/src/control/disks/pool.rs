@@ -18,7 +18,7 @@ use gemel_rpc::pool::percent;
 
 impl Disks {
     /// Stores the pool's space forecast.
-    pub fn set_forecast(&self, forecast: Option<Forecast>) {
+    pub(crate) fn set_forecast(&self, forecast: Option<Forecast>) {
         *self.forecast.lock() = forecast;
     }
 

@@ -33,7 +33,7 @@ struct Sample {
 
 impl Hosts {
     /// Takes a sample every second, until the task is cancelled.
-    pub async fn sample_load(&self) {
+    pub(crate) async fn sample_load(&self) {
         // Missed ticks are made up for, so that the samples stay aligned with the time.
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {

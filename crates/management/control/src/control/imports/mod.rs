@@ -160,7 +160,7 @@ impl Imports {
     }
 
     /// Undoes and cleans up recorded imports that no call is working on, for the volumes that this node serves.
-    pub async fn finish_abandoned_imports(&self) -> Result<(), Refusal> {
+    pub(crate) async fn finish_abandoned_imports(&self) -> Result<(), Refusal> {
         let on_record: Vec<(VolumeId, u32)> = self.core.look(|state| {
             let own = state.live_volumes().filter(|record| record.primary == self.core.node);
             own.filter_map(|record| Some((record.id, record.import?.id))).collect()

@@ -319,7 +319,7 @@ impl Members {
     }
 
     /// Whether this node comes first, by name, among the reachable nodes.
-    pub fn is_first_of_the_reachable(&self) -> bool {
+    pub(crate) fn is_first_of_the_reachable(&self) -> bool {
         let nodes: Vec<_> = self.core.state().nodes().map(|(name, _)| name.clone()).collect();
         nodes.iter().find(|name| self.core.is_reachable(name)).is_none_or(|first| *first == self.core.node)
     }
@@ -331,7 +331,7 @@ impl Members {
     }
 
     /// Whether there is a witness and it is reachable.
-    pub fn is_witness_reachable(&self) -> bool {
+    pub(crate) fn is_witness_reachable(&self) -> bool {
         self.witness().is_some_and(|witness| witness.state() == gemel_rpc::management::WitnessState::Up)
     }
 }

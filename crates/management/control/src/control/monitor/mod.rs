@@ -192,7 +192,7 @@ impl Monitor {
     }
 
     /// Stores the power status of this node's room.
-    pub fn set_power(&self, report: PowerReport) {
+    pub(crate) fn set_power(&self, report: PowerReport) {
         *self.observed.power.lock() = Some(report);
     }
 

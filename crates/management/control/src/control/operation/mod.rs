@@ -187,7 +187,7 @@ impl Operation {
     }
 
     /// Records that the shutdown is due to a power failure.
-    pub fn stop_is_for_power(&self) {
+    pub(crate) fn stop_is_for_power(&self) {
         self.is_stop_for_power.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 

@@ -35,14 +35,14 @@ impl StopProgress {
     }
 
     /// The message that names the volumes that are in sync on only one node.
-    pub fn alone_in_words(&self) -> Message {
+    pub(crate) fn alone_in_words(&self) -> Message {
         let names: Vec<String> = self.alone.iter().map(|(volume, _)| volume.clone()).collect();
         let node = self.alone.first().map_or("", |(_, node)| node.as_str());
         message!("stop-volumes-on-one-node", volumes = list(&names), node)
     }
 
     /// The volumes that are not stopped yet, as text for a message.
-    pub fn open_in_words(&self) -> Message {
+    pub(crate) fn open_in_words(&self) -> Message {
         list(&self.open)
     }
 }
@@ -50,7 +50,7 @@ impl StopProgress {
 impl Operation {
     /// Checks that the cluster can be shut down now. `force` also allows it if only one of the nodes will be able to
     /// start some volume afterwards.
-    pub fn check_cluster_stop(&self, force: bool) -> Result<(), Refusal> {
+    pub(crate) fn check_cluster_stop(&self, force: bool) -> Result<(), Refusal> {
         let Some(quorum) = self.core.quorum() else {
             return Err(Refusal::Impossible(message!("cluster-shutdown-needs-pair")));
         };
@@ -83,7 +83,7 @@ impl Operation {
     }
 
     /// The progress of the cluster shutdown.
-    pub fn stop_progress(&self) -> StopProgress {
+    pub(crate) fn stop_progress(&self) -> StopProgress {
         let state = self.core.state();
         let mut progress = StopProgress::default();
         mirrored(&state).for_each(|record| progress.add(record));

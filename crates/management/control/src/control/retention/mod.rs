@@ -120,7 +120,7 @@ impl Retention {
     }
 
     /// Maintains the retention windows of the volumes that this node serves, until the task is cancelled.
-    pub async fn keep_windows(&self, runner: &gemel_jobs::Runner<'_>) {
+    pub(crate) async fn keep_windows(&self, runner: &gemel_jobs::Runner<'_>) {
         let mut all_progress: BTreeMap<VolumeId, Progress> = BTreeMap::new();
         // Also those of the other node: a window that was seen and is gone has been turned off, and not lost.
         let mut seen_windows = BTreeSet::new();

@@ -93,7 +93,7 @@ impl Retention {
     }
 
     /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
-    pub async fn keep_schedules(&self) {
+    pub(crate) async fn keep_schedules(&self) {
         let mut all: BTreeMap<VolumeId, ScheduleState> = BTreeMap::new();
         let pacer = Pacer::new();
         let mut jobs = FuturesUnordered::new();

@@ -63,7 +63,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Whether a recovery point is due.
-    pub fn is_point_due(&self, clocks: Clocks, interval_ms: u64) -> bool {
+    pub(crate) fn is_point_due(&self, clocks: Clocks, interval_ms: u64) -> bool {
         let since = |then_ms: u64| clocks.uptime_ms.saturating_sub(then_ms);
         let interval_ms = self.interval_ms(clocks, interval_ms);
         match self.is_closed {
@@ -74,7 +74,7 @@ impl Progress {
 
     /// The interval between recovery points, which is longer than `usual_ms` while the other node lacks them. It doubles
     /// in steps, so that volumes keep taking theirs together.
-    pub fn interval_ms(&self, clocks: Clocks, usual_ms: u64) -> u64 {
+    pub(crate) fn interval_ms(&self, clocks: Clocks, usual_ms: u64) -> u64 {
         usual_ms.max(match self.alone_ms.map(|then_ms| clocks.uptime_ms.saturating_sub(then_ms)) {
             // A resync replans after each recovery point, so take few of them during a long one.
             _ if self.resync_checks > 1 => MAX_INTERVAL_MS,
@@ -87,7 +87,7 @@ impl Progress {
     }
 
     /// Records whether the other node is out of sync, and whether it is resyncing.
-    pub fn observe_replica(&mut self, clocks: Clocks, is_behind: bool, is_resyncing: bool) {
+    pub(crate) fn observe_replica(&mut self, clocks: Clocks, is_behind: bool, is_resyncing: bool) {
         self.alone_ms = is_behind.then(|| self.alone_ms.unwrap_or(clocks.uptime_ms));
         self.resync_checks = if is_resyncing { self.resync_checks.saturating_add(1) } else { 0 };
     }
@@ -109,7 +109,7 @@ impl Progress {
 
     /// Records that a recovery point or a write found no space. Returns whether this closes an open window, in which
     /// case all its recovery points must be dropped.
-    pub fn ran_out_of_space(&mut self, clocks: Clocks) -> bool {
+    pub(crate) fn ran_out_of_space(&mut self, clocks: Clocks) -> bool {
         if !std::mem::replace(&mut self.has_begun, true) {
             // The lack of space may date from long ago. If it persists, the next reply reports it again.
             return false;
@@ -125,7 +125,7 @@ impl Progress {
     }
 
     /// Records the volume's quota. A closed window is tried again as soon as that is raised or removed.
-    pub fn observe_quota(&mut self, quota_bytes: u64) {
+    pub(crate) fn observe_quota(&mut self, quota_bytes: u64) {
         let before = std::mem::replace(&mut self.quota_bytes, quota_bytes);
         if before > 0 && !(1..=before).contains(&quota_bytes) {
             self.pause_ms = 0;
@@ -146,7 +146,7 @@ impl Progress {
 
     /// Records a check of the volume. Recovery points without a window at the first check are orphans: the window's setting
     /// was lost with the cluster's records. Returns whether there are such, which are then kept for a day.
-    pub fn finds_orphans(&mut self, clocks: Clocks, has_window: bool, has_unneeded_points: bool) -> bool {
+    pub(crate) fn finds_orphans(&mut self, clocks: Clocks, has_window: bool, has_unneeded_points: bool) -> bool {
         let has_orphans =
             !std::mem::replace(&mut self.is_checked, true) && !has_window && has_unneeded_points;
         if has_window || has_orphans {
@@ -157,7 +157,7 @@ impl Progress {
 
     /// Whether recovery points are taken. They go on beside orphans, or the last orphan would stand for all later times once the
     /// window is set again.
-    pub fn takes_points(&self, clocks: Clocks, window_ms: u64) -> bool {
+    pub(crate) fn takes_points(&self, clocks: Clocks, window_ms: u64) -> bool {
         window_ms > 0 || clocks.uptime_ms < self.orphans_until_ms
     }
 

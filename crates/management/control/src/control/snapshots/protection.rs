@@ -54,7 +54,7 @@ impl Snapshots {
     }
 
     /// Saves the protection clock periodically, and warns when the system clock runs ahead of it.
-    pub async fn keep_clock(&self) {
+    pub(crate) async fn keep_clock(&self) {
         let mut reported_behind_ms = 0;
         loop {
             let behind_ms = self.clock.lag_ms(now_ms(), clock_ms());

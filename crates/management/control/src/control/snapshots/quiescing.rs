@@ -18,7 +18,7 @@ pub(super) type Unquiesced = BTreeMap<VolumeId, (u64, Message)>;
 
 impl Snapshots {
     /// Resumes the hosts that an earlier process has left quiesced.
-    pub async fn resume_hosts(&self) {
+    pub(crate) async fn resume_hosts(&self) {
         self.snapshot_commands.resume_hosts().await;
     }
 

@@ -28,7 +28,7 @@ impl Volumes {
     }
 
     /// Deletes a volume. The caller must ensure that no host is logged in to it through either node.
-    pub async fn delete_or_purge_volume(
+    pub(crate) async fn delete_or_purge_volume(
         &self,
         request: messages::DeleteVolumeRequest,
     ) -> Result<messages::DeleteVolumeResponse, Refusal> {
@@ -178,7 +178,7 @@ impl Volumes {
     }
 
     /// Purges deleted volumes when their day is over or their space is needed, until the task is cancelled.
-    pub async fn expire_deleted_volumes(&self) {
+    pub(crate) async fn expire_deleted_volumes(&self) {
         let mut checked_at = Instant::now();
         loop {
             let changed = self.core.changed();
