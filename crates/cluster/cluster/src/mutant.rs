@@ -18,8 +18,6 @@ seeded_bugs! {
         KeepConflictingEntries,
         /// A member that has lost its log keeps its old identity.
         ReuseIdentity,
-        /// A read barrier completes before the entries that it covers are applied.
-        BarrierAtOnce,
         /// Voters are bound without a margin for clock drift.
         NoDriftMargin,
         /// A lease starts when the grant arrives.

@@ -72,7 +72,7 @@ impl ToMessage for NameError {
 
 /// Declares a string type whose values have all passed `check`.
 macro_rules! checked_name {
-    ($(#[$documentation:meta])* $name:ident, $check:path) => {
+    ($(#[$documentation:meta])* $name:ident, $check:expr) => {
         $(#[$documentation])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
@@ -88,7 +88,8 @@ macro_rules! checked_name {
         impl FromStr for $name {
             type Err = NameError;
             fn from_str(text: &str) -> Result<Self, NameError> {
-                $check(text).map(Self)
+                let check: fn(&str) -> Result<String, NameError> = $check;
+                check(text).map(Self)
             }
         }
 
@@ -116,52 +117,52 @@ macro_rules! checked_name {
 checked_name!(
     /// Name of a cluster: 1 to 63 lower-case letters, digits, hyphens and dots.
     ClusterName,
-    check_cluster
+    |text| check_label("cluster", MAX_CLUSTER_NAME_BYTES, DOTTED, text)
 );
 checked_name!(
     /// Name of a node: 1 to 63 lower-case letters, digits and hyphens, as in a host name.
     NodeName,
-    check_node
+    |text| check_label("node", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 );
 checked_name!(
     /// Name of a volume: 1 to 128 lower-case letters, digits, hyphens and dots.
     VolumeName,
-    check_volume
+    |text| check_label("volume", MAX_VOLUME_NAME_BYTES, DOTTED, text)
 );
 checked_name!(
     /// Name of an alert recipient: 1 to 63 lower-case letters, digits and hyphens.
     AlertName,
-    check_alert
+    |text| check_label("alert", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 );
 checked_name!(
     /// Name of a user: 1 to 63 lower-case letters, digits, hyphens and dots.
     UserName,
-    check_user
+    |text| check_label("user", MAX_NODE_NAME_BYTES, DOTTED, text)
 );
 checked_name!(
     /// Name of a user's token: 1 to 63 lower-case letters, digits and hyphens.
     TokenName,
-    check_token
+    |text| check_label("token", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 );
 checked_name!(
     /// Name of a host: 1 to 63 lower-case letters, digits, hyphens and dots.
     HostName,
-    check_host
+    |text| check_label("host", MAX_NODE_NAME_BYTES, DOTTED, text)
 );
 checked_name!(
     /// Name of a protection policy: 1 to 63 lower-case letters, digits and hyphens.
     PolicyName,
-    check_policy
+    |text| check_label("policy", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 );
 checked_name!(
     /// Name of a host group: 1 to 63 lower-case letters, digits and hyphens.
     HostGroupName,
-    check_host_group
+    |text| check_label("host-group", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 );
 checked_name!(
     /// Name of a remote cluster: 1 to 63 lower-case letters, digits, hyphens and dots.
     RemoteName,
-    check_remote
+    |text| check_label("remote", MAX_NODE_NAME_BYTES, DOTTED, text)
 );
 checked_name!(
     /// Name of a room: 1 to 64 bytes of text on one line.
@@ -177,46 +178,6 @@ checked_name!(
 /// The iSCSI target name of a volume.
 pub fn target_name(cluster: &ClusterName, volume: &VolumeName) -> String {
     format!("{TARGET_NAME_PREFIX}{cluster}:{volume}")
-}
-
-fn check_cluster(text: &str) -> Result<String, NameError> {
-    check_label("cluster", MAX_CLUSTER_NAME_BYTES, DOTTED, text)
-}
-
-fn check_volume(text: &str) -> Result<String, NameError> {
-    check_label("volume", MAX_VOLUME_NAME_BYTES, DOTTED, text)
-}
-
-fn check_node(text: &str) -> Result<String, NameError> {
-    check_label("node", MAX_NODE_NAME_BYTES, UNDOTTED, text)
-}
-
-fn check_alert(text: &str) -> Result<String, NameError> {
-    check_label("alert", MAX_NODE_NAME_BYTES, UNDOTTED, text)
-}
-
-fn check_user(text: &str) -> Result<String, NameError> {
-    check_label("user", MAX_NODE_NAME_BYTES, DOTTED, text)
-}
-
-fn check_token(text: &str) -> Result<String, NameError> {
-    check_label("token", MAX_NODE_NAME_BYTES, UNDOTTED, text)
-}
-
-fn check_host(text: &str) -> Result<String, NameError> {
-    check_label("host", MAX_NODE_NAME_BYTES, DOTTED, text)
-}
-
-fn check_policy(text: &str) -> Result<String, NameError> {
-    check_label("policy", MAX_NODE_NAME_BYTES, UNDOTTED, text)
-}
-
-fn check_host_group(text: &str) -> Result<String, NameError> {
-    check_label("host-group", MAX_NODE_NAME_BYTES, UNDOTTED, text)
-}
-
-fn check_remote(text: &str) -> Result<String, NameError> {
-    check_label("remote", MAX_NODE_NAME_BYTES, DOTTED, text)
 }
 
 fn check_room(text: &str) -> Result<String, NameError> {

@@ -30,7 +30,7 @@ pub struct NodeServices<S: Restore + 'static> {
     pub own: NodeName,
     pub peer: NodeName,
     /// The incarnation: a random number of this process, which identifies its proposals.
-    pub life: u64,
+    pub incarnation: u64,
     /// The local store.
     pub store: Rc<S>,
     /// The replicas' records in the store.
@@ -41,24 +41,10 @@ pub struct NodeServices<S: Restore + 'static> {
     pub runtime: RuntimeHandle,
     /// Buffers for volume I/O.
     pub buffers: BufferPool,
-    pub surroundings: Rc<dyn ClusterContext>,
+    pub cluster: Rc<dyn ClusterContext>,
     /// Exports volumes to hosts.
     pub hosts: Rc<dyn Hosts<S>>,
-    pub patience: Timeouts,
-}
-
-impl<S: Restore + 'static> NodeServices<S> {
-    pub(super) fn incarnation(&self) -> u64 {
-        self.life
-    }
-
-    pub(super) fn cluster(&self) -> &Rc<dyn ClusterContext> {
-        &self.surroundings
-    }
-
-    pub(super) fn timeouts(&self) -> &Timeouts {
-        &self.patience
-    }
+    pub timeouts: Timeouts,
 }
 
 /// A node's replicas of all mirrored volumes. Clones are handles to the same node.
@@ -146,13 +132,6 @@ impl<S: LocalStore + 'static> Node<S> {
         Self { shared }
     }
 
-    /// Handles a committed control state.
-    pub fn handle_state(&self, state: &ControlState) {
-        let mut all = state.changed_volumes(None);
-        all.extend(self.shared.local_replicas.borrow().keys());
-        self.handle_changes(state, &all);
-    }
-
     /// The same, if only these volumes have changed since the last state.
     pub fn handle_changes(&self, state: &ControlState, changed: &BTreeSet<VolumeId>) {
         let services = &self.shared.services;
@@ -218,7 +197,7 @@ impl<S: LocalStore + 'static> Node<S> {
     pub fn heartbeat(&self) {
         let services = &self.shared.services;
         // A stuck store does not reply to the data that arrives.
-        if services.cluster().stores().1 == StoreHealth::Well {
+        if services.cluster.stores().1 == StoreHealth::Well {
             self.shared.heartbeat_at.set(services.runtime.now());
         }
     }
@@ -246,9 +225,9 @@ impl<S: LocalStore + 'static> Node<S> {
 
     /// Wakes the replicas, because the lease or the peer's reachability may have changed. Call it on every tick.
     pub fn look_again(&self) {
-        let (shared, cluster) = (&self.shared, self.shared.services.cluster());
+        let (shared, cluster) = (&self.shared, &self.shared.services.cluster);
         let is_peer_stuck = cluster.stores().1 == StoreHealth::Stuck;
-        shared.peer_stalls.observe(is_peer_stuck, shared.services.runtime.now(), shared.services.timeouts());
+        shared.peer_stalls.observe(is_peer_stuck, shared.services.runtime.now(), &shared.services.timeouts);
         let seen = Some(Conditions {
             has_lease: cluster.has_lease(),
             may_learn: cluster.may_learn(),
@@ -402,7 +381,7 @@ impl<S: Restore + 'static> Shared<S> {
             if known.is_some() {
                 return known;
             }
-            let look = strong.services.runtime.sleep(strong.services.timeouts().tick);
+            let look = strong.services.runtime.sleep(strong.services.timeouts.tick);
             drop(strong);
             look.await;
         }
@@ -423,8 +402,7 @@ impl<S: Restore + 'static> Shared<S> {
     /// How long a stream may take to start. The peer starts streams one at a time, and all are requested at once when
     /// it returns.
     pub(super) fn stream_start_timeout(&self) -> Duration {
-        self.services.timeouts().replica
-            * (1 + self.local_replicas.borrow().len() as u32 / STREAMS_PER_TIMEOUT)
+        self.services.timeouts.replica * (1 + self.local_replicas.borrow().len() as u32 / STREAMS_PER_TIMEOUT)
     }
 
     /// Since when the connection has been down; `None` while it is up.

@@ -23,12 +23,12 @@ use gemel_store_api::LocalStore;
 impl<S: LocalStore + 'static> LocalReplica<S> {
     pub(super) async fn decide(self: &Rc<Self>, node: &Rc<Shared<S>>) {
         let now = self.runtime.now();
-        let timeouts = node.services.timeouts();
+        let timeouts = &node.services.timeouts;
         self.watch_peer(node, now);
         let is_waiting = self.proposed_at.get().is_some_and(|at| now.since(at) < timeouts.proposal);
         let record = self.record.borrow().clone();
         let own = &node.services.own;
-        match node.services.cluster().stores().0 {
+        match node.services.cluster.stores().0 {
             StoreHealth::Gone => return self.leave().await,
             // A stuck store could not carry out a new epoch, and the peer that it would exclude may be the healthier
             // node.
@@ -95,7 +95,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     }
 
     async fn decide_as_primary(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord, now: Instant) {
-        let timeouts = node.services.timeouts();
+        let timeouts = &node.services.timeouts;
         let Some(replica) = self.replica(node, now) else {
             // The volume could not be opened in this epoch; retry in a new one.
             self.proposed_at.set(Some(now));
@@ -162,7 +162,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             PeerReplica::Behind if !is_both => self.start_resync(node, record),
             PeerReplica::Lost | PeerReplica::Silent(_) => self.try_again(node, now),
             // This node can serve only while it has no proposal with an unknown outcome.
-            PeerReplica::Whole | PeerReplica::Level if !is_both && node.services.cluster().may_learn() => {
+            PeerReplica::Whole | PeerReplica::Level if !is_both && node.services.cluster.may_learn() => {
                 // From the proposal on, acknowledgements require both nodes.
                 let serving = self.serving.borrow();
                 if let Some(serving) = serving.as_ref().filter(|_| !mutant::is(Mutant::ExpandWithoutBoth)) {
@@ -188,14 +188,14 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         // A replica that is working through a long queue has not timed out.
         let last_contact = serving.answered_at.max(node.heartbeat_at.get());
         let silent_since = serving.mirror.silent_since().map(|owed| owed.max(last_contact));
-        Some(if node.services.cluster().stores().1 == StoreHealth::Gone {
+        Some(if node.services.cluster.stores().1 == StoreHealth::Gone {
             PeerReplica::Lost
         } else if let Some(refused) = &serving.refused {
             if refused.failure.is_some() { PeerReplica::Lost } else { PeerReplica::Silent(since(refused.at)) }
         } else if let Some(unlinked) = node.unlinked_since() {
             // There is time to dial again, unless hosts have waited for long on the lost connection.
             let is_long =
-                |owed: &Instant| since(*owed) >= node.services.timeouts().replica * LONG_WAIT_TIMEOUTS;
+                |owed: &Instant| since(*owed) >= node.services.timeouts.replica * LONG_WAIT_TIMEOUTS;
             let owed = serving.mirror.silent_since().map(|owed| owed.max(serving.answered_at));
             PeerReplica::Silent(since(owed.filter(is_long).map_or(unlinked, |owed| owed.min(unlinked))))
         } else if serving.mirror.behind().is_some() {
@@ -203,14 +203,13 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         } else if serving.mirror.is_replica_whole() {
             // Under load there are always writes that the replica has not acknowledged yet.
             match silent_since.map(since) {
-                Some(silent) if silent >= node.services.timeouts().replica => PeerReplica::Silent(silent),
+                Some(silent) if silent >= node.services.timeouts.replica => PeerReplica::Silent(silent),
                 _ if serving.mirror.is_level() => PeerReplica::Level,
                 _ => PeerReplica::Whole,
             }
         } else {
             let silent = silent_since.map_or_else(Default::default, since);
-            let is_trailing =
-                serving.mirror.is_replica_trailing() && silent < node.services.timeouts().replica;
+            let is_trailing = serving.mirror.is_replica_trailing() && silent < node.services.timeouts.replica;
             if is_trailing { PeerReplica::Trailing } else { PeerReplica::Silent(silent) }
         })
     }
@@ -222,14 +221,14 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
         let fenced_since = refused.and_then(|refused| refused.fenced_since);
-        fenced_since.is_some_and(|since| now.since(since) >= node.services.timeouts().replica)
-            && node.services.cluster().may_learn()
+        fenced_since.is_some_and(|since| now.since(since) >= node.services.timeouts.replica)
+            && node.services.cluster.may_learn()
     }
 
     /// The reason for a handover that is due now, if any. A failed handover is retried only while the requester waits,
     /// so that it cannot surprise hosts much later. Host I/O proceeds between attempts.
     fn due_hand_over(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<Message> {
-        let timeouts = node.services.timeouts();
+        let timeouts = &node.services.timeouts;
         let mut hand_over = self.hand_over.borrow_mut();
         hand_over.take_if(|wanted| now.since(wanted.asked_at) >= timeouts.hand_over);
         let was_just_tried = |tried: Instant| now.since(tried) < timeouts.replica * 2;
@@ -245,7 +244,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         record: &VolumeRecord,
         on_both_for: Duration,
     ) -> Option<Message> {
-        let (NodeServices { own, peer, .. }, timeouts) = (&node.services, node.services.timeouts());
+        let (NodeServices { own, peer, .. }, timeouts) = (&node.services, &node.services.timeouts);
         let is_peer_reliable = !node.peer_stalls.is_unreliable(self.runtime.now(), timeouts);
         match node.in_maintenance.get() {
             (true, false) if on_both_for >= timeouts.proposal => {
@@ -266,7 +265,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
 
     /// Why the replica is not accepting writes; `None` while it is.
     pub(super) fn replica_trouble(&self, node: &Rc<Shared<S>>) -> Option<Message> {
-        let (now, timeouts) = (self.runtime.now(), node.services.timeouts());
+        let (now, timeouts) = (self.runtime.now(), &node.services.timeouts);
         match self.replica(node, now)? {
             PeerReplica::Silent(since) if since < timeouts.replica && node.link().is_some() => None,
             replica @ (PeerReplica::Lost | PeerReplica::Silent(_)) => {
@@ -282,7 +281,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
 
     /// Why the primary suspends mirroring.
     fn suspension_reason(&self, node: &Rc<Shared<S>>, replica: PeerReplica) -> Message {
-        let (peer, cluster) = (&node.services.peer, node.services.cluster());
+        let (peer, cluster) = (&node.services.peer, &node.services.cluster);
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
         match (replica, refused.and_then(|refused| refused.failure.as_ref())) {
@@ -300,7 +299,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     async fn propose_to_serve(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, transition: Transition) {
         let reason = match transition {
             Transition::TakeOver => {
-                let trouble = node.services.cluster().peer_trouble();
+                let trouble = node.services.cluster.peer_trouble();
                 message!("peer-replica-unavailable", peer = node.services.peer, trouble)
             }
             Transition::Start => message!("epoch-reason-clean-start", node = node.services.own),
@@ -343,7 +342,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     /// Forces this node to become primary, at an administrator's request.
     pub(super) async fn force(&self, node: &Rc<Shared<S>>) -> Result<(), ForceRefused> {
         let record = self.record.borrow().clone();
-        let (NodeServices { own, records, .. }, cluster) = (&node.services, node.services.cluster());
+        let (NodeServices { own, records, .. }, cluster) = (&node.services, &node.services.cluster);
         if record.primary != *own && cluster.is_peer_alive() {
             return Err(ForceRefused::PeerThere);
         }
@@ -404,8 +403,8 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let proposed = self.role.borrow_mut().propose(transition, &node.services.peer, preconditions);
         let Some(proposed) = proposed else { return };
         self.proposed_at.set(Some(self.runtime.now()));
-        node.services.cluster().explain_epoch(self.id, reason);
-        node.services.cluster().propose(Command::BeginEpoch {
+        node.services.cluster.explain_epoch(self.id, reason);
+        node.services.cluster.propose(Command::BeginEpoch {
             volume: self.id,
             expected_epoch: proposed.expected_epoch,
             transition,
@@ -439,13 +438,13 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let resyncs = node.resyncs.clone();
         resyncs.set(resyncs.get() + 1);
         let (local, record) = (self.clone(), record.clone());
-        let failed_resync = node.services.timeouts().failed_resync;
+        let failed_resync = node.services.timeouts.failed_resync;
         self.runtime.spawn(Box::pin(async move {
             let outcome = resync.run(&joiner, |newest| common_point(&record, newest)).await;
             resyncs.set(resyncs.get() - 1);
             let tell = |message: Message| {
                 if let Some(node) = local.node.upgrade() {
-                    node.services.cluster().event(&record, message);
+                    node.services.cluster.event(&record, message);
                 }
             };
             let refusal = local.replica_failure().filter(|_| outcome.is_err());
@@ -486,7 +485,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     /// After a delay, starts a new stream to a replica that refused the last one.
     fn try_again(&self, node: &Rc<Shared<S>>, now: Instant) {
         let (Some(link), Some(serving)) = (node.link(), &mut *self.serving.borrow_mut()) else { return };
-        let was_just_tried = now.since(serving.tried_at) < node.services.timeouts().proposal;
+        let was_just_tried = now.since(serving.tried_at) < node.services.timeouts.proposal;
         if !serving.mirror.is_connected() && !was_just_tried {
             serving.tried_at = now;
             serving.mirror.connected(link);
@@ -498,7 +497,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     fn restart_stream(&self, node: &Rc<Shared<S>>, now: Instant, silence: Duration) {
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             let is_pressing = serving.mirror.holds_up_appends() || !serving.mirror.is_connected();
-            let allowed = node.services.timeouts().replica * (1 << serving.restarts.min(MAX_DOUBLINGS));
+            let allowed = node.services.timeouts.replica * (1 << serving.restarts.min(MAX_DOUBLINGS));
             if now.since(serving.tried_at) < node.stream_start_timeout()
                 || (!is_pressing && silence < allowed)
             {
@@ -526,7 +525,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             volume.close().await;
         };
         // If the replica does not reply, the drain would never finish. Writes in flight then fail.
-        let timeout = self.runtime.sleep(node.services.timeouts().replica);
+        let timeout = self.runtime.sleep(node.services.timeouts.replica);
         if !mutant::is(Mutant::HandOverUndrained) {
             select(Box::pin(drain), timeout).await;
         }
@@ -536,7 +535,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             if transition == Transition::Stop {
                 // Record the watermark so that disks that lose these writes are detected, whichever node starts.
                 let watermarks = BTreeMap::from([(self.id, Watermark::from(mirror.acknowledged()))]);
-                node.services.cluster().propose(Command::RecordWatermarks { watermarks });
+                node.services.cluster.propose(Command::RecordWatermarks { watermarks });
             }
             self.propose_as_primary(node, transition, preconditions, reason);
         } else {
@@ -551,15 +550,15 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     }
 
     fn watch_peer(&self, node: &Rc<Shared<S>>, now: Instant) {
-        let cluster = node.services.cluster();
+        let cluster = &node.services.cluster;
         let is_alive = cluster.is_peer_alive() && cluster.stores().1 == StoreHealth::Well;
         let since = self.peer_missed_since.get().unwrap_or(now);
         self.peer_missed_since.set((!is_alive).then_some(since));
     }
 
     fn misses_peer(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {
-        let (timeouts, (flooded_at, grace)) = (node.services.timeouts(), node.flood.get());
-        let timeout = match node.services.cluster().stores().1 {
+        let (timeouts, (flooded_at, grace)) = (&node.services.timeouts, node.flood.get());
+        let timeout = match node.services.cluster.stores().1 {
             // The peer reported that itself.
             StoreHealth::Gone => Duration::ZERO,
             StoreHealth::Well if now.since(flooded_at) < timeouts.replica => timeouts.primary + grace,

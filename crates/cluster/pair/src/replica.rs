@@ -172,12 +172,12 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     /// Creates the replica and starts its task.
     pub(super) fn start(node: &Rc<Shared<S>>, record: &Arc<VolumeRecord>) -> Rc<Self> {
         let services = &node.services;
-        let promised = services.cluster().promised(record.id);
+        let promised = services.cluster.promised(record.id);
         let replica = Rc::new(Self {
             id: record.id,
             node: Rc::downgrade(node),
             runtime: services.runtime.clone(),
-            role: Rc::new(RefCell::new(Role::new(services.own.clone(), services.incarnation(), promised))),
+            role: Rc::new(RefCell::new(Role::new(services.own.clone(), services.incarnation, promised))),
             record: Rc::new(RefCell::new(record.clone())),
             serving: RefCell::new(None),
             promised: Cell::new(promised),
@@ -220,7 +220,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             self.attach_hosts(&node).await;
             self.tell_settled(&node);
             self.decide(&node).await;
-            let timeouts = node.services.timeouts();
+            let timeouts = &node.services.timeouts;
             // Wake early enough to notice in time a write that starts now and gets no reply.
             let pause = if self.is_idle(&node) { timeouts.replica / 2 } else { timeouts.tick };
             drop(node);
@@ -339,7 +339,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     pub(super) fn want_hand_over(&self, reason: Message) -> bool {
         let is_both = self.record.borrow().in_sync.len() == 2;
         let is_attached = self.serving.borrow().as_ref().is_some_and(|serving| serving.is_attached);
-        let stores = self.node.upgrade().map(|node| node.services.cluster().stores());
+        let stores = self.node.upgrade().map(|node| node.services.cluster.stores());
         let is_possible = is_both && is_attached && stores.is_some_and(|(_, peer)| peer == StoreHealth::Well);
         if is_possible {
             let mut hand_over = self.hand_over.borrow_mut();
@@ -454,7 +454,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         if mutant::is(Mutant::PromiseNotSaved) {
             return true;
         }
-        let is_saved = node.services.cluster().save_promise(self.id, promised).await;
+        let is_saved = node.services.cluster.save_promise(self.id, promised).await;
         if is_saved {
             self.saved_promise.set(self.saved_promise.get().max(promised));
         }
@@ -495,7 +495,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let mirror = Mirror::new(store.clone(), runtime.clone(), self.id, epoch, held, requirement);
         mirror.record_latency_in(node.mirror_latency.clone());
         let (role, newest) = (self.role.clone(), self.record.clone());
-        let cluster = services.cluster().clone();
+        let cluster = services.cluster.clone();
         let permit = Rc::new(Permit::new(move || {
             let has_lease = cluster.has_lease() || mutant::is(Mutant::LeaseIgnored);
             // A lease may belong to the state that deposes this node, and arrive before this replica has processed it.
@@ -547,7 +547,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         if self.problem.replace(Some(why.clone())).as_ref() != Some(why) {
             let message =
                 message!("replica-cannot-serve", node = node.services.own, volume = record.name, why);
-            node.services.cluster().event(record, message);
+            node.services.cluster.event(record, message);
         }
     }
 
@@ -647,7 +647,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     /// Lets both stores forget the holes that both of them have.
     fn tell_settled(&self, node: &Rc<Shared<S>>) {
         let now = self.runtime.now();
-        if now.since(self.settled_reported_at.get()) < node.services.timeouts().settled {
+        if now.since(self.settled_reported_at.get()) < node.services.timeouts.settled {
             return;
         }
         self.settled_reported_at.set(now);

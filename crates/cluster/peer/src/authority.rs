@@ -105,12 +105,7 @@ impl Authority {
     /// # Errors
     /// [`AuthorityError::Make`].
     pub fn create(cluster: ClusterUuid) -> Result<Self, AuthorityError> {
-        Self::with_names(cluster, Vec::new())
-    }
-
-    /// Creates a CA whose certificate lists the [names of the consoles](super::console_names).
-    pub(super) fn with_names(cluster: ClusterUuid, names: Vec<String>) -> Result<Self, AuthorityError> {
-        Self::generate(cluster, names, 0)
+        Self::generate(cluster, Vec::new(), 0)
     }
 
     /// Creates the CA that replaces the one with this certificate.
@@ -122,7 +117,11 @@ impl Authority {
         )
     }
 
-    fn generate(cluster: ClusterUuid, names: Vec<String>, generation: u32) -> Result<Self, AuthorityError> {
+    pub(crate) fn generate(
+        cluster: ClusterUuid,
+        names: Vec<String>,
+        generation: u32,
+    ) -> Result<Self, AuthorityError> {
         let (key, mut parameters) = (KeyPair::generate_for(&PKCS_ED25519)?, parameters(cluster)?);
         parameters.serial_number = (generation > 0).then(|| u64::from(generation).into());
         parameters.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;

@@ -37,15 +37,6 @@ pub struct ConsoleAuthority {
 }
 
 impl Authority {
-    /// Derives the console CA of this cluster, whose name is `name`.
-    ///
-    /// # Errors
-    /// [`AuthorityError::NoKey`] if the key is not of the type that [`Self::create`] generates;
-    /// [`AuthorityError::Make`].
-    pub(crate) fn of_consoles(&self, name: &ClusterName) -> Result<ConsoleAuthority, AuthorityError> {
-        self.console_authority(name, ConsoleNames::of(self))
-    }
-
     pub(super) fn console_authority(
         &self,
         name: &ClusterName,
@@ -205,8 +196,13 @@ mod tests {
     fn the_certificate_is_the_same_each_time_and_names_its_cluster() {
         let cluster = ClusterUuid([3; 16]);
         let authority = Authority::create(cluster).unwrap();
-        let pem =
-            |name: &str| authority.of_consoles(&name.parse().unwrap()).unwrap().certificate_pem().to_owned();
+        let pem = |name: &str| {
+            authority
+                .console_authority(&name.parse().unwrap(), ConsoleNames::of(&authority))
+                .unwrap()
+                .certificate_pem()
+                .to_owned()
+        };
         assert_eq!(pem("main"), pem("main"));
         let der = CertificateDer::from_pem_slice(pem("main").as_bytes()).unwrap();
         let (_, certificate) = x509_parser::parse_x509_certificate(&der).unwrap();

@@ -35,7 +35,7 @@ pub fn create_authority(
     names: impl IntoIterator<Item = String>,
 ) -> Result<Authority, AuthorityError> {
     let valid = names.into_iter().filter(|name| ConsoleNames::default().add(name));
-    Authority::with_names(cluster, valid.chain([LOCALHOST.to_owned()]).collect())
+    Authority::generate(cluster, valid.chain([LOCALHOST.to_owned()]).collect(), 0)
 }
 
 /// Loads the console CA of the node whose keys are in `directory`.

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use gemel_cluster::raft::log::{Identity, Recovered, recover};
     use gemel_cluster::raft::member::{Member, Timing};
-    use gemel_cluster::raft::{Consensus, Effect, MemberId};
+    use gemel_cluster::raft::{Effect, MemberId};
 
     const TIMING: Timing = Timing { election_ticks: 4, heartbeat_ticks: 1 };
 

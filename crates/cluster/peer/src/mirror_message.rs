@@ -20,9 +20,4 @@ impl MirrorMessage {
     pub fn into_bytes(self) -> Bytes {
         self.encoded
     }
-
-    /// The length of the encoded message.
-    pub(crate) fn byte_count(&self) -> usize {
-        self.encoded.len()
-    }
 }

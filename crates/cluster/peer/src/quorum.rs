@@ -362,11 +362,6 @@ impl QuorumHandle {
         let _ = self.inputs.send(Input::GiveBack).await;
     }
 
-    /// Resumes requesting leases after [`Self::give_back`].
-    pub async fn resume(&self) {
-        let _ = self.inputs.send(Input::Resume).await;
-    }
-
     /// Repeats `request` until the status `is_wanted`, for at most `timeout`. Returns whether it is. A request to change
     /// the voters is lost if the leader changes.
     pub async fn request_until<F: Future<Output = ()>>(
@@ -507,7 +502,6 @@ enum Input {
     Link(LinkEvent),
     Propose(Box<Command>, oneshot::Sender<Result<Outcome, ProposalError>>),
     GiveBack,
-    Resume,
     Replace(NodeName),
     Remove(NodeName),
     Answer(oneshot::Sender<()>),

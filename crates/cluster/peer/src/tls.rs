@@ -323,34 +323,17 @@ pub struct AdministratorKeys {
     identity: Identity,
 }
 
-/// Why an identity file could not be loaded.
-#[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
-    /// The file could not be read.
-    #[error("cannot read the identity file {path}: {source}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The underlying error.
-        source: std::io::Error,
-    },
-    /// The file has the wrong contents.
-    #[error(
-        "{0} is not an identity file: use the admin.pem created by `gemel cluster init`, which contains a \
-         certificate, the CA certificate and a private key"
-    )]
-    Other(PathBuf),
-}
-
 impl AdministratorKeys {
     /// Reads an identity.
     ///
     /// # Errors
-    /// [`IdentityError`].
-    pub fn load(path: &Path) -> Result<Self, IdentityError> {
+    /// The reason, in words.
+    pub fn load(path: &Path) -> Result<Self, String> {
         let text = small_file::read_text(path)
-            .map_err(|source| IdentityError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).ok_or_else(|| IdentityError::Other(path.to_owned()))
+            .map_err(|error| format!("cannot read the identity file {}: {error}", path.display()))?;
+        Self::parse(&text).ok_or_else(|| format!(
+                "{} is not an identity file: use the admin.pem created by `gemel cluster init`, which contains a \
+                 certificate, the CA certificate and a private key", path.display()))
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -468,11 +451,6 @@ pub fn check_callee(
     let (leaf, key) =
         leaf.zip(leaf.and_then(fingerprint)).ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
     keys.check_key(member, kind, leaf, &key).map_err(io::Error::other)
-}
-
-/// The settings of [`Keys::accept`].
-pub fn accepting(keys: &Keys) -> Arc<rustls::ServerConfig> {
-    keys.acceptor(false).config().clone()
 }
 
 #[cfg(test)]

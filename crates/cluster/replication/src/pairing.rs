@@ -147,6 +147,7 @@ mod tests {
     use super::*;
     use gemel_cluster::state::remote::RemoteInvitation;
     use gemel_cluster::state::user::KeyDigest;
+    use gemel_message::ToMessage;
 
     /// Has the remote `campus` with replicas, and the key 0x0a.
     fn third_site() -> ControlState {
@@ -226,6 +227,6 @@ mod tests {
     #[test]
     fn a_remote_that_volumes_are_sent_to_is_not_removed() {
         let refused = removal(&third_site(), &"dr".parse().unwrap());
-        assert!(matches!(refused, Err(Rejection::RemoteInUse { .. })), "{refused:?}");
+        assert_eq!(refused.unwrap_err().to_message().id(), "remote-in-use");
     }
 }

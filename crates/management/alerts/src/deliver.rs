@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use lettre::address::AddressError;
+use lettre::address::Address;
 use lettre::message::{Mailbox, header};
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
@@ -41,29 +41,12 @@ const TEAMS_URLS: [&str; 5] = [
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.to_message())]
 pub enum DeliveryError {
-    /// An invalid email address.
-    Address {
-        /// The address as given.
-        address: String,
-        /// What is wrong with it.
-        source: AddressError,
-    },
     /// The email could not be built.
     Mail(#[from] lettre::error::Error),
-    /// The mail server did not accept the email.
-    Server {
-        /// The server's name and port.
-        server: String,
-        /// The server's response, or the connection error.
-        reason: String,
-    },
     /// The mail server permanently refused the email, because of its addresses or its contents.
-    Rejected {
-        /// The server's name and port.
-        server: String,
-        /// The server's response.
-        reason: String,
-    },
+    Rejected(gemel_message::Message),
+    /// An address is invalid, or the mail server or the webhook could not take the message.
+    Failed(gemel_message::Message),
     /// The mail server accepted the email for only some addresses. Sending it again would duplicate it.
     Partial {
         /// The others.
@@ -71,13 +54,6 @@ pub enum DeliveryError {
         /// Those of them that it may accept later.
         deferred: Vec<String>,
         /// The server's response.
-        reason: String,
-    },
-    /// The webhook could not be reached.
-    Unreachable {
-        /// Scheme and host of its URL.
-        host: String,
-        /// The connection error.
         reason: String,
     },
     /// The webhook returned an error.
@@ -96,24 +72,18 @@ pub enum DeliveryError {
 impl DeliveryError {
     /// Whether the recipient may have refused only this message, for example for its size or by a content filter.
     pub fn may_concern_contents(&self) -> bool {
-        matches!(self, Self::Rejected { .. } | Self::Refused { status: 400 | 403 | 406 | 413 | 422, .. })
+        matches!(self, Self::Rejected(_) | Self::Refused { status: 400 | 403 | 406 | 413 | 422, .. })
     }
 }
 
 impl ToMessage for DeliveryError {
     fn to_message(&self) -> gemel_message::Message {
         match self {
-            Self::Address { address, source } => {
-                message!("delivery-address-invalid", address = address.escape_debug(), error = source)
-            }
             Self::Mail(error) => message!("delivery-mail-invalid", error),
-            Self::Server { server, reason } | Self::Rejected { server, reason } => {
-                message!("delivery-mail-server-failed", server, reason)
-            }
+            Self::Rejected(reason) | Self::Failed(reason) => reason.clone(),
             Self::Partial { addresses, reason, .. } => {
                 message!("delivery-addresses-refused", addresses = addresses.join(", "), reason)
             }
-            Self::Unreachable { host, reason } => message!("delivery-webhook-unreachable", host, reason),
             Self::Refused { host, status } => message!("delivery-webhook-refused", host, status),
             Self::Sealed => message!("delivery-secret-unreadable"),
             Self::Late => message!("delivery-timed-out", seconds = DELIVERY_TIMEOUT.as_secs()),
@@ -155,8 +125,14 @@ pub async fn deliver_deferred(channel: &Channel, message: &Message, addresses: V
 fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
     let Channel::Mail { server, port, security, credentials, from, to } = channel else { return Ok(()) };
     let mailbox = |address: &String| {
-        let parsed = address.parse().map(|email| Mailbox::new(None, email));
-        parsed.map_err(|source| DeliveryError::Address { address: address.clone(), source })
+        let parsed = address.parse::<Address>().map(|email| Mailbox::new(None, email));
+        parsed.map_err(|error| {
+            DeliveryError::Failed(message!(
+                "delivery-address-invalid",
+                address = address.escape_debug(),
+                error
+            ))
+        })
     };
     let builder = lettre::Message::builder().from(mailbox(from)?).subject(&message.subject);
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -177,11 +153,8 @@ fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
             reason = format!("{reason}: {cause}");
             source = cause.source();
         }
-        let server = format!("{server}:{port}");
-        match is_rejection(&error) {
-            true => DeliveryError::Rejected { server, reason },
-            false => DeliveryError::Server { server, reason },
-        }
+        let reason = message!("delivery-mail-server-failed", server = format!("{server}:{port}"), reason);
+        if is_rejection(&error) { DeliveryError::Rejected(reason) } else { DeliveryError::Failed(reason) }
     };
     let credentials = match credentials {
         Some((user, password)) => {
@@ -307,7 +280,13 @@ fn basic_credentials(url: &str) -> Option<String> {
 
 async fn post(url: &Secret, token: Option<&Secret>, message: &Message) -> Result<(), DeliveryError> {
     let url = url.clear().ok_or(DeliveryError::Sealed)?;
-    let unreachable = |reason: String| DeliveryError::Unreachable { host: without_credentials(url), reason };
+    let unreachable = |reason: String| {
+        DeliveryError::Failed(message!(
+            "delivery-webhook-unreachable",
+            host = without_credentials(url),
+            reason
+        ))
+    };
     let body = body(url, message);
     let mut request = Request::post(url).header("content-type", "application/json");
     if let Some(token) = token {

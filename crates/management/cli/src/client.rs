@@ -141,7 +141,7 @@ async fn connect_remotely(
              and pass it with --identity or GEMEL_IDENTITY"
         )));
     };
-    let keys = AdministratorKeys::load(&path).map_err(|error| CliError::Usage(error.to_string()))?;
+    let keys = AdministratorKeys::load(&path).map_err(CliError::Usage)?;
     let tls = parsed.tls_config(keys.client()).map_err(|error| CliError::Local(root_cause(&error)))?;
     let tls = tls.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
     let failed = |reason: String, is_distrust| Failure { text: format!("{address} ({reason})"), is_distrust };

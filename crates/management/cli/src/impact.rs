@@ -50,7 +50,7 @@ pub(crate) fn has_dry_run(noun: &Noun) -> bool {
 }
 
 /// Prints what these failures would do. Returns the exit code that the status would have.
-pub(crate) async fn of_failures(client: &mut Client, output: Output, failures: Vec<String>) -> Result<u8, CliError> {
+pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<String>) -> Result<u8, CliError> {
     // A room's name may contain a comma.
     let parts = |text: &String| match text.to_ascii_lowercase().starts_with("room:") {
         true => vec![text.clone()],

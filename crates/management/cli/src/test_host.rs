@@ -96,7 +96,7 @@ pub(crate) async fn unless_interrupted<T>(
 }
 
 /// The result of a run, given that of the clean-up after it.
-pub(crate) fn with_clean_up<T>(run: Result<T, CliError>, clean_up: Result<(), CliError>) -> Result<T, CliError> {
+pub fn with_clean_up<T>(run: Result<T, CliError>, clean_up: Result<(), CliError>) -> Result<T, CliError> {
     match (run, clean_up) {
         (Err(error), Err(left)) => Err(CliError::Refused(format!("{error}. In addition, {left}"))),
         (run, clean_up) => clean_up.and(run),

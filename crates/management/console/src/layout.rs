@@ -133,7 +133,7 @@ impl Page {
     }
 
     /// The answer to a query that the page cannot do without.
-    pub(crate) fn require<T>(&self, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Unavailable> {
+    pub fn require<T>(&self, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Unavailable> {
         answer.map(tonic::Response::into_inner).map_err(|error| self.unavailable(&error))
     }
 

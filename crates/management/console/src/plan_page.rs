@@ -67,7 +67,7 @@ pub async fn failure(page: Page) -> Result<Response, Unavailable> {
 
 /// Whether a form has accepted the losses that its call would have now, which may have grown since its plan. `None` if the user
 /// has to see that plan first.
-pub(crate) async fn accepts_loss(form: &Submission, call: &Call, request: &Map<String, Value>) -> Option<bool> {
+pub async fn accepts_loss(form: &Submission, call: &Call, request: &Map<String, Value>) -> Option<bool> {
     let accepted = form.fields.get(ACCEPT_LOSS);
     // A dry run would use up an attempt at a password or a code.
     if accepted.is_empty() && form.fields.request().any(|(name, _)| actions::is_secret(name)) {

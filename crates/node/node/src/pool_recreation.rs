@@ -100,8 +100,7 @@ mod tests {
     use super::*;
     use crate::engine::DiskReport;
     use gemel_base::units::VolumeId;
-    use gemel_cluster::state::history::KeptThrough;
-    use gemel_cluster::state::volume::{Redundancy, SectorSize, Transition};
+    use gemel_cluster::state::volume::{Redundancy, SectorSize, Transition, Watermark};
     use gemel_cluster::state::{ClusterUuid, Command};
     use gemel_rpc::management::{Attention, Witness};
 
@@ -158,7 +157,7 @@ mod tests {
             volume: VolumeId(1),
             expected_epoch: 2,
             primary: "b".parse().unwrap(),
-            kept_through: KeptThrough { epoch: 1, sequence: 7 },
+            kept_through: Watermark { epoch: 1, sequence: 7 },
             forced_unix_ms: 9,
         };
         let forced = [&alone[..], &[forced]].concat();

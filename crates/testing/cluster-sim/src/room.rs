@@ -271,7 +271,7 @@ impl DataPlane {
         let node = Node::new(NodeServices {
             own: name(index),
             peer: name(1 - index),
-            life: incarnation.member.incarnation_id,
+            incarnation: incarnation.member.incarnation_id,
             store: store.clone(),
             records: Rc::new(ReplicaRecords {
                 store: store.clone(),
@@ -280,7 +280,7 @@ impl DataPlane {
             newest: Box::new(newest),
             runtime: incarnation.world.clone(),
             buffers: BufferPool::new(1 << 20),
-            surroundings: Rc::new(NodeContext {
+            cluster: Rc::new(NodeContext {
                 incarnation: Rc::downgrade(incarnation),
                 seen_index: seen_index.clone(),
             }),
@@ -288,7 +288,7 @@ impl DataPlane {
                 incarnation: Rc::downgrade(incarnation),
                 luns: luns.clone(),
             }),
-            patience: TIMEOUTS,
+            timeouts: TIMEOUTS,
         });
         let data = Rc::new(Self {
             cluster: cluster.clone(),

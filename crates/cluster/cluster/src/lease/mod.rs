@@ -262,7 +262,7 @@ impl Granter {
     }
 
     /// Handles a voter's confirmation. Returns true if the lease should be granted now.
-    pub(crate) fn handle_confirmed(&mut self, voter: MemberId, holder: &NodeName, request: LeaseRequest) -> bool {
+    pub fn handle_confirmed(&mut self, voter: MemberId, holder: &NodeName, request: LeaseRequest) -> bool {
         let (majority, is_voter) = (self.majority(), self.voters.contains(&voter));
         let Some(requests) = self.confirming.get_mut(holder) else { return false };
         let Some(at) = requests.iter().position(|(asked, _)| *asked == request) else { return false };

@@ -4,8 +4,8 @@
 use super::{PeerInfo, Quorum, SeatKind};
 use crate::mutant::{self, Mutant};
 use crate::name::NodeName;
+use crate::raft::MemberId;
 use crate::raft::log::Medium;
-use crate::raft::{Consensus, MemberId};
 use crate::state::Command;
 use crate::state::format::NEWEST_FORMAT;
 use crate::state::node::Description;

@@ -35,7 +35,7 @@ use super::lease::{LeaseTerms, StoreHealth, Voter};
 use super::name::NodeName;
 use super::raft::log::Medium;
 use super::raft::member::Member;
-use super::raft::{self, Consensus, ConsensusError, Leadership, MemberId, Voters};
+use super::raft::{self, ConsensusError, Leadership, MemberId, Voters};
 use super::state::volume::MAX_VOLUMES;
 use super::state::{Command, ControlState, DecodeError, Outcome, Rejection};
 use gemel_message::{ToMessage, message};
@@ -419,7 +419,6 @@ impl<M: Medium> Quorum<M> {
                 }
                 Err(error) => self.failure = Some(error.to_message()),
             },
-            raft::Effect::BarrierReached { .. } => {}
             raft::Effect::LeadershipChanged(leadership) => self.handle_leadership(leadership),
             raft::Effect::VotersChanged(voters) => {
                 self.is_snapshot_due = true;

@@ -14,7 +14,7 @@ use raft::{Config, RawNode, SnapshotStatus, SoftState, StateRole};
 
 use super::log::{Identity, Log, LogError, LogImage, Medium};
 use super::wire::{self, WireError};
-use super::{Consensus, ConsensusError, Effect, Leadership, LogPosition, MAX_ENTRY_BYTES, MemberId, Voters};
+use super::{ConsensusError, Effect, Leadership, LogPosition, MAX_ENTRY_BYTES, MemberId, Voters};
 use crate::mutant::{self, Mutant};
 use gemel_base::codec::{Reader, Writer};
 
@@ -37,8 +37,6 @@ pub struct Member<M: Medium> {
     members: ConfState,
     applied: LogPosition,
     leadership: Leadership,
-    /// Pending read barriers: the index that must be delivered first, and the token.
-    barriers: Vec<(u64, u64)>,
     /// Ticks since a snapshot was sent to each member. Nothing else is sent to that member until it has the snapshot.
     snapshots_sent: BTreeMap<u64, usize>,
     snapshot_timeout_ticks: usize,
@@ -113,7 +111,6 @@ impl<M: Medium> Member<M> {
             members: metadata.get_conf_state().clone(),
             applied: LogPosition { index: metadata.index, term: metadata.term },
             leadership: Leadership { term, leader: None, may_decide: false },
-            barriers: Vec::new(),
             snapshots_sent: BTreeMap::new(),
             snapshot_timeout_ticks: 2 * timing.election_ticks,
             effects: VecDeque::new(),
@@ -178,14 +175,6 @@ impl<M: Medium> Member<M> {
                 let snapshot = ready.snapshot().clone();
                 self.restore(&snapshot).map_err(|_| LogError::Contradiction(0))?;
             }
-            for read in ready.take_read_states() {
-                if let Ok(token) = read.request_ctx.as_slice().try_into().map(u64::from_le_bytes) {
-                    self.barriers.push((read.index, token));
-                }
-            }
-            if mutant::is(Mutant::BarrierAtOnce) {
-                self.reach_barriers();
-            }
             self.apply(ready.take_committed_entries())?;
             let mut light = self.node.advance(ready);
             if let Some(commit) = light.commit_index() {
@@ -194,7 +183,6 @@ impl<M: Medium> Member<M> {
             self.send(light.take_messages());
             self.apply(light.take_committed_entries())?;
             self.node.advance_apply();
-            self.reach_barriers();
         }
         self.notice_leadership();
         Ok(())
@@ -230,7 +218,7 @@ impl<M: Medium> Member<M> {
         let snapshots = messages.iter().filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
         self.snapshots_sent.extend(snapshots.map(|message| (message.to, 0)));
         let sends = messages.into_iter().map(|message| Effect::Send {
-            to: wire::receiver(&message),
+            to: MemberId(message.to),
             message: wire::encode_message(&message),
         });
         self.effects.extend(sends);
@@ -286,14 +274,6 @@ impl<M: Medium> Member<M> {
         self.effects.push_back(Effect::Restored { index: metadata.index, snapshot: state });
         self.effects.push_back(Effect::VotersChanged(self.voters.clone()));
         Ok(())
-    }
-
-    /// Completes the barriers whose entries have all been delivered.
-    fn reach_barriers(&mut self) {
-        let applied = self.applied.index;
-        let is_reached = |index: u64| index <= applied || mutant::is(Mutant::BarrierAtOnce);
-        let reached = self.barriers.extract_if(.., |(index, _)| is_reached(*index));
-        self.effects.extend(reached.map(|(_, token)| Effect::BarrierReached { token }));
     }
 
     fn notice_leadership(&mut self) {
@@ -366,8 +346,12 @@ impl<M: Medium> Member<M> {
     }
 }
 
-impl<M: Medium> Consensus for Member<M> {
-    fn handle_tick(&mut self) -> Result<(), ConsensusError> {
+impl<M: Medium> Member<M> {
+    /// Advances time by one tick.
+    ///
+    /// # Errors
+    /// [`ConsensusError::Failed`].
+    pub fn handle_tick(&mut self) -> Result<(), ConsensusError> {
         self.check_alive()?;
         if let Err(error) = self.log.seal() {
             return Err(self.fail(error));
@@ -377,7 +361,11 @@ impl<M: Medium> Consensus for Member<M> {
         self.pump()
     }
 
-    fn handle_message(&mut self, message: &[u8]) -> Result<(), ConsensusError> {
+    /// Queues a message from another member. It has no effect before [`Self::sync`].
+    ///
+    /// # Errors
+    /// [`ConsensusError::BadMessage`] if it is malformed; the caller should close the link. [`ConsensusError::Failed`].
+    pub fn handle_message(&mut self, message: &[u8]) -> Result<(), ConsensusError> {
         self.check_alive()?;
         let message = wire::decode_message(message)?;
         // Addressed to another incarnation of this member, whose log and promises are not ours.
@@ -395,7 +383,13 @@ impl<M: Medium> Consensus for Member<M> {
         Ok(())
     }
 
-    fn propose(&mut self, entry: Vec<u8>) -> Result<LogPosition, ConsensusError> {
+    /// Proposes an entry; only the leader may. [`Self::sync`] sends it. The entry is committed when
+    /// [`Effect::Committed`] has the position returned here, and lost when another entry commits at or after its index.
+    ///
+    /// # Errors
+    /// [`ConsensusError::NotLeader`], [`ConsensusError::Busy`], [`ConsensusError::TooLarge`],
+    /// [`ConsensusError::Failed`].
+    pub fn propose(&mut self, entry: Vec<u8>) -> Result<LogPosition, ConsensusError> {
         self.check_alive()?;
         self.check_leader()?;
         if entry.len() > MAX_ENTRY_BYTES || entry.is_empty() {
@@ -406,18 +400,22 @@ impl<M: Medium> Consensus for Member<M> {
         Ok(self.last_place())
     }
 
-    fn sync(&mut self) -> Result<(), ConsensusError> {
+    /// Makes everything proposed and received durable with a single sync (group commit), and produces the resulting
+    /// effects. A tick does the same.
+    ///
+    /// # Errors
+    /// [`ConsensusError::Failed`].
+    pub fn sync(&mut self) -> Result<(), ConsensusError> {
         self.check_alive()?;
         self.pump()
     }
 
-    fn read_barrier(&mut self, token: u64) -> Result<(), ConsensusError> {
-        self.check_alive()?;
-        self.node.read_index(token.to_le_bytes().to_vec());
-        self.pump()
-    }
-
-    fn change_voters(
+    /// Adds a voter, removes one, or replaces one in a single change.
+    ///
+    /// # Errors
+    /// As [`Self::propose`]; [`ConsensusError::BadChange`] if the change leaves no voter, adds an existing one, or
+    /// gives two voters the same name.
+    pub fn change_voters(
         &mut self,
         add: Option<(MemberId, String)>,
         remove: Option<MemberId>,
@@ -445,14 +443,23 @@ impl<M: Medium> Consensus for Member<M> {
         Ok(place)
     }
 
-    fn transfer_leadership(&mut self, to: MemberId) -> Result<(), ConsensusError> {
+    /// Transfers leadership to another voter. The transfer may fail, and nothing can be proposed while it is in
+    /// progress.
+    ///
+    /// # Errors
+    /// [`ConsensusError::NotLeader`], [`ConsensusError::Failed`].
+    pub fn transfer_leadership(&mut self, to: MemberId) -> Result<(), ConsensusError> {
         self.check_alive()?;
         self.check_leader()?;
         self.node.transfer_leader(to.0);
         self.pump()
     }
 
-    fn compact(&mut self, applied_index: u64, snapshot: Vec<u8>) -> Result<(), ConsensusError> {
+    /// Replaces the log up to `applied_index` with a snapshot of the state machine at that index.
+    ///
+    /// # Errors
+    /// [`ConsensusError::Busy`] while voters change; [`ConsensusError::Failed`].
+    pub fn compact(&mut self, applied_index: u64, snapshot: Vec<u8>) -> Result<(), ConsensusError> {
         self.check_alive()?;
         // The voters and members below reflect all applied entries, so the snapshot must too.
         if applied_index != self.applied.index || !self.members.voters_outgoing.is_empty() {
@@ -472,11 +479,13 @@ impl<M: Medium> Consensus for Member<M> {
         written.map_err(|error| self.fail(error))
     }
 
-    fn poll_effect(&mut self) -> Option<Effect> {
+    /// The next effect, or `None` until there is new input.
+    pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    fn leadership(&self) -> Leadership {
+    /// The current leader and term.
+    pub fn leadership(&self) -> Leadership {
         self.leadership
     }
 }

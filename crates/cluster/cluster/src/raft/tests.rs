@@ -2,8 +2,8 @@
 //! delays and reorders messages.
 //!
 //! Oracle: all members deliver the same entry at every index, in order and once each. A snapshot represents exactly the
-//! entries before it. An entry that a proposer saw committed is never lost. A barrier waits for everything committed
-//! before it. All faults are repaired at the end of a run, which must then commit again.
+//! entries before it. An entry that a proposer saw committed is never lost. All faults are repaired at the end of a
+//! run, which must then commit again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,8 +97,6 @@ struct Seat {
     state: u64,
     /// Proposals of this run whose outcome is open.
     proposed: BTreeSet<LogPosition>,
-    /// Barriers asked for, and the greatest index known committed then.
-    barriers: BTreeMap<u64, u64>,
 }
 
 struct World {
@@ -171,8 +169,7 @@ impl World {
             0..50 => self.deliver(is_healing)?,
             50..80 => self.with_member(seat, |member| member.handle_tick())?,
             80..90 if is_quiet => {}
-            80..86 => self.propose(seat)?,
-            86..88 => self.ask_barrier(seat)?,
+            80..88 => self.propose(seat)?,
             88..90 => self.compact(seat)?,
             90..95 => self.seat_strangers(seat)?,
             _ if is_healing => {}
@@ -247,13 +244,6 @@ impl World {
                 Effect::Send { to, message } => self.network.push((seat, to, message)),
                 Effect::Committed { place, entry } => self.committed(seat, place, entry)?,
                 Effect::Restored { index, snapshot } => self.restored(seat, index, &snapshot)?,
-                Effect::BarrierReached { token } => {
-                    let min_index = self.seats[seat].barriers.remove(&token).unwrap_or(0);
-                    if self.seats[seat].applied_index < min_index {
-                        return Err(format!("barrier {token} reached before entry {min_index}"));
-                    }
-                    self.sometimes.insert("barrier reached");
-                }
                 Effect::LeadershipChanged(_) | Effect::VotersChanged(_) => {}
             }
         }
@@ -327,14 +317,6 @@ impl World {
         self.with_member(seat, |_| Ok(()))
     }
 
-    fn ask_barrier(&mut self, seat: usize) -> Result<(), String> {
-        let committed = self.acknowledged.last().map_or(0, |place| place.index);
-        let token = self.next_number;
-        self.next_number += 1;
-        self.seats[seat].barriers.insert(token, committed);
-        self.with_member(seat, |member| member.read_barrier(token))
-    }
-
     fn compact(&mut self, seat: usize) -> Result<(), String> {
         let state = self.seats[seat].state.to_le_bytes().to_vec();
         if self.seats[seat].member.as_ref().is_some_and(|member| member.log_length() > 6) {
@@ -367,7 +349,6 @@ impl World {
         if self.seats[seat].member.take().is_some() {
             self.seats[seat].medium.crash(&mut self.random);
             self.seats[seat].proposed.clear();
-            self.seats[seat].barriers.clear();
             self.sometimes.insert("crash");
         }
     }
@@ -455,14 +436,7 @@ fn random_worlds_keep_every_promise_and_replay_exactly() {
             assert_eq!(run_seed(seed).unwrap().0, trace, "seed {seed} took another way");
         }
     }
-    let expected = [
-        "a message is doubled",
-        "barrier reached",
-        "caught up by a snapshot",
-        "crash",
-        "damage found",
-        "log lost",
-    ];
+    let expected = ["a message is doubled", "caught up by a snapshot", "crash", "damage found", "log lost"];
     assert_eq!(sometimes.into_iter().collect::<Vec<_>>(), expected);
 }
 
@@ -476,7 +450,6 @@ fn every_seeded_bug_is_found() {
         Mutant::ChecksumIgnored,
         Mutant::KeepConflictingEntries,
         Mutant::ReuseIdentity,
-        Mutant::BarrierAtOnce,
     ];
     let run = |seed| run_seed(seed).map(drop);
     search::all_are_found("raft", &bugs, |bug| {

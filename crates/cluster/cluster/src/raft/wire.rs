@@ -5,7 +5,6 @@
 
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 
-use super::MemberId;
 use gemel_base::codec::{CutShort, Reader, Writer};
 
 /// Why a message cannot be decoded.
@@ -28,7 +27,7 @@ pub enum WireError {
 pub(crate) fn encode_message(message: &Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     bytes.put_u8(VERSION);
-    bytes.put_u8(KINDS.iter().position(|kind| *kind == message.msg_type).map_or(u8::MAX, truncated));
+    bytes.put_u8(KINDS.iter().position(|kind| *kind == message.msg_type).map_or(u8::MAX, |at| at as u8));
     for number in numbers_of(message) {
         bytes.put_u64(number);
     }
@@ -146,11 +145,6 @@ pub(super) fn take_snapshot(reader: &mut Reader<'_>) -> Result<Snapshot, WireErr
     Ok(snapshot)
 }
 
-/// The recipient of a message.
-pub(super) fn receiver(message: &Message) -> MemberId {
-    MemberId(message.to)
-}
-
 pub(super) fn put_bytes(bytes: &mut Vec<u8>, field: &[u8]) {
     bytes.put_u32(field.len() as u32);
     bytes.put(field);
@@ -181,10 +175,6 @@ fn numbers_of(message: &Message) -> [u64; 9] {
         message.request_snapshot,
         message.reject_hint,
     ]
-}
-
-fn truncated(position: usize) -> u8 {
-    position as u8
 }
 
 const VERSION: u8 = 1;

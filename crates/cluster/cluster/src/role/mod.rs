@@ -140,7 +140,7 @@ impl Role {
     }
 
     /// Whether a write of the served epoch may be acknowledged (I1, I2).
-    pub(crate) fn may_acknowledge(&self, durable: Durable) -> bool {
+    pub fn may_acknowledge(&self, durable: Durable) -> bool {
         let Some(epoch) = self.serving else { return false };
         let is_larger_proposed = self.undecided.iter().any(|proposed| proposed.in_sync.len() > 1);
         let may_be_alone = self.is_alone() && !is_larger_proposed;

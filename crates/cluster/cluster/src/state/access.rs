@@ -81,14 +81,6 @@ pub struct InitiatorChap {
 }
 
 impl ControlState {
-    /// Whether `initiator` may see and use the volume.
-    pub(crate) fn may_access(&self, volume: &VolumeName, initiator: &InitiatorName) -> bool {
-        self.volume(volume).is_some_and(|record| {
-            let names = self.let_in(record);
-            names.contains(EVERYONE) || names.contains(initiator.as_str())
-        })
-    }
-
     /// The initiators of [`Self::let_in`], each with whether it may write. An initiator's own entry takes precedence
     /// over its host's, and that over its groups, of which any one can allow writing.
     pub fn write_access(&self, record: &VolumeRecord) -> BTreeMap<String, bool> {
@@ -133,7 +125,7 @@ impl ControlState {
         self.check_entry_exists(&initiator)?;
         let record = self.volume_mut(volume)?;
         if record.is_snapshot_export && !is_read_only {
-            return Err(Rejection::SnapshotIsReadOnly(volume.clone()));
+            return Err(Category::Conflict.because(message!("snapshot-export-read-only", volume)));
         }
         if record.access.len() >= MAX_ACCESS_ENTRIES && !record.access.contains(&initiator) {
             return Err(Rejection::LimitReached { what: "access-entries", limit: MAX_ACCESS_ENTRIES });
@@ -187,8 +179,7 @@ impl ControlState {
     pub(super) fn export_snapshot(&mut self, volume: &VolumeName) -> Result<Outcome, Rejection> {
         let record = self.volume_mut(volume)?;
         record.read_only.clone_from(&record.access);
-        let was_export = std::mem::replace(&mut record.is_snapshot_export, true);
-        Ok(if was_export { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut record.is_snapshot_export, true))
     }
 
     pub(super) fn accept_single_path(
@@ -225,7 +216,7 @@ impl ControlState {
     ) -> Result<Outcome, Rejection> {
         let chap = InitiatorChap { incoming, mutual };
         if self.is_reflected(&AllowedInitiator::Named(initiator.clone()), &chap)? {
-            return Err(Rejection::SecretReused { initiator });
+            return Err(Category::Invalid.because(message!("chap-secret-reused", initiator)));
         }
         if self.chap.get(&initiator) == Some(&chap) {
             return Ok(Outcome::Unchanged);
@@ -278,11 +269,13 @@ impl ChapCredentials {
     fn check(&self) -> Result<(), Rejection> {
         let is_printable = self.user.bytes().all(|byte| byte.is_ascii_graphic());
         if self.user.is_empty() || self.user.len() > MAX_USER_NAME_BYTES || !is_printable {
-            return Err(Rejection::BadUserName);
+            return Err(Category::Invalid.because(message!("chap-user-invalid")));
         }
         match self.secret.wrong_length(MIN_SECRET_BYTES..=MAX_SECRET_BYTES) {
             None => Ok(()),
-            Some(length_bytes) => Err(Rejection::SecretLength { length_bytes }),
+            Some(length_bytes) => {
+                Err(Category::Invalid.because(message!("chap-secret-length-invalid", length_bytes)))
+            }
         }
     }
 }

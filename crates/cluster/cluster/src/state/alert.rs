@@ -6,7 +6,7 @@ use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 use super::secret::Secret;
-use super::{ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::AlertName;
 
 /// An alert recipient.
@@ -126,7 +126,11 @@ impl AlertTarget {
         };
         let is_in_time = self.repeat_hours <= MAX_REPEAT_HOURS
             && self.summary_minute.is_none_or(|minute| minute < MINUTES_PER_DAY);
-        if is_valid && is_in_time { Ok(()) } else { Err(Rejection::BadAlert) }
+        if is_valid && is_in_time {
+            Ok(())
+        } else {
+            Err(Category::Invalid.because(message!("alert-recipient-invalid")))
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Dispatches each command to the part of the state that it changes.
 
-use super::clone::{NewClone, Origin};
+use super::clone::Origin;
 use super::volume::{NewVolume, Proposal};
 use super::*;
 
@@ -34,7 +34,7 @@ impl ControlState {
                 created_unix_ms,
             } => {
                 let origin = Origin { volume: origin, snapshot, snapshot_name };
-                self.clone_volume(NewClone { name, origin, expected_epoch, created_unix_ms })
+                self.clone_volume(name, origin, expected_epoch, created_unix_ms)
             }
             Command::ResizeVolume { name, size_bytes, may_shrink } => {
                 self.resize_volume(&name, size_bytes, may_shrink)
@@ -136,7 +136,9 @@ impl ControlState {
                 self.save_reservations(volume, (epoch, expected_revision), registration_count, encoded)
             }
             Command::ChangeSettings { settings } => self.change_settings(settings),
-            Command::SetResyncReserve { is_on } => Ok(self.set_resync_reserve(is_on)),
+            Command::SetResyncReserve { is_on } => {
+                Ok(Outcome::of_setting(&mut self.is_resync_reserve_off, !is_on))
+            }
             Command::RaiseFormat { format } => Ok(self.raise_format(format)),
             Command::SetAlert { name, target } => self.set_alert(name, target),
             Command::RemoveAlert { name } => Ok(self.remove_alert(&name)),
@@ -171,9 +173,7 @@ impl ControlState {
             Command::Scopes(command) => self.change_scopes(command),
             Command::SetSecondFactor { user, secret } => self.set_second_factor(user, secret),
             Command::UseCode { user, step } => self.use_code(user, step),
-            Command::SetRebalance { is_on } => {
-                Ok(Outcome::of(std::mem::replace(&mut self.is_rebalancing, is_on) != is_on))
-            }
+            Command::SetRebalance { is_on } => Ok(Outcome::of_setting(&mut self.is_rebalancing, is_on)),
             Command::SetCompression { volume, is_on } => self.set_compression(volume.as_ref(), is_on),
             Command::Batch(commands) => self.apply_batch(incarnation, commands),
         }
@@ -204,7 +204,7 @@ impl ControlState {
     fn create_cluster(&mut self, cluster: Cluster) -> Result<Outcome, Rejection> {
         match &self.cluster {
             Some(present) if *present == cluster => Ok(Outcome::Unchanged),
-            Some(present) => Err(Rejection::ClusterExists { name: present.name.to_string() }),
+            Some(present) => Err(Category::Conflict.because(message!("cluster-exists", name = present.name))),
             None => {
                 self.cluster = Some(cluster);
                 Ok(Outcome::Changed)
@@ -214,15 +214,6 @@ impl ControlState {
 
     fn change_settings(&mut self, settings: Settings) -> Result<Outcome, Rejection> {
         settings.check()?;
-        if self.settings == settings {
-            return Ok(Outcome::Unchanged);
-        }
-        self.settings = settings;
-        Ok(Outcome::Changed)
-    }
-
-    fn set_resync_reserve(&mut self, is_on: bool) -> Outcome {
-        let was_off = std::mem::replace(&mut self.is_resync_reserve_off, !is_on);
-        if was_off == is_on { Outcome::Changed } else { Outcome::Unchanged }
+        Ok(Outcome::of_setting(&mut self.settings, settings))
     }
 }

@@ -40,14 +40,6 @@ impl Origin {
     }
 }
 
-/// Parameters of a new clone.
-pub(super) struct NewClone {
-    pub name: VolumeName,
-    pub origin: Origin,
-    pub expected_epoch: u32,
-    pub created_unix_ms: u64,
-}
-
 impl ControlState {
     /// Volumes that are clones of this one, by number, including deleted ones that are still kept.
     pub fn clones(&self, volume: VolumeId) -> impl Iterator<Item = &VolumeRecord> {
@@ -83,8 +75,13 @@ impl ControlState {
         depth(&self.volumes, record)
     }
 
-    pub(super) fn clone_volume(&mut self, new: NewClone) -> Result<Outcome, Rejection> {
-        let NewClone { name, origin, expected_epoch, created_unix_ms } = new;
+    pub(super) fn clone_volume(
+        &mut self,
+        name: VolumeName,
+        origin: Origin,
+        expected_epoch: u32,
+        created_unix_ms: u64,
+    ) -> Result<Outcome, Rejection> {
         let of = self.volume_by_id(origin.volume).ok_or(Rejection::NoSuchVolumeId(origin.volume))?.clone();
         if of.is_deleted() && self.retained(of.id).is_none() {
             return Err(Rejection::NoSuchVolume(of.name));

@@ -13,7 +13,6 @@ use super::catalog::CatalogCommand;
 use super::deferred::Retained;
 use super::detach::DetachStep;
 use super::group::GroupCommand;
-use super::history::KeptThrough;
 use super::host::HostCommand;
 use super::import::Import;
 use super::limits::VolumeLimits;
@@ -345,7 +344,7 @@ pub enum Command {
         /// The new primary, which becomes the only in-sync node.
         primary: NodeName,
         /// The version through which that node has all writes. Later ones are discarded.
-        kept_through: KeptThrough,
+        kept_through: Watermark,
         /// The time, in milliseconds since the Unix epoch.
         forced_unix_ms: u64,
     },

@@ -52,7 +52,7 @@ impl ControlState {
         is_on: bool,
     ) -> Result<Outcome, Rejection> {
         let Some(name) = volume else {
-            return Ok(Outcome::of(std::mem::replace(&mut self.compression.is_default, is_on) != is_on));
+            return Ok(Outcome::of_setting(&mut self.compression.is_default, is_on));
         };
         let id = self.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.id;
         let is_changed = self.is_compressed(id) != is_on;

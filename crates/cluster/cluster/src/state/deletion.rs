@@ -10,9 +10,10 @@ use super::clone::Origin;
 use super::legacy::Rule;
 use super::naming::numbered_names;
 use super::volume::VolumeRecord;
-use super::{ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::VolumeId;
+use gemel_message::message;
 
 /// How long a deleted volume is kept.
 pub const KEEP_DELETED_MS: u64 = 24 * 3600 * 1000;
@@ -191,7 +192,7 @@ impl ControlState {
             false => self.descendant_in_use(id),
         };
         clone.map_or(Ok(id), |clone| {
-            Err(Rejection::HasClones { volume: name.clone(), clone: clone.name.clone() })
+            Err(Category::Conflict.because(message!("volume-has-clones", volume = name, clone = clone.name)))
         })
     }
 
@@ -199,7 +200,11 @@ impl ControlState {
         let record = self.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
         let registration_count = record.reservations.registration_count;
         if registration_count > 0 && !force {
-            return Err(Rejection::VolumeReserved { volume: name.clone(), registration_count });
+            return Err(Category::Conflict.because(message!(
+                "volume-has-registrations",
+                volume = name,
+                registration_count
+            )));
         }
         Ok(record.id)
     }

@@ -26,14 +26,25 @@ pub const fn version_of(format: u32) -> u32 {
     format.saturating_sub(VERSION_OFFSET)
 }
 
+/// The format of a state. A new state has the newest.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+pub(super) struct Format(pub u32);
+
+impl Default for Format {
+    fn default() -> Self {
+        Self(NEWEST_FORMAT)
+    }
+}
+
 impl ControlState {
     pub fn format(&self) -> u32 {
-        self.format
+        self.format.0
     }
 
     /// The initial state of a cluster whose founder supports formats up to `newest_known`.
     pub fn in_format(newest_known: u32) -> Self {
-        Self { format: newest_known.clamp(legacy::OLDEST_FORMAT, NEWEST_FORMAT), ..Self::new() }
+        Self { format: Format(newest_known.clamp(legacy::OLDEST_FORMAT, NEWEST_FORMAT)), ..Self::new() }
     }
 
     /// Checks that a command may be proposed in the state's format.
@@ -42,17 +53,17 @@ impl ControlState {
     /// [`Rejection::NewerFormat`] if the command must wait until the format is raised.
     pub fn check_format(&self, command: &Command) -> Result<(), Rejection> {
         let needed = command.format();
-        if needed <= self.format || matches!(command, Command::RaiseFormat { .. }) {
+        if needed <= self.format.0 || matches!(command, Command::RaiseFormat { .. }) {
             return Ok(());
         }
-        Err(Rejection::NewerFormat { needed, present: self.format })
+        Err(Rejection::NewerFormat { needed, present: self.format.0 })
     }
 
     pub(super) fn raise_format(&mut self, format: u32) -> Outcome {
-        if format <= self.format {
+        if format <= self.format.0 {
             return Outcome::Unchanged;
         }
-        self.format = format;
+        self.format.0 = format;
         Outcome::Changed
     }
 }

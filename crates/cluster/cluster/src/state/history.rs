@@ -13,34 +13,8 @@
 //! a new epoch can have such versions in flight. Given (1, 15) followed by (2, 16), a failover to a replica at (1, 14)
 //! discards both, although (1, 15) compares less than (2, 14).
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
-use super::volume::VolumeRecord;
+use super::volume::{VolumeRecord, Watermark};
 use gemel_base::units::Version;
-
-/// The version through which a primary had all writes: those whose epoch and sequence number are both at most this
-/// one's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct KeptThrough {
-    pub epoch: u32,
-    /// Sequence number.
-    pub sequence: u64,
-}
-
-impl From<Version> for KeptThrough {
-    fn from(Version { epoch, sequence }: Version) -> Self {
-        Self { epoch, sequence }
-    }
-}
-
-impl From<KeptThrough> for Version {
-    fn from(KeptThrough { epoch, sequence }: KeptThrough) -> Self {
-        Self { epoch, sequence }
-    }
-}
 
 /// What a returning replica must do with its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,14 +22,14 @@ pub enum CommonPoint {
     /// All its data belongs to the history; it only lacks newer writes.
     Everything,
     /// It discards every version whose epoch or sequence number exceeds this one's.
-    Through(KeptThrough),
+    Through(Watermark),
     /// It is older than the recorded epochs, so it is compared or copied in full.
     Unknown,
 }
 
 impl VolumeRecord {
     /// Where a replica whose newest version is `newest` diverges from the current history.
-    pub fn common_point(&self, newest: KeptThrough) -> CommonPoint {
+    pub fn common_point(&self, newest: Watermark) -> CommonPoint {
         if self.epoch_starts.keys().next().is_some_and(|first| newest.epoch < *first) && newest.epoch > 0 {
             return CommonPoint::Unknown;
         }
@@ -75,8 +49,7 @@ impl VolumeRecord {
         self.forks_after(version.epoch).any(|kept| !version.is_covered_by((*kept).into()))
     }
 
-    pub(super) fn forks_after(&self, epoch: u32) -> impl Iterator<Item = &KeptThrough> {
-        let forks: &BTreeMap<u32, KeptThrough> = &self.forks;
-        forks.range(epoch.saturating_add(1)..).map(|(_, kept)| kept)
+    pub(super) fn forks_after(&self, epoch: u32) -> impl Iterator<Item = &Watermark> {
+        self.forks.range(epoch.saturating_add(1)..).map(|(_, kept)| kept)
     }
 }

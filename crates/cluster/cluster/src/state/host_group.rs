@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 
 use super::access::AllowedInitiator;
 use super::volume::VolumeRecord;
-use super::{ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{HostGroupName, InitiatorName, VolumeName};
+use gemel_message::message;
 
 impl ControlState {
     pub fn host_groups(&self) -> impl Iterator<Item = (&HostGroupName, &BTreeSet<InitiatorName>)> {
@@ -60,7 +61,7 @@ impl ControlState {
 
     pub(super) fn remove_host_group(&mut self, name: &HostGroupName) -> Result<Outcome, Rejection> {
         if let Some(volume) = self.volumes_of_group(name).next() {
-            return Err(Rejection::HostGroupInUse { group: name.clone(), volume: volume.clone() });
+            return Err(Category::Conflict.because(message!("host-group-in-use", group = name, volume)));
         }
         self.forget(&AllowedInitiator::Group(name.clone()));
         self.hosts.groups.remove(name);

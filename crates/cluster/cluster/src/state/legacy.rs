@@ -93,22 +93,22 @@ pub(super) fn format_of_essential(command: &Command) -> Option<u32> {
 impl ControlState {
     /// False while the format is too old for [`Command::ReportPool`]. A node then serves without a report.
     pub fn takes_pool_reports(&self) -> bool {
-        self.format >= POOL_REPORTS_FORMAT
+        self.format.0 >= POOL_REPORTS_FORMAT
     }
 
     /// Whether the state's format is older than a rule.
     pub(super) fn predates(&self, rule: Rule) -> bool {
-        self.format < rule.first_format()
+        self.format.0 < rule.first_format()
     }
 
     /// Refuses a command that only the state's old format does not allow.
     pub(super) fn check_legacy_limits(&self, command: &Command) -> Result<(), Rejection> {
-        let too_new = |needed| Err(Rejection::NewerFormat { needed, present: self.format });
+        let too_new = |needed| Err(Rejection::NewerFormat { needed, present: self.format.0 });
         // 1.1.0 rejects these too, should one reach the log.
-        if let Some(needed) = format_of_essential(command).filter(|needed| *needed > self.format) {
+        if let Some(needed) = format_of_essential(command).filter(|needed| *needed > self.format.0) {
             return too_new(needed);
         }
-        if self.format >= 21 {
+        if self.format.0 >= 21 {
             return Ok(());
         }
         match command {
@@ -139,7 +139,7 @@ impl ControlState {
 
     /// Clears what today's rules have recorded in fields that the state's old format does not have.
     pub(super) fn clear_newer_fields(&mut self) {
-        let format = self.format;
+        let format = self.format.0;
         if format >= BASE_FORMAT {
             return;
         }

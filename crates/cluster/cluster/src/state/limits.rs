@@ -1,8 +1,9 @@
 //! A volume's IOPS and bandwidth limits, quota and reserved space.
 
+use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
-use super::{ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
 
 /// A volume's limits on shared resources. Zero means no limit.
@@ -24,12 +25,16 @@ impl VolumeLimits {
     pub(super) fn check(&self) -> Result<(), Rejection> {
         let in_range = |limit: u64, min: u64| limit == 0 || limit >= min;
         if self.quota_bytes > 0 && self.reserved_bytes > self.quota_bytes {
-            return Err(Rejection::QuotaBelowReservation);
+            return Err(Category::Conflict.because(message!("quota-below-reservation")));
         }
         if in_range(self.iops, MIN_IOPS) && in_range(self.bytes_per_second, MIN_BYTES_PER_SECOND) {
             return Ok(());
         }
-        Err(Rejection::BadLimit { least_iops: MIN_IOPS, least_bytes_per_second: MIN_BYTES_PER_SECOND })
+        Err(Category::Invalid.because(message!(
+            "volume-limit-too-low",
+            min_iops = MIN_IOPS,
+            min_bytes = MIN_BYTES_PER_SECOND
+        )))
     }
 }
 
@@ -40,9 +45,7 @@ impl ControlState {
         limits: VolumeLimits,
     ) -> Result<Outcome, Rejection> {
         limits.check()?;
-        let record = self.volume_mut(name)?;
-        let before = std::mem::replace(&mut record.limits, limits);
-        Ok(if before == limits { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut self.volume_mut(name)?.limits, limits))
     }
 }
 

@@ -22,7 +22,7 @@ use gemel_message::{Message, message};
 use gemel_store_api::source::SourceLink;
 
 /// The migration of a volume. It is kept after its end, as the record that the source can be unplugged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Migration {
     /// What the administrator has chosen.
@@ -58,7 +58,7 @@ pub struct Migration {
 }
 
 /// A source, and how to copy it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MigrationSettings {
     /// An iSCSI URL or a path.
@@ -98,10 +98,11 @@ pub struct SourceIdentity {
 }
 
 /// The phases of a migration, in their order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// The source is copied.
+    #[default]
     Copying,
     /// It is read again, and compared with the copies.
     Comparing,
@@ -498,22 +499,7 @@ impl ControlState {
         if self.migrations().values().filter(|migration| migration.is_active()).count() >= MAX_MIGRATIONS {
             return Err(Category::Conflict.because(message!("migrations-too-many", limit = MAX_MIGRATIONS)));
         }
-        let (positions, differs_at, accepts_changes, unreadable_blocks) = Default::default();
-        let begun = Migration {
-            settings,
-            phase: Phase::Copying,
-            positions,
-            differs_at,
-            accepts_changes,
-            unreadable_blocks,
-            bad_area: None,
-            given_up: Vec::new(),
-            is_rest_given_up: false,
-            is_rest_zeroed: false,
-            is_repaired: false,
-            last_unrepaired_clone: None,
-        };
-        self.work.migrations.insert(id, begun);
+        self.work.migrations.insert(id, Migration { settings, ..Migration::default() });
         Ok(true)
     }
 }

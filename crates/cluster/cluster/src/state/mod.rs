@@ -87,9 +87,9 @@ pub use self::volume_table::VolumeKind;
 use self::volume_table::VolumeTable;
 
 /// Everything that the cluster agrees on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlState {
-    format: u32,
+    format: format::Format,
     applied_index: u64,
     cluster: Option<Cluster>,
     nodes: BTreeMap<NodeName, Node>,
@@ -158,41 +158,7 @@ pub struct ControlState {
 impl ControlState {
     /// The state before the first command.
     pub fn new() -> Self {
-        Self {
-            format: NEWEST_FORMAT,
-            applied_index: 0,
-            cluster: None,
-            nodes: BTreeMap::new(),
-            witness: None,
-            last_volume_id: 0,
-            volumes: VolumeTable::default(),
-            tombstones: BTreeMap::new(),
-            chap: BTreeMap::new(),
-            settings: Settings::default(),
-            is_resync_reserve_off: false,
-            alerts: BTreeMap::new(),
-            users: BTreeMap::new(),
-            void_keys: BTreeSet::new(),
-            host_groups: BTreeMap::new(),
-            revoked_administrators: BTreeSet::new(),
-            clear_secrets_revision: 0,
-            rooms: BTreeMap::new(),
-            accepted_single_paths: BTreeSet::new(),
-            remotes: remote::Remotes::default(),
-            replications: BTreeMap::new(),
-            catalogs: BTreeMap::new(),
-            hosts: host::Hosts::default(),
-            work: work::Work::default(),
-            policies: BTreeMap::new(),
-            former_policies: BTreeMap::new(),
-            scopes: scope::Scopes::default(),
-            second_factors: BTreeMap::new(),
-            used_codes: BTreeMap::new(),
-            is_rebalancing: false,
-            displacements: 0,
-            formatting: BTreeSet::new(),
-            compression: compression::Compression::default(),
-        }
+        Self::default()
     }
 
     /// The state of a cluster that starts with these commands, which together count as the first entry.
@@ -236,7 +202,11 @@ impl ControlState {
         command: Command,
     ) -> Result<Outcome, Rejection> {
         if index <= self.applied_index {
-            return Err(Rejection::AlreadyApplied { index, applied_index: self.applied_index });
+            return Err(Category::Conflict.because(message!(
+                "entry-already-applied",
+                index,
+                applied_index = self.applied_index
+            )));
         }
         self.applied_index = index;
         if self.cluster.is_none() && !matches!(command, Command::CreateCluster { .. }) {
@@ -289,7 +259,7 @@ impl ControlState {
             return Err(DecodeError::Newer { format });
         }
         let mut state: Self = serde_json::from_slice(bytes).map_err(DecodeError::malformed)?;
-        state.format = format.max(legacy::OLDEST_FORMAT);
+        state.format.0 = format.max(legacy::OLDEST_FORMAT);
         match state.violated_invariant() {
             None => Ok(state),
             Some(flaw) => Err(DecodeError::Inconsistent { flaw }),
@@ -335,12 +305,6 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
 
-impl Default for ControlState {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// Identity of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
@@ -376,22 +340,11 @@ impl From<ClusterUuid> for String {
 }
 
 impl TryFrom<String> for ClusterUuid {
-    type Error = BadUuid;
-    fn try_from(text: String) -> Result<Self, BadUuid> {
+    type Error = Message;
+    fn try_from(text: String) -> Result<Self, Message> {
         let mut bytes = [0; 16];
-        hex::decode_to_slice(text, &mut bytes).map_err(|_| BadUuid)?;
+        hex::decode_to_slice(text, &mut bytes).map_err(|_| message!("cluster-uuid-invalid"))?;
         Ok(Self(bytes))
-    }
-}
-
-/// The text is not 32 hexadecimal digits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.to_message())]
-pub struct BadUuid;
-
-impl ToMessage for BadUuid {
-    fn to_message(&self) -> Message {
-        message!("cluster-uuid-invalid")
     }
 }
 

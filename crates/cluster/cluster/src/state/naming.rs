@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use super::volume::VolumeRecord;
-use super::{ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{MAX_VOLUME_NAME_BYTES, VolumeName, target_name};
 use gemel_base::units::VolumeId;
+use gemel_message::message;
 
 impl VolumeRecord {
     /// The last part of its target name.
@@ -71,7 +72,8 @@ impl ControlState {
         let record = self.volume_mut(name)?;
         let description = description.unwrap_or_else(|| record.description.clone());
         if !is_line(&description, MAX_DESCRIPTION_CHARS) {
-            return Err(Rejection::BadVolumeDescription { limit: MAX_DESCRIPTION_CHARS });
+            return Err(Category::Invalid
+                .because(message!("volume-description-invalid", limit = MAX_DESCRIPTION_CHARS)));
         }
         if let Some((key, _)) = changed.iter().find(|(key, value)| !is_label(key, value)) {
             return Err(Rejection::BadLabel { key: key.chars().take(MAX_KEY_BYTES).collect() });

@@ -6,7 +6,7 @@ use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 use super::portals::NodePortal;
-use super::{ClusterUuid, ControlState, Outcome, Rejection};
+use super::{Category, ClusterUuid, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, RoomName};
 use gemel_base::units::VolumeId;
 
@@ -127,17 +127,12 @@ impl ControlState {
     ) -> Result<Outcome, Rejection> {
         description.check()?;
         let node = self.nodes.get_mut(&name).ok_or(Rejection::NoSuchNode(name))?;
-        if node.description == description {
-            return Ok(Outcome::Unchanged);
-        }
-        node.description = description;
-        Ok(Outcome::Changed)
+        Ok(Outcome::of_setting(&mut node.description, description))
     }
 
     pub(super) fn set_maintenance(&mut self, name: NodeName, is_on: bool) -> Result<Outcome, Rejection> {
         let node = self.nodes.get_mut(&name).ok_or(Rejection::NoSuchNode(name))?;
-        let before = std::mem::replace(&mut node.is_in_maintenance, is_on);
-        Ok(if before == is_on { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut node.is_in_maintenance, is_on))
     }
 
     /// The room of a node or the witness, if set.
@@ -165,8 +160,7 @@ impl ControlState {
 
     pub(super) fn set_witness(&mut self, description: Description) -> Result<Outcome, Rejection> {
         description.check()?;
-        let before = self.witness.replace(description);
-        Ok(if before == self.witness { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut self.witness, Some(description)))
     }
 
     /// Whether the machine with this key may act as this node, or as the witness.
@@ -213,7 +207,7 @@ impl ControlState {
             return Err(Rejection::BadDescription);
         }
         if self.void_keys.contains(&key) {
-            return Err(Rejection::VoidKey);
+            return Err(Category::Conflict.because(message!("member-key-revoked")));
         }
         let description = match node {
             Some(name) => match self.nodes.get_mut(&name) {

@@ -34,6 +34,11 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Assigns `value` to `field`, and tells whether that has changed it.
+    pub(super) fn of_setting<T: PartialEq>(field: &mut T, value: T) -> Self {
+        Self::of(std::mem::replace(field, value) != *field)
+    }
+
     pub(super) fn of(is_changed: bool) -> Self {
         if is_changed { Self::Changed } else { Self::Unchanged }
     }

@@ -43,11 +43,7 @@ impl ControlState {
             return Err(Rejection::BadPortals { limit: MAX_PORTALS });
         }
         let node = self.nodes.get_mut(&name).ok_or(Rejection::NoSuchNode(name))?;
-        if node.portals == portals {
-            return Ok(Outcome::Unchanged);
-        }
-        node.portals = portals;
-        Ok(Outcome::Changed)
+        Ok(Outcome::of_setting(&mut node.portals, portals))
     }
 }
 

@@ -15,11 +15,12 @@ use serde::{Deserialize, Serialize};
 use super::clone::Origin;
 use super::detach::Detach;
 use super::legacy::Rule;
-use super::reason;
 use super::volume::{NewVolume, Redundancy, SectorSize, Transition, VolumeRecord, Watermark};
+use super::{Category, reason};
 use super::{ClusterUuid, Command, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{Version, VolumeId};
+use gemel_message::message;
 
 /// What a pool stores about a volume, so that it can be recovered from the disks alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,7 +270,7 @@ impl ControlState {
             target,
         } = label;
         if self.knows_volume(id) {
-            return Err(Rejection::VolumeIdTaken(id));
+            return Err(Category::Conflict.because(message!("volume-number-in-use", number = id.0)));
         }
         let new = NewVolume { name, size_bytes, sector, redundancy, primary, created_unix_ms };
         let record = VolumeRecord {

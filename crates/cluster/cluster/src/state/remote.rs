@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
 use super::node::KeyFingerprint;
 use super::replication::ReplicationRole;
 use super::secret::Secret;
 use super::user::KeyDigest;
-use super::{ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::RemoteName;
 
 /// A paired cluster.
@@ -90,10 +91,12 @@ impl RemotePolicy {
                 && !(1..MIN_BYTES_PER_SECOND).contains(&limit.bytes_per_second)
         };
         if self.bandwidth.len() > MAX_BANDWIDTH_LIMITS || !self.bandwidth.iter().all(is_valid) {
-            return Err(Rejection::BadBandwidth);
+            return Err(Category::Invalid.because(message!("remote-bandwidth-invalid")));
         }
         if !(DAY_SECONDS..=MAX_KEEP_DAYS * DAY_SECONDS).contains(&self.keep_seconds) {
-            return Err(Rejection::BadReplicaRetention { max_days: MAX_KEEP_DAYS });
+            return Err(
+                Category::Invalid.because(message!("remote-retention-invalid", max_days = MAX_KEEP_DAYS))
+            );
         }
         Ok(())
     }
@@ -186,7 +189,7 @@ impl ControlState {
     pub(super) fn set_remote(&mut self, name: RemoteName, remote: Remote) -> Result<Outcome, Rejection> {
         remote.policy.check()?;
         if let Some(known) = self.remote_with_key(&remote.key).filter(|known| **known != name) {
-            return Err(Rejection::AlreadyPaired(known.clone()));
+            return Err(Category::Conflict.because(message!("remote-already-paired", remote = known)));
         }
         if self.remotes.known.len() >= MAX_REMOTES && self.remote(&name).is_err() {
             return Err(Rejection::LimitReached { what: "remotes", limit: MAX_REMOTES });
@@ -202,7 +205,11 @@ impl ControlState {
             replication.remote == *name && matches!(replication.role, ReplicationRole::Source(_))
         });
         if let Some((record, _)) = sent {
-            return Err(Rejection::RemoteInUse { remote: name.clone(), volume: record.name.clone() });
+            return Err(Category::Conflict.because(message!(
+                "remote-in-use",
+                remote = name,
+                volume = record.name
+            )));
         }
         self.remotes.known.remove(name);
         self.drop_unused_catalogs();

@@ -3,9 +3,10 @@
 //! A volume can have several schedules, identified by their intervals. Up to format 12 it had at most one, so a single
 //! schedule is still encoded as in those formats. [`crate::rotation`] decides what is due.
 
+use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
-use super::{Command, ControlState, Outcome, Rejection};
+use super::{Category, Command, ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
 
 /// How often snapshots are taken automatically, how many are kept, and how long they are protected from deletion.
@@ -69,7 +70,10 @@ impl SnapshotSchedule {
         } else if !(1..=MAX_KEPT).contains(&u64::from(self.keep)) {
             out_of("keep", 1, MAX_KEPT)
         } else if self.protect_seconds > MAX_PROTECTION_SECONDS {
-            Err(Rejection::ProtectedTooLong { most_days: MAX_PROTECTION_SECONDS / 86_400 })
+            Err(Category::Invalid.because(message!(
+                "schedule-protection-too-long",
+                max_days = MAX_PROTECTION_SECONDS / 86_400
+            )))
         } else {
             Ok(())
         }
@@ -127,9 +131,14 @@ impl SnapshotSchedules {
         self.iter().try_for_each(SnapshotSchedule::check)?;
         let held: u64 = self.iter().map(SnapshotSchedule::held).sum();
         if self.0.len() > MAX_SCHEDULES {
-            Err(Rejection::TooManySchedules { volume: volume.clone(), limit: MAX_SCHEDULES })
+            Err(Category::Conflict.because(message!("schedule-limit-reached", volume, limit = MAX_SCHEDULES)))
         } else if held > MAX_KEPT {
-            Err(Rejection::TooManyScheduled { volume: volume.clone(), held, limit: MAX_KEPT })
+            Err(Category::Conflict.because(message!(
+                "schedule-keeps-too-many",
+                volume,
+                count = held,
+                limit = MAX_KEPT
+            )))
         } else {
             Ok(())
         }
@@ -274,15 +283,28 @@ mod tests {
         assert!(one(60, 1, 0).is_ok() && one(366 * 86_400, 1024, 90 * 86_400).is_ok());
         assert!(one(59, 1, 0).is_err() && one(u64::MAX, 1, 0).is_err());
         assert!(one(60, 0, 0).is_err() && one(60, 1025, 0).is_err());
-        assert_eq!(one(86_400, 1, 90 * 86_400 + 1), Err(Rejection::ProtectedTooLong { most_days: 90 }));
+        assert_eq!(
+            one(86_400, 1, 90 * 86_400 + 1),
+            Err(Category::Invalid.because(message!("schedule-protection-too-long", max_days = 90)))
+        );
         // Protected snapshots count, however low `keep` is.
         assert!(one(3600, 1, 1023 * 3600).is_ok());
-        let too_many = |held| Err(Rejection::TooManyScheduled { volume: volume.clone(), held, limit: 1024 });
+        let too_many = |held: u64| {
+            Err(Category::Conflict.because(message!(
+                "schedule-keeps-too-many",
+                volume,
+                count = held,
+                limit = 1024
+            )))
+        };
         assert_eq!(one(3600, 1, 1024 * 3600), too_many(1025));
         assert_eq!(check(&[schedule(60, 1000, 0), schedule(3600, 25, 0)]), too_many(1025));
         let several = |count| (1..=count).map(|hours| schedule(hours * 3600, 1, 0)).collect::<Vec<_>>();
         assert!(check(&several(8)).is_ok());
-        assert_eq!(check(&several(9)), Err(Rejection::TooManySchedules { volume: volume.clone(), limit: 8 }));
+        assert_eq!(
+            check(&several(9)),
+            Err(Category::Conflict.because(message!("schedule-limit-reached", volume, limit = 8)))
+        );
     }
 
     #[test]

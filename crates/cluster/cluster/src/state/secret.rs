@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 
+use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
 use super::access::{ChapCredentials, InitiatorChap};
@@ -19,7 +20,7 @@ use super::alert::{AlertTarget, Channel};
 use super::host::HostCommand;
 use super::legacy::Rule;
 use super::migration::MigrationCommand;
-use super::{Command, ControlState, Outcome, Rejection};
+use super::{Category, Command, ControlState, Outcome, Rejection};
 use crate::name::{AlertName, InitiatorName, UserName};
 
 /// A secret. `Debug` hides it, so it never reaches a log or an error.
@@ -262,7 +263,7 @@ impl ControlState {
         alerts: BTreeMap<AlertName, AlertTarget>,
     ) -> Result<Outcome, Rejection> {
         if expected_revision != self.clear_secrets_revision {
-            return Err(Rejection::StaleSecrets);
+            return Err(Category::Conflict.because(message!("secrets-stale")));
         }
         let mut outcome = Outcome::Unchanged;
         for (initiator, sealed) in chap {

@@ -1,6 +1,6 @@
 //! A volume's sector sizes, as reported to hosts and as stored.
 
-use gemel_message::{Message, ToMessage, message};
+use gemel_message::{Message, message};
 use serde::{Deserialize, Serialize};
 
 /// The logical and physical block size reported to hosts.
@@ -36,12 +36,12 @@ impl SectorSize {
     ///
     /// # Errors
     /// If the combination is not supported.
-    pub fn new(bytes: u32, physical_bytes: u32) -> Result<Self, BadSectorSize> {
+    pub fn new(bytes: u32, physical_bytes: u32) -> Result<Self, Message> {
         match (bytes, physical_bytes) {
             (512, 4096) => Ok(Self::Emulated512),
             (512, 512) => Ok(Self::Native512),
             (4096, 4096) => Ok(Self::Native4096),
-            _ => Err(BadSectorSize { bytes, physical_bytes }),
+            _ => Err(message!("sector-size-unsupported", bytes, physical_bytes)),
         }
     }
 }
@@ -61,8 +61,8 @@ enum NamedSector {
 }
 
 impl TryFrom<RecordedSector> for SectorSize {
-    type Error = BadSectorSize;
-    fn try_from(recorded: RecordedSector) -> Result<Self, BadSectorSize> {
+    type Error = Message;
+    fn try_from(recorded: RecordedSector) -> Result<Self, Message> {
         match recorded {
             RecordedSector::Bytes(bytes) => Self::new(bytes, 4096),
             RecordedSector::Named(NamedSector::Native512) => Ok(Self::Native512),
@@ -76,21 +76,5 @@ impl From<SectorSize> for RecordedSector {
             SectorSize::Native512 => Self::Named(NamedSector::Native512),
             SectorSize::Emulated512 | SectorSize::Native4096 => Self::Bytes(sector.bytes()),
         }
-    }
-}
-
-/// An unsupported sector size.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.to_message())]
-pub struct BadSectorSize {
-    /// The requested logical block size.
-    pub bytes: u32,
-    /// The requested physical block size.
-    pub physical_bytes: u32,
-}
-
-impl ToMessage for BadSectorSize {
-    fn to_message(&self) -> Message {
-        message!("sector-size-unsupported", bytes = self.bytes, physical_bytes = self.physical_bytes)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use gemel_message::{Message, ToMessage, message};
+use gemel_message::{Message, message};
 use serde::{Deserialize, Serialize};
 
 use super::{ControlState, Outcome, Rejection};
@@ -34,14 +34,14 @@ impl Tier {
 }
 
 impl FromStr for Tier {
-    type Err = BadTier;
+    type Err = Message;
 
-    fn from_str(text: &str) -> Result<Self, BadTier> {
+    fn from_str(text: &str) -> Result<Self, Message> {
         match text.trim().to_ascii_lowercase().as_str() {
             "auto" => Ok(Self::Auto),
             "fast" | "ssd" | "flash" => Ok(Self::Fast),
             "capacity" | "hdd" => Ok(Self::Capacity),
-            _ => Err(BadTier(text.to_owned())),
+            _ => Err(message!("volume-tier-invalid", tier = text.escape_debug())),
         }
     }
 }
@@ -56,21 +56,9 @@ impl From<Tier> for TierPolicy {
     }
 }
 
-/// The text does not name a tier policy.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.to_message())]
-pub struct BadTier(String);
-
-impl ToMessage for BadTier {
-    fn to_message(&self) -> Message {
-        message!("volume-tier-invalid", tier = self.0.escape_debug())
-    }
-}
-
 impl ControlState {
     pub(super) fn set_volume_tier(&mut self, volume: &VolumeName, tier: Tier) -> Result<Outcome, Rejection> {
-        let before = std::mem::replace(&mut self.volume_mut(volume)?.tier, tier);
-        Ok(if before == tier { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut self.volume_mut(volume)?.tier, tier))
     }
 }
 

@@ -11,7 +11,7 @@ use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 use super::secret::Secret;
-use super::{ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{TokenName, UserName};
 
 /// A user's permissions. Each role includes those before it.
@@ -24,17 +24,6 @@ pub enum Role {
     Operator,
     /// May do everything.
     Administrator,
-}
-
-/// An unknown role name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.to_message())]
-pub struct UnknownRole(String);
-
-impl ToMessage for UnknownRole {
-    fn to_message(&self) -> Message {
-        message!("user-role-unknown", role = self.0.escape_debug())
-    }
 }
 
 impl Role {
@@ -67,9 +56,12 @@ impl ToMessage for Role {
 }
 
 impl FromStr for Role {
-    type Err = UnknownRole;
-    fn from_str(text: &str) -> Result<Self, UnknownRole> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| UnknownRole(text.to_owned()))
+    type Err = Message;
+    fn from_str(text: &str) -> Result<Self, Message> {
+        Self::ALL
+            .into_iter()
+            .find(|role| role.as_str() == text)
+            .ok_or_else(|| message!("user-role-unknown", role = text.escape_debug()))
     }
 }
 
@@ -176,7 +168,7 @@ impl ControlState {
         password.iter().try_for_each(PasswordHash::check)?;
         invitation.iter().try_for_each(|invitation| invitation.key.check())?;
         if self.users.contains_key(&name) {
-            return Err(Rejection::UserExists(name));
+            return Err(Category::Exists.because(message!("user-exists", user = name)));
         }
         if self.users.len() >= MAX_USERS {
             return Err(Rejection::LimitReached { what: "users", limit: MAX_USERS });
@@ -225,9 +217,7 @@ impl ControlState {
     }
 
     pub(super) fn set_user_role(&mut self, name: &UserName, role: Role) -> Result<Outcome, Rejection> {
-        let user = self.user_mut(name)?;
-        let before = std::mem::replace(&mut user.role, role);
-        Ok(if before == role { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut self.user_mut(name)?.role, role))
     }
 
     /// Sets a password. If a link is used, it must be the user's current one and not expired. The link is removed
@@ -260,9 +250,7 @@ impl ControlState {
         invitation: Invitation,
     ) -> Result<Outcome, Rejection> {
         invitation.key.check()?;
-        let user = self.user_mut(name)?;
-        let before = user.invitation.replace(invitation);
-        Ok(if before == user.invitation { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut self.user_mut(name)?.invitation, Some(invitation)))
     }
 
     pub(super) fn add_token(
@@ -274,7 +262,7 @@ impl ControlState {
         token.key.check()?;
         let owner = self.user_mut(user)?;
         if owner.tokens.contains_key(&name) {
-            return Err(Rejection::TokenExists(name));
+            return Err(Category::Exists.because(message!("api-token-exists", token = name)));
         }
         if owner.tokens.len() >= MAX_TOKENS {
             return Err(Rejection::LimitReached { what: "tokens", limit: MAX_TOKENS });

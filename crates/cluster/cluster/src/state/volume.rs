@@ -13,7 +13,6 @@ use super::access::AllowedInitiator;
 use super::clone::Origin;
 pub use super::deletion::Tombstone;
 use super::detach::Detach;
-use super::history::KeptThrough;
 use super::import::Import;
 use super::legacy::Rule;
 use super::limits::VolumeLimits;
@@ -22,12 +21,13 @@ use super::reason::FORCED_PRIMARY;
 use super::recovery::StoredCopy;
 use super::retention::{self, RetentionSeconds};
 use super::schedule::SnapshotSchedules;
-pub use super::sector::{BadSectorSize, SectorSize};
+pub use super::sector::SectorSize;
 use super::tier::Tier;
-use super::{ClusterUuid, ControlState, Outcome, Rejection, is_zero};
+use super::{Category, ClusterUuid, ControlState, Outcome, Rejection, is_zero};
 use crate::mutant::{self, Mutant};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_message::message;
 
 /// The smallest volume of formats before 21, and of imports and migrations: 1 MiB. Others need only one block.
 pub const MIN_VOLUME_BYTES: u64 = 1 << 20;
@@ -72,7 +72,7 @@ pub struct VolumeRecord {
     /// Epochs that discarded versions of several earlier epochs, each with what was kept. They come from a force, or
     /// from a failover or restart on a node that had less than the previous epoch began with.
     #[serde(default)]
-    pub forks: BTreeMap<u32, KeptThrough>,
+    pub forks: BTreeMap<u32, Watermark>,
     /// The epoch in which it was last started after a clean stop; zero if never.
     #[serde(default)]
     pub started_in: u32,
@@ -235,12 +235,7 @@ impl ControlState {
 
     /// All volumes, by number, including deleted ones that are still kept.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
-        self.shared_volumes().map(Arc::as_ref)
-    }
-
-    /// All volumes as shared records. An unchanged record is the same `Arc` in later states, so it compares quickly.
-    pub(crate) fn shared_volumes(&self) -> impl Iterator<Item = &Arc<VolumeRecord>> {
-        self.volumes.values()
+        self.volumes.values().map(Arc::as_ref)
     }
 
     pub(super) fn create_volume(&mut self, new: NewVolume) -> Result<Outcome, Rejection> {
@@ -340,11 +335,12 @@ impl ControlState {
             return Ok(Outcome::Unchanged);
         }
         if size_bytes < record.size_bytes && !may_shrink {
-            return Err(Rejection::WouldShrink {
-                volume: name.clone(),
-                from_bytes: record.size_bytes,
-                to_bytes: size_bytes,
-            });
+            return Err(Category::Conflict.because(message!(
+                "volume-would-shrink",
+                volume = name,
+                from_bytes = record.size_bytes,
+                to_bytes = size_bytes
+            )));
         }
         record.was_shrunk |= size_bytes < record.size_bytes;
         record.size_bytes = size_bytes;
@@ -370,7 +366,7 @@ impl ControlState {
         let volume = record.name.clone();
         record.check_epoch(expected_epoch)?;
         if !record.in_sync.contains(&primary) {
-            return Err(Rejection::NotInSync { volume, node: primary });
+            return Err(Category::Conflict.because(message!("node-not-in-sync", volume, node = primary)));
         }
         if !record.allows(transition, &primary, &in_sync) {
             return Err(Rejection::BadTransition { volume });
@@ -401,8 +397,7 @@ impl ControlState {
         if home.is_some() && record.redundancy == Redundancy::Local {
             return Err(Rejection::NotMirrored(name.clone()));
         }
-        let before = std::mem::replace(&mut record.home, home);
-        Ok(if before == record.home { Outcome::Unchanged } else { Outcome::Changed })
+        Ok(Outcome::of_setting(&mut record.home, home))
     }
 
     pub(super) fn force_primary(
@@ -410,7 +405,7 @@ impl ControlState {
         id: VolumeId,
         (expected_epoch, incarnation): (u32, u64),
         primary: NodeName,
-        kept_through: KeptThrough,
+        kept_through: Watermark,
     ) -> Result<Outcome, Rejection> {
         if !self.nodes.contains_key(&primary) {
             return Err(Rejection::NoSuchNode(primary));
@@ -419,8 +414,7 @@ impl ControlState {
         let volume = record.name.clone();
         record.check_epoch(expected_epoch)?;
         // An in-sync node needs no force unless it has lost acknowledged writes, and a local volume has no other copy.
-        let kept = Watermark::from(Version::from(kept_through));
-        let is_member = record.in_sync.contains(&primary) && kept >= record.watermark;
+        let is_member = record.in_sync.contains(&primary) && kept_through >= record.watermark;
         if is_member || record.redundancy == Redundancy::Local || kept_through.epoch > record.epoch {
             return Err(Rejection::BadTransition { volume });
         }
@@ -429,7 +423,7 @@ impl ControlState {
         let epoch = record.begin(Transition::Force, primary, in_sync, first_sequence)?;
         record.fork(epoch, kept_through);
         // Discarded writes no longer count as missing.
-        record.watermark = record.watermark.min(kept);
+        record.watermark = record.watermark.min(kept_through);
         record.proposer_life = incarnation;
         record.reason = FORCED_PRIMARY.to_owned();
         self.work.rollbacks.remove(&id);
@@ -469,7 +463,11 @@ impl ControlState {
         }
         if encoded.len() > MAX_RESERVATION_BYTES {
             let (size_bytes, limit_bytes) = (encoded.len(), MAX_RESERVATION_BYTES);
-            return Err(Rejection::ReservationsTooLarge { size_bytes, limit_bytes });
+            return Err(Category::Conflict.because(message!(
+                "reservations-too-large",
+                size_bytes,
+                limit_bytes
+            )));
         }
         let revision = current + 1;
         record.reservations = SavedReservations { revision, registration_count, encoded };
@@ -569,14 +567,19 @@ impl VolumeRecord {
             _ => false,
         };
         if goes_back && !may_go_back {
-            return Err(Rejection::SequenceWentBack { volume: self.name.clone(), first_sequence, previous });
+            return Err(Category::Conflict.because(message!(
+                "volume-sequence-decreased",
+                volume = self.name,
+                first_sequence,
+                previous
+            )));
         }
         let epoch = self.epoch.checked_add(1);
         let epoch = epoch.ok_or(Rejection::LimitReached { what: "epochs", limit: u32::MAX as usize })?;
         if goes_back {
             // Writes in flight when the current epoch began were still in flight when its primary failed, so the
             // surviving node has less.
-            let kept = KeptThrough { epoch: self.epoch, sequence: first_sequence.saturating_sub(1) };
+            let kept = Watermark { epoch: self.epoch, sequence: first_sequence.saturating_sub(1) };
             self.fork(epoch, kept);
         }
         let first_sequence = first_sequence.max(previous);
@@ -594,7 +597,7 @@ impl VolumeRecord {
         Ok(epoch)
     }
 
-    fn fork(&mut self, epoch: u32, kept_through: KeptThrough) {
+    fn fork(&mut self, epoch: u32, kept_through: Watermark) {
         self.forks.insert(epoch, kept_through);
         if self.forks.len() > MAX_FORKS {
             self.forks.pop_first();
@@ -603,7 +606,7 @@ impl VolumeRecord {
 
     pub(super) fn check_epoch(&self, expected: u32) -> Result<(), Rejection> {
         if self.recovery.is_some() {
-            return Err(Rejection::InRecovery(self.name.clone()));
+            return Err(Category::Conflict.because(message!("volume-in-recovery", volume = self.name)));
         }
         if expected == self.epoch {
             return Ok(());
@@ -639,7 +642,7 @@ pub(crate) const MAX_REASON: usize = 400;
 
 fn check_size(size_bytes: u64) -> Result<(), Rejection> {
     if !(1..=MAX_VOLUME_BYTES).contains(&size_bytes) || !size_bytes.is_multiple_of(BLOCK_SIZE as u64) {
-        Err(Rejection::BadSize { size_bytes })
+        Err(Category::Invalid.because(message!("volume-size-invalid", size_bytes)))
     } else {
         Ok(())
     }

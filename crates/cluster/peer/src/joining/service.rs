@@ -177,7 +177,7 @@ impl JoinService {
                 report(JoinEvent::Refused { from, reason: error.to_message() });
             }
             return Err(match error {
-                TokenStoreError::File { .. } => Status::internal(error.to_string()),
+                TokenStoreError::File(_) => Status::internal(error.to_string()),
                 _ => Status::permission_denied(error.to_string()),
             });
         }

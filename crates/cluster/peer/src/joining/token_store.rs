@@ -44,45 +44,17 @@ pub struct Seat {
 pub enum TokenStoreError {
     /// No token has this secret.
     Unknown,
-    Expired {
-        /// The member that the token was issued for.
-        name: NodeName,
-    },
-    /// The token has been used with a different key.
-    Used {
-        /// The member that the token was issued for.
-        name: NodeName,
-    },
-    /// The token is for a different member.
-    OtherSeat {
-        /// The member that the token was issued for.
-        is: Seat,
-        /// The member that was requested.
-        asked: Seat,
-    },
+    /// The token has expired, has been used with a different key, or is for a different member.
+    Refused(Message),
     /// The file could not be read or written.
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The underlying error.
-        reason: Message,
-    },
+    File(Message),
 }
 
 impl ToMessage for TokenStoreError {
     fn to_message(&self) -> Message {
         match self {
             Self::Unknown => message!("join-token-unknown"),
-            Self::Expired { name } => message!("join-token-expired", name),
-            Self::Used { name } => message!("join-token-used", name),
-            Self::OtherSeat { is, asked } => message!(
-                "join-token-other-member",
-                name = is.name,
-                is_witness = is.kind == SeatKind::Witness,
-                requested = asked.name,
-                requested_witness = asked.kind == SeatKind::Witness,
-            ),
-            Self::File { path, reason } => message!("join-token-store-failed", path = path.display(), reason),
+            Self::Refused(message) | Self::File(message) => message.clone(),
         }
     }
 }
@@ -156,11 +128,17 @@ impl TokenStore {
         let is = Seat { name: entry.name.clone(), kind };
         let used_by: [u8; 32] = Sha256::digest(key.as_bytes()).into();
         if is != *asked {
-            return Err(TokenStoreError::OtherSeat { is, asked: asked.clone() });
+            return Err(TokenStoreError::Refused(message!(
+                "join-token-other-member",
+                name = is.name,
+                is_witness = is.kind == SeatKind::Witness,
+                requested = asked.name,
+                requested_witness = asked.kind == SeatKind::Witness
+            )));
         } else if entry.used_by.is_some_and(|before| before != used_by) {
-            return Err(TokenStoreError::Used { name: is.name });
+            return Err(TokenStoreError::Refused(message!("join-token-used", name = is.name)));
         } else if now_unix_ms >= entry.expires_unix_ms {
-            return Err(TokenStoreError::Expired { name: is.name });
+            return Err(TokenStoreError::Refused(message!("join-token-expired", name = is.name)));
         } else if entry.used_by.is_some() {
             return Ok(());
         }
@@ -182,7 +160,7 @@ impl TokenStore {
     }
 
     fn failed(&self, reason: Message) -> TokenStoreError {
-        TokenStoreError::File { path: self.path.clone(), reason }
+        TokenStoreError::File(message!("join-token-store-failed", path = self.path.display(), reason))
     }
 }
 
@@ -213,19 +191,22 @@ mod tests {
         let other_role = tokens.redeem(&for_w.0, &b, &first, 2000);
         assert!(other_role.unwrap_err().to_string().contains("for witness w, not for node b"));
         let other_role = tokens.redeem(&for_b.0, &seat("b", SeatKind::Witness), &first, 2000);
-        assert!(matches!(other_role, Err(TokenStoreError::OtherSeat { .. })));
+        assert_eq!(other_role.unwrap_err().to_message().id(), "join-token-other-member");
         assert_eq!(tokens.redeem(&[1; 15], &b, &first, 2000), Err(TokenStoreError::Unknown));
         assert_eq!(
             tokens.redeem(&for_b.0, &b, &first, 61_000),
-            Err(TokenStoreError::Expired { name: name.clone() })
+            Err(TokenStoreError::Refused(message!("join-token-expired", name)))
         );
         assert_eq!(tokens.redeem(&for_b.0, &b, &first, 2000), Ok(()));
         assert_eq!(tokens.redeem(&for_b.0, &b, &first, 3000), Ok(()), "the answer may have been lost");
         assert_eq!(
             tokens.redeem(&for_b.0, &b, &second, 3000),
-            Err(TokenStoreError::Used { name: name.clone() })
+            Err(TokenStoreError::Refused(message!("join-token-used", name)))
         );
-        assert_eq!(tokens.redeem(&for_b.0, &b, &first, 61_000), Err(TokenStoreError::Expired { name }));
+        assert_eq!(
+            tokens.redeem(&for_b.0, &b, &first, 61_000),
+            Err(TokenStoreError::Refused(message!("join-token-expired", name)))
+        );
 
         tokens.enter(&b, &Secret([4; 16]), 2000, Duration::from_secs(60)).unwrap();
         assert_eq!(

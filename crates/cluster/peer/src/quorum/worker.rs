@@ -220,7 +220,6 @@ impl Worker {
                 self.waiting.insert(number, reply);
             }
             Input::GiveBack => self.quorum.give_back(clock_ms()),
-            Input::Resume => self.quorum.resume(),
             Input::Replace(seat) => self.quorum.replace_member(seat),
             Input::Remove(seat) => self.quorum.remove_member(seat),
             Input::Answer(reply) => {

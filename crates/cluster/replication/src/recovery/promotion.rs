@@ -18,16 +18,12 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
 
 impl<S: Site> Replicator<S> {
-    /// Begins to promote the selected machines. Returns the plan that it has followed.
+    /// Begins to promote the selected machines. `switch` is the command of the switch that does it, if one does. Returns
+    /// the plan that it has followed.
     ///
     /// # Errors
     /// If a disk is missing, unless `is_partial`, or if hosts use a source that would change. Nothing has changed.
-    pub async fn promote_selection(&self, selection: &Selection, is_partial: bool) -> Result<Plan, Failure> {
-        self.promote_selection_with(selection, is_partial, None).await
-    }
-
-    /// The same, together with the command of the switch that does it.
-    pub(crate) async fn promote_selection_with(
+    pub async fn promote_selection(
         &self,
         selection: &Selection,
         is_partial: bool,

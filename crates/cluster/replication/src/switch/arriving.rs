@@ -143,7 +143,7 @@ impl<S: Site> Replicator<S> {
         (own.partner, own.disks) = (Some(theirs.id), theirs.disks.keys().copied().collect());
         if theirs.phase == Phase::HandedOver {
             self.site.state(|state| missing(state, label, &own)).map_or(Ok(()), Err)?;
-            self.promote_selection_with(
+            self.promote_selection(
                 &selection_of(label, &own),
                 false,
                 Some(own.enter(label, Phase::Promoting)),

@@ -75,7 +75,7 @@ impl ManagementService {
                 messages::MoveVolumeRequest { name: planned.volume.clone(), to: planned.to.clone() };
             let reason = Some(message!("move-reason-rebalance"));
             let failure = match is_automatic {
-                true => self.control.volumes.move_because(request, reason).await.err().map(status),
+                true => self.control.volumes.move_volume(request, reason).await.err().map(status),
                 false => messages::MoveVolumeRequest::run(self, Request::new(request)).await.err(),
             };
             messages::VolumeMove {

@@ -77,7 +77,7 @@ impl Call for messages::PromoteByLabelRequest {
         let chosen = selection.clone();
         let promoted = service
             .replication
-            .call(async move |replicator| replicator.promote_selection(&chosen, partial).await);
+            .call(async move |replicator| replicator.promote_selection(&chosen, partial, None).await);
         let mut plan = promoted.await.map_err(status)?;
         let is_new = |disk: &Disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent);
         let count = plan.disks().filter(|disk| is_new(disk)).count();

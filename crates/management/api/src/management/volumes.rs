@@ -326,7 +326,7 @@ impl Call for messages::MoveVolumeRequest {
             .on_primary(
                 request,
                 |message| &message.name,
-                |message| service.control.volumes.move_volume(message),
+                |message| service.control.volumes.move_volume(message, None),
             )
             .await
     }

@@ -296,7 +296,7 @@ impl DemoDirectory {
     }
 
     /// Adds the replication port to a node's configuration. By default it would be open on all of the machine's addresses.
-    pub(crate) fn configure_replication(&self, seat: &DemoMember, ports: Ports, nodes: u32) -> Result<(), CliError> {
+    pub fn configure_replication(&self, seat: &DemoMember, ports: Ports, nodes: u32) -> Result<(), CliError> {
         if !seat.is_node() {
             return Ok(());
         }

@@ -82,7 +82,7 @@ impl Read for ProgramOutput {
 }
 
 /// The decompressed contents of `input`.
-pub(crate) fn decompress(compression: Compression, mut input: Box<dyn Read + Send>) -> io::Result<ProgramOutput> {
+pub fn decompress(compression: Compression, mut input: Box<dyn Read + Send>) -> io::Result<ProgramOutput> {
     let mut command = Command::new(compression.program().0);
     command.arg("-dc").stdin(Stdio::piped()).stdout(Stdio::piped());
     if compression == Compression::Zstd {

@@ -28,7 +28,7 @@ impl TemporarySnapshot {
     }
 
     /// Takes the snapshot, runs `work`, and deletes the snapshot whatever the result.
-    pub(crate) async fn around<T>(&self, work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    pub async fn around<T>(&self, work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
         let request = CreateSnapshotRequest {
             volume: self.volume.clone(),
             name: self.name.clone(),

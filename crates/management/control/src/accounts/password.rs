@@ -1,47 +1,33 @@
 //! Password hashing: argon2id with a unique salt (RFC 9106). Hashes are computed off the event loop and one at a time,
 //! so that sign-in attempts cannot exhaust the node's memory.
 
+use crate::control::Refusal;
 use argon2::Argon2;
 use argon2::password_hash::phc;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use tokio::sync::Semaphore;
 
 use gemel_cluster::state::user::PasswordHash;
-use gemel_message::{Message, ToMessage, message};
-
-/// Why a password cannot be set.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.to_message())]
-pub enum PasswordError {
-    /// Too short or too long.
-    Length,
-    /// The hash could not be computed.
-    Failed(String),
-}
-
-impl ToMessage for PasswordError {
-    fn to_message(&self) -> Message {
-        match self {
-            Self::Length => message!("password-length-invalid", min = MIN_LENGTH, max = MAX_LENGTH),
-            Self::Failed(reason) => message!("password-hashing-failed", reason),
-        }
-    }
-}
+use gemel_message::message;
 
 /// Hashes a password for storage.
-///
-/// # Errors
-/// [`PasswordError`].
-pub async fn hash(password: &str) -> Result<PasswordHash, PasswordError> {
+pub async fn hash(password: &str) -> Result<PasswordHash, Refusal> {
     if !(MIN_LENGTH..=MAX_LENGTH).contains(&password.chars().count()) {
-        return Err(PasswordError::Length);
+        return Err(Refusal::Invalid(message!(
+            "password-length-invalid",
+            min = MIN_LENGTH,
+            max = MAX_LENGTH
+        )));
     }
     let password = password.to_owned();
     let hashed = run_blocking(move || {
         let hashed: Result<phc::PasswordHash, _> = Argon2::default().hash_password(password.as_bytes());
         hashed.map(|hash| PasswordHash::new(hash.to_string())).map_err(|error| error.to_string())
     });
-    hashed.await.and_then(|hashed| hashed).map_err(PasswordError::Failed)
+    hashed
+        .await
+        .and_then(|hashed| hashed)
+        .map_err(|reason| Refusal::Broken(message!("password-hashing-failed", reason)))
 }
 
 /// Whether `password` matches `hash`.
@@ -90,8 +76,8 @@ mod tests {
                 assert!(!is_right(wrong, &kept).await);
             }
             assert!(!is_right("x", &PasswordHash::new("$argon2id$nonsense".to_owned())).await);
-            assert_eq!(hash("too short").await, Err(PasswordError::Length));
-            assert_eq!(hash(&"x".repeat(257)).await, Err(PasswordError::Length));
+            assert!(matches!(hash("too short").await, Err(Refusal::Invalid(_))));
+            assert!(matches!(hash(&"x".repeat(257)).await, Err(Refusal::Invalid(_))));
         });
     }
 }

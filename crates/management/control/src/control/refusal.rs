@@ -54,9 +54,7 @@ impl From<Rejection> for Refusal {
     fn from(rejection: Rejection) -> Self {
         let text = rejection.to_message();
         match rejection {
-            Rejection::VolumeExists(_) | Rejection::UserExists(_) | Rejection::TokenExists(_) => {
-                Self::Exists(text)
-            }
+            Rejection::VolumeExists(_) => Self::Exists(text),
             Rejection::NoSuchVolume(_)
             | Rejection::NoSuchVolumeId(_)
             | Rejection::NoDeletedVolume(_)
@@ -65,19 +63,9 @@ impl From<Rejection> for Refusal {
             | Rejection::NoSuchRemote(_)
             | Rejection::NoSuchHostGroup(_) => Self::NotFound(text),
             Rejection::StaleReservations { .. } | Rejection::StaleReplication(_) => Self::Stale(text),
-            Rejection::BadSize { .. }
-            | Rejection::SecretLength { .. }
-            | Rejection::SecretReused { .. }
-            | Rejection::BadSetting { .. }
-            | Rejection::BadLimit { .. }
-            | Rejection::BadAlert
-            | Rejection::BadBandwidth
-            | Rejection::BadReplicaRetention { .. }
-            | Rejection::BadVolumeDescription { .. }
-            | Rejection::BadLabel { .. }
-            | Rejection::ProtectedTooLong { .. }
-            | Rejection::BadSnapshotName
-            | Rejection::BadUserName => Self::Invalid(text),
+            Rejection::BadSetting { .. } | Rejection::BadLabel { .. } | Rejection::BadSnapshotName => {
+                Self::Invalid(text)
+            }
             Rejection::Other(Category::Invalid, _) => Self::Invalid(text),
             Rejection::Other(Category::NotFound, _) => Self::NotFound(text),
             Rejection::Other(Category::Exists, _) => Self::Exists(text),

@@ -9,14 +9,14 @@ use super::refusal::random_failed;
 use super::secrets::Secrets;
 use super::{Refusal, now_ms};
 use crate::accounts::key::{self, Key};
-use crate::accounts::password::{self, PasswordError};
+use crate::accounts::password;
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::{NodeName, TokenName, UserName};
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_cluster::state::secret::{Secret, SecretContext};
-use gemel_cluster::state::user::{ApiToken, Invitation, PasswordHash, Role, UnknownRole, User};
+use gemel_cluster::state::user::{ApiToken, Invitation, PasswordHash, Role, User};
 use gemel_cluster::state::{Command, ControlState, Rejection};
-use gemel_message::{Message, argument, message};
+use gemel_message::{Message, message};
 use gemel_rpc::management as messages;
 
 /// Users, API tokens and administrator identities.
@@ -44,7 +44,8 @@ impl Users {
 
     /// Adds a user, with a password or a link to set one.
     pub async fn add_user(&self, request: messages::AddUserRequest) -> Result<messages::UserAccess, Refusal> {
-        let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
+        let (name, role): (UserName, Role) =
+            (request.name.parse()?, request.role.parse().map_err(Refusal::Invalid)?);
         let (password, link) = match request.password.as_str() {
             "" => (None, Some(Link::new(&name)?)),
             password => (Some(password::hash(password).await?), None),
@@ -79,7 +80,8 @@ impl Users {
         &self,
         request: messages::SetUserRoleRequest,
     ) -> Result<messages::User, Refusal> {
-        let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
+        let (name, role): (UserName, Role) =
+            (request.name.parse()?, request.role.parse().map_err(Refusal::Invalid)?);
         let _change_lock = self.core.change_lock().await;
         if self.core.change(Command::SetUserRole { name: name.clone(), role }).await? {
             self.core.events.log_info(
@@ -111,7 +113,7 @@ impl Users {
         Ok(access(&name, Some(link)))
     }
 
-    pub(crate) async fn set_own_password(&self, name: &UserName, password: &str) -> Result<PasswordHash, Refusal> {
+    pub async fn set_own_password(&self, name: &UserName, password: &str) -> Result<PasswordHash, Refusal> {
         self.keep_password(name, password, None).await
     }
 
@@ -205,7 +207,11 @@ impl Users {
         let (user, name): (UserName, TokenName) = (request.user.parse()?, request.name.parse()?);
         let users = self.core.state().user(&user).map(|user| user.role);
         let max_role = users.ok_or_else(|| Rejection::NoSuchUser(user.clone()))?.min(asking);
-        let role = if request.role.is_empty() { max_role } else { request.role.parse()? };
+        let role = if request.role.is_empty() {
+            max_role
+        } else {
+            request.role.parse().map_err(Refusal::Invalid)?
+        };
         if role > max_role {
             let message =
                 message!("api-token-role-too-high", user, max = role_name(max_role), role = role_name(role));
@@ -366,19 +372,6 @@ fn message(state: &ControlState, name: &UserName, user: &User) -> messages::User
         invited_until_ms: user.invitation.as_ref().map(|link| link.until_unix_ms),
         tokens: tokens.collect(),
         second_factor: state.second_factor(name).is_some(),
-    }
-}
-
-impl From<PasswordError> for Refusal {
-    fn from(error: PasswordError) -> Self {
-        let text = argument!(error);
-        if error == PasswordError::Length { Self::Invalid(text) } else { Self::Broken(text) }
-    }
-}
-
-impl From<UnknownRole> for Refusal {
-    fn from(error: UnknownRole) -> Self {
-        Self::Invalid(argument!(error))
     }
 }
 

@@ -155,19 +155,19 @@ impl Mirrored {
         let node = Node::new(NodeServices {
             own: own.clone(),
             peer,
-            life: quorum.incarnation(),
+            incarnation: quorum.incarnation(),
             store: pool.store().clone(),
             records: Rc::new(kept),
             newest: Box::new(newest),
             runtime,
             buffers: buffers.clone(),
-            surroundings: Rc::new(context),
+            cluster: Rc::new(context),
             hosts: Rc::new(HostAccess {
                 luns: luns.clone(),
                 pool: pool.clone(),
                 access: volumes.access().clone(),
             }),
-            patience: timeouts,
+            timeouts,
         });
         let is_leaving = Cell::new(false);
         Rc::new(Self {

@@ -186,7 +186,7 @@ impl Sites {
     pub(super) async fn hand_over(self: &Rc<Self>, is_from_third: bool) -> Result<(), String> {
         let (wanted, is_third) = (self.disks(is_from_third).await?, !is_from_third);
         self.has_faults.set(true);
-        self.act(is_third, async |replicator| replicator.promote_selection(&selection(), false).await)
+        self.act(is_third, async |replicator| replicator.promote_selection(&selection(), false, None).await)
             .await?;
         let is_done = || {
             self.restart(is_third).unwrap();

@@ -93,7 +93,7 @@ fn lose_each(story: Story) {
             {
                 sites
                     .act(survivor, async move |replicator| {
-                        replicator.promote_selection(&selection(), is_partial).await
+                        replicator.promote_selection(&selection(), is_partial, None).await
                     })
                     .await?;
             }

@@ -6,7 +6,6 @@ use super::*;
 fn access_is_by_list_and_opening_to_everyone_is_reported() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
-    let volume: VolumeName = "x".parse().unwrap();
     let (friend, stranger) =
         ("iqn.2026-01.org:friend".parse().unwrap(), "iqn.2026-01.org:stranger".parse().unwrap());
     let allow = |initiator: &str| Command::AllowInitiator {
@@ -17,18 +16,18 @@ fn access_is_by_list_and_opening_to_everyone_is_reported() {
         volume: "x".parse().unwrap(),
         initiator: initiator.parse().unwrap(),
     };
-    assert!(!machine.state.may_access(&volume, &friend), "nobody at first");
+    assert!(!machine.lets_in(&friend), "nobody at first");
     assert_eq!(machine.apply(allow("iqn.2026-01.ORG:friend")), Ok(Outcome::Changed));
     assert_eq!(machine.apply(allow("iqn.2026-01.org:friend")), Ok(Outcome::Unchanged));
-    assert!(machine.state.may_access(&volume, &friend) && !machine.state.may_access(&volume, &stranger));
+    assert!(machine.lets_in(&friend) && !machine.lets_in(&stranger));
     assert_eq!(machine.apply(allow("*")), Ok(Outcome::OpenToEveryone { is_new: true }));
     assert_eq!(machine.apply(allow("*")), Ok(Outcome::OpenToEveryone { is_new: false }));
-    assert!(machine.state.may_access(&volume, &stranger));
+    assert!(machine.lets_in(&stranger));
     assert_eq!(machine.apply(deny("*")), Ok(Outcome::Changed));
     assert_eq!(machine.apply(deny("*")), Ok(Outcome::Unchanged));
-    assert!(machine.state.may_access(&volume, &friend) && !machine.state.may_access(&volume, &stranger));
+    assert!(machine.lets_in(&friend) && !machine.lets_in(&stranger));
     machine.must(delete("x", false));
-    assert!(!machine.state.may_access(&volume, &friend));
+    assert!(!machine.lets_in(&friend));
 }
 
 #[test]
@@ -48,20 +47,20 @@ fn a_host_group_grants_access_and_stays_while_it_is_on_a_list() {
     let allow = || Command::AllowInitiator { volume: "x".parse().unwrap(), initiator: entry() };
     assert_eq!(machine.apply(allow()), Err(Rejection::NoSuchHostGroup(group())));
     assert_eq!(machine.apply(change(&[&one, &two], &[])), Ok(Outcome::Changed));
-    assert!(!machine.state.may_access(&volume, &one), "it is on no list yet");
+    assert!(!machine.lets_in(&one), "it is on no list yet");
     assert_eq!(machine.apply(allow()), Ok(Outcome::Changed));
-    assert!(machine.state.may_access(&volume, &one) && machine.state.may_access(&volume, &two));
+    assert!(machine.lets_in(&one) && machine.lets_in(&two));
     assert_eq!(ControlState::decode(&machine.state.encode()).unwrap(), machine.state);
     assert_eq!(machine.apply(change(&[], &[&two])), Ok(Outcome::Changed));
     assert_eq!(machine.apply(change(&[&one], &[&two])), Ok(Outcome::Unchanged));
-    assert!(machine.state.may_access(&volume, &one) && !machine.state.may_access(&volume, &two));
+    assert!(machine.lets_in(&one) && !machine.lets_in(&two));
     let remove = || Command::RemoveHostGroup { name: group() };
-    let in_use = Err(Rejection::HostGroupInUse { group: group(), volume: volume.clone() });
+    let in_use = Err(Category::Conflict.because(message!("host-group-in-use", group = group(), volume)));
     assert_eq!(machine.apply(remove()), in_use);
     let text = String::from_utf8(machine.state.encode()).unwrap().replace("\"esx\":[", "\"xen\":[");
     assert!(matches!(ControlState::decode(text.as_bytes()), Err(DecodeError::Inconsistent { .. })));
     machine.must(Command::DenyInitiator { volume: volume.clone(), initiator: entry() });
-    assert!(!machine.state.may_access(&volume, &one));
+    assert!(!machine.lets_in(&one));
     assert_eq!(machine.apply(remove()), Ok(Outcome::Changed));
     assert_eq!(machine.apply(remove()), Ok(Outcome::Unchanged));
 }
@@ -72,11 +71,17 @@ fn chap_secrets_are_long_enough_one_way_only_and_hidden() {
     let (host, other) = ("iqn.2026-01.org:host", "iqn.2026-01.org:other");
     for length in [0, 11, 256] {
         let refused = machine.apply(chap(host, &"s".repeat(length), None));
-        assert_eq!(refused, Err(Rejection::SecretLength { length_bytes: length }));
+        assert_eq!(
+            refused,
+            Err(Category::Invalid.because(message!("chap-secret-length-invalid", length_bytes = length)))
+        );
         let refused = machine.apply(chap(host, "long enough 1", Some(&"s".repeat(length))));
-        assert_eq!(refused, Err(Rejection::SecretLength { length_bytes: length }));
+        assert_eq!(
+            refused,
+            Err(Category::Invalid.because(message!("chap-secret-length-invalid", length_bytes = length)))
+        );
     }
-    let reused = |initiator: &str| Err(Rejection::SecretReused { initiator: initiator.parse().unwrap() });
+    let reused = |initiator: &str| Err(Category::Invalid.because(message!("chap-secret-reused", initiator)));
     assert_eq!(machine.apply(chap(host, "long enough 1", Some("long enough 1"))), reused(host));
     let command = chap(host, "long enough 1", Some("long enough 2"));
     assert!(!format!("{command:?}").contains("long enough"));
@@ -91,7 +96,7 @@ fn chap_secrets_are_long_enough_one_way_only_and_hidden() {
     if let Command::SetChap { incoming, .. } = &mut bad_user {
         incoming.user = "two words".to_owned();
     }
-    assert_eq!(machine.apply(bad_user), Err(Rejection::BadUserName));
+    assert_eq!(machine.apply(bad_user), Err(Category::Invalid.because(message!("chap-user-invalid"))));
     let clear = Command::ClearChap { initiator: host.parse().unwrap() };
     assert_eq!(machine.apply(clear.clone()), Ok(Outcome::Changed));
     assert_eq!(machine.apply(clear), Ok(Outcome::Unchanged));

@@ -56,8 +56,10 @@ fn an_origin_cannot_be_deleted_before_its_clones() {
     };
     assert_eq!(keeper(&machine), Some(("c".to_owned(), false)));
     assert_eq!(machine.state.clone_of_snapshot(origin, Version { epoch: 1, sequence: 8 }), None);
-    let (volume, name) = ("x".parse().unwrap(), "c".parse().unwrap());
-    assert_eq!(machine.apply(delete("x", true)), Err(Rejection::HasClones { volume, clone: name }));
+    assert_eq!(
+        machine.apply(delete("x", true)),
+        Err(Category::Conflict.because(message!("volume-has-clones", volume = "x", clone = "c")))
+    );
     machine.must(delete("c", false));
     assert_eq!(keeper(&machine), Some(("c".to_owned(), true)));
     for node in ["a", "b"] {

@@ -1,6 +1,6 @@
 //! Epochs: allowed transitions, their effect on the history, and watermarks.
 
-use super::super::history::{CommonPoint, KeptThrough};
+use super::super::history::CommonPoint;
 use super::*;
 use gemel_base::units::Version;
 
@@ -23,7 +23,7 @@ fn epochs_are_compared_and_swapped() {
     // The out-of-sync node cannot serve, whatever the transition.
     for transition in [TakeOver, Move, Restart, Shrink, Expand] {
         let refused = machine.apply(epoch(1, 2, transition, "b", &["b"]));
-        assert!(matches!(refused, Err(Rejection::NotInSync { .. })));
+        assert_eq!(refused.unwrap_err().to_message().id(), "node-not-in-sync");
     }
     assert_eq!(machine.apply(epoch(1, 2, Restart, "a", &["a", "b"])), bad, "only Expand enlarges");
     machine.must(epoch(1, 2, Expand, "a", &["a", "b"]));
@@ -52,7 +52,9 @@ fn sequence_numbers_of_epochs_never_go_back() {
     machine.must(begin(0, 100));
     machine.must(begin(1, 100));
     let refused = machine.apply(begin(2, 99));
-    assert!(matches!(refused, Err(Rejection::SequenceWentBack { previous: 100, .. })));
+    let reason = refused.unwrap_err().to_message();
+    assert_eq!(reason.id(), "volume-sequence-decreased");
+    assert!(reason.arguments().contains(&("previous".to_owned(), "100".into())));
     (2..1100).for_each(|epoch| {
         machine.must(begin(epoch, 100 + u64::from(epoch)));
     });
@@ -84,7 +86,7 @@ fn a_certificate_starts_either_node_once() {
 #[test]
 fn a_force_is_a_fork_of_the_history() {
     use Transition::{Force, Restart, Shrink};
-    let kept = |epoch, sequence| KeptThrough { epoch, sequence };
+    let kept = |epoch, sequence| Watermark { epoch, sequence };
     let force = |expected_epoch, primary: &str, kept_through| Command::ForcePrimary {
         volume: VolumeId(1),
         expected_epoch,
@@ -100,7 +102,10 @@ fn a_force_is_a_fork_of_the_history() {
     machine.must(epoch(1, 1, Shrink, "a", &["a"]));
     machine.must(epoch(1, 2, Restart, "a", &["a"]));
     // Epochs began at 1, 11 and 21. B was left behind at (1, 7).
-    assert!(matches!(machine.apply(epoch(1, 3, Force, "b", &["b"])), Err(Rejection::NotInSync { .. })));
+    assert_eq!(
+        machine.apply(epoch(1, 3, Force, "b", &["b"])).unwrap_err().to_message().id(),
+        "node-not-in-sync"
+    );
     assert!(matches!(machine.apply(force(2, "b", kept(1, 7))), Err(Rejection::StaleEpoch { .. })));
     assert_eq!(machine.apply(force(3, "b", kept(4, 7))), bad, "from an epoch that has not been");
     assert_eq!(machine.must(force(3, "b", kept(1, 7))), Outcome::EpochBegun { epoch: 4 });
@@ -132,14 +137,14 @@ fn a_returning_replica_discards_divergent_writes() {
     machine.must(epoch(1, 1, Transition::TakeOver, "b", &["b"]));
     machine.must(epoch(1, 2, Transition::Expand, "b", &["a", "b"]));
     let record = machine.record("x");
-    let point = |epoch, sequence| record.common_point(KeptThrough { epoch, sequence });
+    let point = |epoch, sequence| record.common_point(Watermark { epoch, sequence });
     assert_eq!(point(1, 10), CommonPoint::Everything);
-    assert_eq!(point(1, 14), CommonPoint::Through(KeptThrough { epoch: 1, sequence: 10 }));
+    assert_eq!(point(1, 14), CommonPoint::Through(Watermark { epoch: 1, sequence: 10 }));
     assert_eq!(point(3, 14), CommonPoint::Everything);
     for expected_epoch in 3..1200 {
         machine.must(epoch(1, expected_epoch, Transition::Restart, "b", &["a", "b"]));
     }
-    let kept = KeptThrough { epoch: 3, sequence: 25 };
+    let kept = Watermark { epoch: 3, sequence: 25 };
     assert_eq!(machine.record("x").common_point(kept), CommonPoint::Unknown);
 }
 
@@ -161,9 +166,9 @@ fn a_failover_while_unsettled_discards_older_writes_in_flight() {
     });
     let record = machine.record("x");
     assert_eq!(record.epoch_starts[&3], 11, "numbers that were given are not given again");
-    let point = |epoch, sequence| record.common_point(KeptThrough { epoch, sequence });
-    assert_eq!(point(1, 10), CommonPoint::Through(KeptThrough { epoch: 1, sequence: 8 }));
-    assert_eq!(point(2, 12), CommonPoint::Through(KeptThrough { epoch: 2, sequence: 8 }));
+    let point = |epoch, sequence| record.common_point(Watermark { epoch, sequence });
+    assert_eq!(point(1, 10), CommonPoint::Through(Watermark { epoch: 1, sequence: 8 }));
+    assert_eq!(point(2, 12), CommonPoint::Through(Watermark { epoch: 2, sequence: 8 }));
     assert_eq!(point(1, 8), CommonPoint::Everything);
     assert_eq!(point(3, 30), CommonPoint::Everything);
 }
@@ -194,7 +199,7 @@ fn watermarks_only_grow_and_belong_to_their_epoch() {
         .volume_by_id_mut(VolumeId(1))
         .unwrap()
         .forks
-        .insert(3, KeptThrough { epoch: 2, sequence: 30 });
+        .insert(3, Watermark { epoch: 2, sequence: 30 });
     assert_eq!(machine.apply(record(2, 42)), Ok(Outcome::Unchanged));
 }
 

@@ -267,7 +267,7 @@ fn a_command_in_a_form_that_no_release_writes_is_refused() {
 #[test]
 fn in_format_19_a_new_volume_replaces_the_deleted_one_of_its_name() {
     let mut machine = Machine::with_nodes(&["a"]);
-    machine.state.format = 19;
+    machine.state.format.0 = 19;
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
     machine.must(Command::TrashVolume { name: "x".parse().unwrap(), force: false, deleted_unix_ms: 1 });
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
@@ -277,7 +277,7 @@ fn in_format_19_a_new_volume_replaces_the_deleted_one_of_its_name() {
 #[test]
 fn a_format_is_raised_once_and_never_lowered() {
     let mut machine = Machine::with_nodes(&["a"]);
-    machine.state.format = 21;
+    machine.state.format.0 = 21;
     let change = Command::SetRebalance { is_on: true };
     for (format, outcome, present) in [
         (21, Outcome::Unchanged, 21),

@@ -77,9 +77,7 @@ impl Machine {
 #[test]
 fn access_follows_the_initiators_of_hosts_and_groups() {
     let mut machine = Machine::with_host();
-    let may = |machine: &Machine, name: &str| {
-        machine.state.may_access(&"x".parse().unwrap(), &name.parse().unwrap())
-    };
+    let may = |machine: &Machine, name: &str| machine.lets_in(&name.parse().unwrap());
     assert_eq!(machine.refused(group("g", &["host:other"], &[])), "host-not-found");
     assert_eq!(machine.refused(group("g", &["*"], &[])), "group-member-invalid");
     machine.must(group("g", &["host:h"], &[]));

@@ -10,7 +10,7 @@ fn command(value: Value) -> Command {
 
 fn in_format(format: u32) -> Machine {
     let mut machine = Machine::with_nodes(&["a", "b"]);
-    machine.state.format = format;
+    machine.state.format.0 = format;
     machine.must(create("x", 1 << 30, Redundancy::Mirrored, "a"));
     machine
 }
@@ -62,7 +62,7 @@ fn a_resize_records_only_what_its_format_has() {
 fn replication_records_only_what_its_format_has() {
     for format in [19, 21, 22, 23] {
         let mut state = ControlState::decode(include_bytes!("../fixtures/state-19.json")).unwrap();
-        state.format = format;
+        state.format.0 = format;
         let changes = state.replications().map(|(record, known)| {
             let promoted =
                 replication::Replication { role: replication::ReplicationRole::Promoted, ..known.clone() };

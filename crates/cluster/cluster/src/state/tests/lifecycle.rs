@@ -32,9 +32,9 @@ fn rename(name: &str, new_name: &str) -> Command {
 #[test]
 fn in_format_20_deleted_volumes_return_origin_first_and_are_purged_with_their_clones() {
     let mut machine = with_clone();
-    machine.state.format = 20;
+    machine.state.format.0 = 20;
     let before = machine.record("copy").clone();
-    assert!(matches!(machine.apply(trash("data", 5)), Err(Rejection::HasClones { .. })));
+    assert_eq!(machine.apply(trash("data", 5)).unwrap_err().to_message().id(), "volume-has-clones");
     machine.must(trash("copy", 5));
     machine.must(trash("data", 6));
     assert_eq!((machine.state.live_volumes().count(), machine.state.tombstones().count()), (0, 0));
@@ -164,10 +164,10 @@ fn labels_are_merged_and_checked() {
             "{label:?}"
         );
     }
-    assert!(matches!(
-        machine.apply(describe(Some("two\nlines"), &[])),
-        Err(Rejection::BadVolumeDescription { .. })
-    ));
+    assert_eq!(
+        machine.apply(describe(Some("two\nlines"), &[])).unwrap_err().to_message().id(),
+        "volume-description-invalid"
+    );
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn the_most_specific_entry_decides_whether_a_host_may_write() {
     assert_eq!(rights(&machine), [true, false, true, true]);
     machine.must(Command::ExportSnapshot { volume: "data".parse().unwrap() });
     assert_eq!(rights(&machine), [false; 4]);
-    assert!(matches!(machine.apply(allow("*", true)), Err(Rejection::SnapshotIsReadOnly(_))));
+    assert_eq!(machine.apply(allow("*", true)).unwrap_err().to_message().id(), "snapshot-export-read-only");
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn an_origin_is_released_only_after_both_nodes_have_copied_in_one_epoch_and_unli
     let cancel = Command::SetDetaching { volume: "copy".parse().unwrap(), is_on: false };
     assert_eq!(machine.must(cancel), Outcome::Unchanged);
     machine.must(report("a", DetachStep::Unlink));
-    assert!(matches!(machine.apply(trash("data", 5)), Err(Rejection::HasClones { .. })));
+    assert_eq!(machine.apply(trash("data", 5)).unwrap_err().to_message().id(), "volume-has-clones");
     machine.must(report("b", DetachStep::Unlink));
     machine.must(trash("data", 5));
 }

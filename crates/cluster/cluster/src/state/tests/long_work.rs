@@ -1,7 +1,6 @@
 //! What rollbacks, detaching and adoption need from the state.
 
 use super::*;
-use crate::state::history::KeptThrough;
 use crate::state::migration::{MigrationCommand, MigrationSettings, Position, SourceIdentity};
 use crate::state::volume::Watermark;
 use crate::state::volume_settings::VolumeSettings;
@@ -21,7 +20,7 @@ fn a_rollback_cursor_does_not_outlive_acknowledged_writes() {
         volume: VolumeId(1),
         expected_epoch: 2,
         primary: "b".parse().unwrap(),
-        kept_through: KeptThrough { epoch: 1, sequence: 7 },
+        kept_through: Watermark { epoch: 1, sequence: 7 },
         forced_unix_ms: 9,
     });
     assert!(machine.apply(save).is_err());
@@ -33,7 +32,7 @@ fn a_clone_of_compressed_data_is_listed_from_format_22() {
     for (is_upgraded, position) in [(true, 0), (true, 2), (false, 0)] {
         let mut machine = served();
         if !is_upgraded {
-            machine.state.format = 21;
+            machine.state.format.0 = 21;
         }
         let set = |is_on| Command::SetCompression { volume: Some("x".parse().unwrap()), is_on };
         let clone = Command::CloneVolume {

@@ -35,6 +35,12 @@ struct Machine {
 }
 
 impl Machine {
+    /// Whether the access list of volume `x` admits `initiator`.
+    fn lets_in(&self, initiator: &InitiatorName) -> bool {
+        let names = self.state.let_in(self.record("x"));
+        names.contains("*") || names.contains(initiator.as_str())
+    }
+
     fn empty() -> Self {
         Self { state: ControlState::new(), log: Vec::new() }
     }
@@ -136,7 +142,7 @@ fn nothing_comes_before_the_cluster_and_only_one_is_created() {
     };
     assert_eq!(machine.apply(command("demo")), Ok(Outcome::Changed));
     assert_eq!(machine.apply(command("demo")), Ok(Outcome::Unchanged));
-    assert!(matches!(machine.apply(command("other")), Err(Rejection::ClusterExists { .. })));
+    assert_eq!(machine.apply(command("other")).unwrap_err().to_message().id(), "cluster-exists");
     let target = machine.state.target_name(&"vm-1".parse().unwrap());
     assert_eq!(target.as_deref(), Some("iqn.2026-11.io.gemel:demo:vm-1"));
 }
@@ -145,7 +151,10 @@ fn nothing_comes_before_the_cluster_and_only_one_is_created() {
 fn entries_are_applied_once() {
     let mut machine = Machine::with_nodes(&["a"]);
     let again = machine.state.apply(2, delete("x", false));
-    assert_eq!(again, Err(Rejection::AlreadyApplied { index: 2, applied_index: 2 }));
+    assert_eq!(
+        again,
+        Err(Category::Conflict.because(message!("entry-already-applied", index = 2, applied_index = 2)))
+    );
     assert!(machine.state.apply(9, create("x", 1 << 30, Redundancy::Local, "a")).is_ok());
     assert_eq!(machine.state.applied_index(), 9);
 }
@@ -280,7 +289,10 @@ fn a_machine_that_was_removed_or_replaced_is_refused() {
     assert_eq!(machine.apply(set(Some(&b), 2, false)), Ok(Outcome::Unchanged));
     assert_eq!(machine.state.check_key(Some(&b), &key(2)), Ok(()));
     assert_eq!(machine.state.check_key(Some(&b), &key(1)), Err(KeyRefused::Void));
-    assert_eq!(machine.apply(set(Some(&b), 1, false)), Err(Rejection::VoidKey));
+    assert_eq!(
+        machine.apply(set(Some(&b), 1, false)),
+        Err(Category::Conflict.because(message!("member-key-revoked")))
+    );
     machine.must(Command::RemoveNode { name: b.clone() });
     assert_eq!(machine.state.check_key(Some(&b), &key(2)), Err(KeyRefused::Void));
     assert_eq!(machine.apply(set(None, 3, true)), Ok(Outcome::Unchanged));

@@ -70,7 +70,7 @@ fn no_way_of_losing_a_policy_shortens_the_window() {
 fn a_former_window_can_be_turned_off_and_needs_format_22() {
     for format in [21, 22] {
         let mut machine = with_volume();
-        machine.state.format = format;
+        machine.state.format.0 = format;
         for own in [set("p", Some(600), &[]), attach("p", true, true), attach("p", true, false)] {
             machine.must(own);
         }

@@ -1,7 +1,7 @@
 //! Recovery from pools that are newer than the control state.
 
 use super::*;
-use crate::state::history::{CommonPoint, KeptThrough};
+use crate::state::history::CommonPoint;
 use crate::state::migration::{MigrationCommand, Phase, Position};
 use crate::state::recovery::{Inventory, StoredCopy, StoredVolume};
 
@@ -53,14 +53,14 @@ fn the_newest_complete_copy_becomes_the_volume() {
     ] {
         let mut machine = restored(Redundancy::Mirrored);
         let waiting = report(&mut machine, "a", &inventory(of_a.clone()));
-        assert!(matches!(machine.apply(restart(&waiting, 1)), Err(Rejection::InRecovery(_))));
+        assert_eq!(machine.apply(restart(&waiting, 1)).unwrap_err().to_message().id(), "volume-in-recovery");
         let record = report(&mut machine, "b", &inventory(of_b.clone()));
         assert_eq!((record.primary.as_str(), record.in_sync.len(), &record.recovery), (winner, 1, &None));
         let newest = of_b.unwrap().newest;
         if let Some(other) = of_a.map(|copy| copy.newest) {
             assert!(record.epoch > other.epoch.max(newest.epoch));
-            let common = record.common_point(KeptThrough { epoch: other.epoch, sequence: other.sequence });
-            let shared = CommonPoint::Through(KeptThrough { epoch: 4, sequence: 39 });
+            let common = record.common_point(Watermark { epoch: other.epoch, sequence: other.sequence });
+            let shared = CommonPoint::Through(Watermark { epoch: 4, sequence: 39 });
             assert!(common == shared || other.epoch != newest.epoch, "{common:?}");
             assert!(common == CommonPoint::Unknown || other.epoch == newest.epoch, "{common:?}");
         }
@@ -120,7 +120,10 @@ fn another_volume_with_the_same_number_is_no_copy() {
     found.volumes.get_mut(&ID).unwrap().label = Some(label.clone());
     assert_eq!(report(&mut machine, "a", &found).epoch, 0);
     let adopt = Command::AdoptVolume { volume: ID, label, primary: "a".parse().unwrap() };
-    assert_eq!(machine.apply(adopt), Err(Rejection::VolumeIdTaken(ID)));
+    assert_eq!(
+        machine.apply(adopt),
+        Err(Category::Conflict.because(message!("volume-number-in-use", number = ID.0)))
+    );
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn the_url_of_a_sealed_token_is_sealed_too() {
     machine.must(token_only("new"));
     let command = sealing(&machine);
     machine.must(token_only("newer"));
-    assert_eq!(machine.apply(command), Err(Rejection::StaleSecrets));
+    assert_eq!(machine.apply(command), Err(Category::Conflict.because(message!("secrets-stale"))));
     assert_eq!(machine.apply(sealing(&machine)), Ok(Outcome::Changed));
     assert!(!machine.state.has_secrets_to_seal());
     let text = String::from_utf8(machine.state.encode()).unwrap();
@@ -89,7 +89,7 @@ fn sealing_keeps_concurrent_changes() {
     let mut machine = with_clear_secrets();
     let command = sealing(&machine);
     machine.must(chap(OTHER, "long enough 5", None));
-    assert_eq!(machine.apply(command), Err(Rejection::StaleSecrets));
+    assert_eq!(machine.apply(command), Err(Category::Conflict.because(message!("secrets-stale"))));
     let command = sealing(&machine);
     let newer = sealed(chap(HOST, "long enough 6", None));
     machine.must(newer.clone());
@@ -113,7 +113,10 @@ fn sealed_text_has_a_limit_of_its_own() {
         command
     };
     for length_bytes in [0, 1537] {
-        assert_eq!(machine.apply(with_length(length_bytes)), Err(Rejection::SecretLength { length_bytes }));
+        assert_eq!(
+            machine.apply(with_length(length_bytes)),
+            Err(Category::Invalid.because(message!("chap-secret-length-invalid", length_bytes)))
+        );
     }
     machine.must(with_length(1536));
 }

@@ -66,9 +66,8 @@ fn nothing_purges_an_ancestor_of_a_volume_in_use() {
     machine.must(defer("y"));
     let delete = Command::DeleteVolume { name: "x".parse().unwrap(), force: true, deleted_unix_ms: 5 };
     for command in [trash("x"), delete] {
-        assert!(
-            matches!(machine.apply(command), Err(Rejection::HasClones { clone, .. }) if clone.as_str() == "z")
-        );
+        assert!(machine.apply(command).is_err_and(|error| error.to_message().id() == "volume-has-clones"
+            && error.to_message().arguments().contains(&("clone".to_owned(), "z".into()))));
     }
     machine.must(defer("x"));
     assert_eq!([1, 2].map(|id| machine.must(purge(id))), [Outcome::Unchanged, Outcome::Unchanged]);
@@ -120,7 +119,7 @@ fn a_restored_clone_that_was_never_written_keeps_its_deleted_origin() {
 #[test]
 fn an_older_format_keeps_its_limits() {
     let mut machine = chain();
-    machine.state.format = 20;
+    machine.state.format.0 = 20;
     assert!(matches!(
         machine.apply(create("small", 4096, Redundancy::Local, "a")),
         Err(Rejection::NewerFormat { .. })
@@ -163,7 +162,7 @@ fn calls_in_progress_count_towards_a_quota() {
     assert!(machine.apply(claim(3, "other", 1, 0)).is_err());
     machine.must(command(json!({"scopes": {"release": {"id": 1}}})));
     // Before format 22, a deleted volume counts by its size while a clone needs it.
-    machine.state.format = 21;
+    machine.state.format.0 = 21;
     machine.must(defer("x"));
     assert!(machine.apply(claim(3, "other", 2, 0)).is_err());
     machine.must(claim(3, "other", 2, 3_600_000));

@@ -28,7 +28,7 @@ fn user(machine: &Machine) -> &User {
 fn a_link_sets_one_password_before_it_expires() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(add("anne", Some(link(1, 100))));
-    assert!(matches!(machine.apply(add("anne", None)), Err(Rejection::UserExists(_))));
+    assert_eq!(machine.apply(add("anne", None)).unwrap_err().to_message().id(), "user-exists");
     assert_eq!(machine.apply(set(hash("one"), Some(2), 50)), Err(Rejection::BadInvitation), "another key");
     assert_eq!(machine.apply(set(hash("one"), Some(1), 101)), Err(Rejection::BadInvitation), "too late");
     machine.must(set(hash("one"), Some(1), 100));
@@ -64,7 +64,7 @@ fn tokens_have_names_and_leave_with_their_user() {
     assert!(matches!(machine.apply(add_token("x", 1)), Err(Rejection::NoSuchUser(_))));
     machine.must(add("anne", None));
     machine.must(add_token("x", 1));
-    assert!(matches!(machine.apply(add_token("x", 2)), Err(Rejection::TokenExists(_))));
+    assert_eq!(machine.apply(add_token("x", 2)).unwrap_err().to_message().id(), "api-token-exists");
     for number in 0..63 {
         machine.must(add_token(&format!("t{number}"), 1));
     }

@@ -10,18 +10,19 @@ fn sizes_have_limits_and_shrinking_must_be_asked_for() {
     let mut machine = Machine::with_nodes(&["a"]);
     for size_bytes in [0, 512, (1 << 30) + 512, MAX_VOLUME_BYTES + 4096, u64::MAX] {
         let refused = machine.apply(create("x", size_bytes, Redundancy::Local, "a"));
-        assert_eq!(refused, Err(Rejection::BadSize { size_bytes }));
+        assert_eq!(refused, Err(Category::Invalid.because(message!("volume-size-invalid", size_bytes))));
     }
     machine.must(create("x", MIN_VOLUME_BYTES, Redundancy::Local, "a"));
     machine.must(resize("x", MAX_VOLUME_BYTES, false));
     assert_eq!(machine.apply(resize("x", MAX_VOLUME_BYTES, false)), Ok(Outcome::Unchanged));
     assert_eq!(
         machine.apply(resize("x", 1 << 30, false)),
-        Err(Rejection::WouldShrink {
-            volume: "x".parse().unwrap(),
-            from_bytes: MAX_VOLUME_BYTES,
-            to_bytes: 1 << 30
-        })
+        Err(Category::Conflict.because(message!(
+            "volume-would-shrink",
+            volume = "x",
+            from_bytes = MAX_VOLUME_BYTES,
+            to_bytes = 1 << 30
+        )))
     );
     assert_eq!(machine.apply(resize("x", 1 << 30, true)), Ok(Outcome::Changed));
     assert_eq!(machine.record("x").size_bytes, 1 << 30);
@@ -39,12 +40,15 @@ fn limits_that_would_time_out_hosts_are_refused() {
     assert_eq!(machine.apply(set("x", 500, 0)), Ok(Outcome::Changed));
     assert_eq!(machine.apply(set("x", 500, 0)), Ok(Outcome::Unchanged));
     for (iops, bytes) in [(1, 0), (0, 4096)] {
-        assert!(matches!(machine.apply(set("x", iops, bytes)), Err(Rejection::BadLimit { .. })));
+        assert_eq!(
+            machine.apply(set("x", iops, bytes)).unwrap_err().to_message().id(),
+            "volume-limit-too-low"
+        );
     }
     assert_eq!(machine.record("x").limits, VolumeLimits { iops: 500, ..VolumeLimits::default() });
     let limits = VolumeLimits { quota_bytes: 1 << 20, reserved_bytes: 1 << 21, ..VolumeLimits::default() };
     let refused = machine.apply(Command::SetVolumeLimits { volume: "x".parse().unwrap(), limits });
-    assert_eq!(refused, Err(Rejection::QuotaBelowReservation));
+    assert_eq!(refused, Err(Category::Conflict.because(message!("quota-below-reservation"))));
     assert_eq!(machine.apply(set("x", 0, 0)), Ok(Outcome::Changed));
     assert!(matches!(machine.apply(set("y", 500, 0)), Err(Rejection::NoSuchVolume(_))));
 }
@@ -105,11 +109,15 @@ fn a_reserved_volume_is_deleted_by_force_only() {
     assert_eq!(machine.apply(save(0, 2, 10)), Ok(Outcome::ReservationsSaved { revision: 1 }));
     machine.must(epoch(1, 0, Transition::Restart, "a", &["a"]));
     assert!(matches!(machine.apply(save(0, 0, 0)), Err(Rejection::StaleEpoch { current: 1, .. })));
-    assert!(matches!(machine.apply(save(1, 0, 2 << 20)), Err(Rejection::ReservationsTooLarge { .. })));
+    assert_eq!(machine.apply(save(1, 0, 2 << 20)).unwrap_err().to_message().id(), "reservations-too-large");
     let refused = machine.apply(delete("x", false));
     assert_eq!(
         refused,
-        Err(Rejection::VolumeReserved { volume: "x".parse().unwrap(), registration_count: 2 })
+        Err(Category::Conflict.because(message!(
+            "volume-has-registrations",
+            volume = "x",
+            registration_count = 2
+        )))
     );
     let mut forced = Machine { state: machine.state.clone(), log: Vec::new() };
     forced.must(delete("x", true));

@@ -52,7 +52,7 @@ impl Appliance {
     }
 
     /// Unpacks what is needed for the disk `wanted`. Members that come before the descriptor may all be needed.
-    pub(crate) fn of_stream(input: Stream, wanted: Option<&str>, volume_bytes: Option<u64>) -> io::Result<Self> {
+    pub fn of_stream(input: Stream, wanted: Option<&str>, volume_bytes: Option<u64>) -> io::Result<Self> {
         let (mut spool, mut members) = (Spool::new()?, Vec::new());
         let (mut archive, mut chosen, mut start) = (tar::Archive::new(input), None::<Vec<String>>, 0);
         for entry in archive.entries()? {

@@ -158,7 +158,7 @@ impl Operation {
         let node = self.check_shutdown(request)?;
         let message = match (request.power, request.cluster) {
             (true, _) => {
-                self.stop_is_for_power();
+                self.is_stop_for_power.store(true, std::sync::atomic::Ordering::Relaxed);
                 message!("shutdown-for-power-failure", node)
             }
             (false, true) => message!("shutdown-with-cluster", node),
@@ -184,11 +184,6 @@ impl Operation {
             let message = message!("hosts-lose-last-path", node, hosts = hosts.join(", "));
             self.core.events.log_warning("last-path", message, &[("member", node.to_string())]);
         }
-    }
-
-    /// Records that the shutdown is due to a power failure.
-    pub(crate) fn stop_is_for_power(&self) {
-        self.is_stop_for_power.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Whether the shutdown is due to a power failure.

@@ -146,7 +146,7 @@ impl Progress {
 
     /// Records a check of the volume. Recovery points without a window at the first check are orphans: the window's setting
     /// was lost with the cluster's records. Returns whether there are such, which are then kept for a day.
-    pub(crate) fn finds_orphans(&mut self, clocks: Clocks, has_window: bool, has_unneeded_points: bool) -> bool {
+    pub fn finds_orphans(&mut self, clocks: Clocks, has_window: bool, has_unneeded_points: bool) -> bool {
         let has_orphans =
             !std::mem::replace(&mut self.is_checked, true) && !has_window && has_unneeded_points;
         if has_window || has_orphans {

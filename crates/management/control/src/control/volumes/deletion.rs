@@ -22,17 +22,9 @@ use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_seconds;
 
 impl Volumes {
-    /// [`Self::delete_or_purge_volume`], without its result.
+    /// Deletes or purges a volume.
     pub async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
-        self.delete_or_purge_volume(request).await.map(drop)
-    }
-
-    /// Deletes a volume. The caller must ensure that no host is logged in to it through either node.
-    pub(crate) async fn delete_or_purge_volume(
-        &self,
-        request: messages::DeleteVolumeRequest,
-    ) -> Result<messages::DeleteVolumeResponse, Refusal> {
-        self.delete_with_set_aside(request, None).await
+        self.delete_with_set_aside(request, None).await.map(drop)
     }
 
     /// The same for a volume whose set-aside snapshots are protected until this time. It needs [`Self::may_retain`].

@@ -105,16 +105,8 @@ impl Volumes {
         self.volume_by_id(record.id).await
     }
 
-    /// Moves a mirrored volume to the other node, while hosts use it.
+    /// Moves a mirrored volume to the other node, while hosts use it. `reason` is `None` at an administrator's request.
     pub async fn move_volume(
-        &self,
-        request: messages::MoveVolumeRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        self.move_because(request, None).await
-    }
-
-    /// The same for a reason other than an administrator's request.
-    pub async fn move_because(
         &self,
         request: messages::MoveVolumeRequest,
         reason: Option<gemel_message::Message>,
