@@ -32,7 +32,6 @@ disk-registry-repairs-not-saved = cannot save the list of blocks to repair from 
 
 ## Disk changes
 
-pool-has-no-such-disk = the pool has no disk { $disk }; `gemel disk list` shows its disks
 pool-no-empty-slot = the pool has no empty slot; to keep the disk as a spare, use `gemel disk spare add`
 disk-reason-failed-by-administrator = it was failed by the administrator
 disk-fail-without-redundancy = there is no redundancy left for disk { $disk }: the pool would go offline without it. To fail the disk anyway, add --confirm { $disk }

@@ -39,9 +39,6 @@ disk-system-call-failed = cannot { $action ->
 
 ## Creating a file-backed disk
 
-disk-file-exists = { $path } already exists; remove it, or use it as it is
-disk-file-no-space = { $path } needs { $needed_bytes } bytes, but the file system has only { $available_bytes } free; free some space, choose a smaller size, or create a sparse file
-disk-file-not-created = cannot create { $path }: { $source }
 
 ## Encryption
 

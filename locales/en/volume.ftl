@@ -24,5 +24,4 @@ snapshot-record-malformed = the snapshot record is malformed
 ## Resizing
 
 resize-not-whole-blocks = invalid size { $size_bytes }: the size of a volume must be a multiple of 4096 bytes
-resize-would-shrink = { $to_bytes } bytes is less than the current size of { $from_bytes } bytes: shrinking destroys data and must be requested explicitly
 resize-incomplete = the resize did not complete: { $error }

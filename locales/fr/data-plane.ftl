@@ -32,7 +32,6 @@ disk-registry-repairs-not-saved = impossible d’enregistrer la liste des blocs 
 
 ## Changements de disques
 
-pool-has-no-such-disk = le pool n’a pas de disque { $disk } ; `gemel disk list` affiche ses disques
 pool-no-empty-slot = le pool n’a pas d’emplacement libre ; pour en faire un disque de secours, utiliser `gemel disk spare add`
 disk-reason-failed-by-administrator = il a été mis hors service par l’administrateur
 disk-fail-without-redundancy = il ne reste aucune redondance pour le disque { $disk } : sans lui, le pool passerait hors ligne. Pour le mettre hors service malgré tout, ajouter --confirm { $disk }

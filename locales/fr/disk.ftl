@@ -43,9 +43,6 @@ disk-system-call-failed = impossible { $action ->
 
 ## Création d’un disque sur fichier
 
-disk-file-exists = { $path } existe déjà ; le supprimer, ou l’utiliser tel quel
-disk-file-no-space = { $path } nécessite { $needed_bytes } octets, mais le système de fichiers n’en a que { $available_bytes } de libres ; libérer de l’espace, choisir une taille plus petite, ou créer un fichier creux
-disk-file-not-created = impossible de créer { $path } : { $source }
 
 ## Chiffrement
 

@@ -24,5 +24,4 @@ snapshot-record-malformed = les métadonnées de l’instantané sont mal formé
 ## Redimensionnement
 
 resize-not-whole-blocks = taille { $size_bytes } non valide : la taille d’un volume doit être un multiple de 4096 octets
-resize-would-shrink = { $to_bytes } octets est inférieur à la taille actuelle de { $from_bytes } octets : une réduction détruit des données et doit être demandée explicitement
 resize-incomplete = le redimensionnement n’a pas abouti : { $error }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures::future::Either;
 
 use super::mutant::{self, Mutant};
-use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::{self, Fetched, ReadMode};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -207,21 +206,6 @@ impl<S: SnapshotStore + Restore + 'static> SnapshotStore for ServedStore<S> {
             Self::Local(store) => store.read_at(volume, at, address, count).await,
             Self::Mirrored(mirror, permit) => {
                 permit.once_permitted(mirror.read_at(volume, at, address, count).await?).await
-            }
-        }
-    }
-
-    async fn checksums(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
-        match self {
-            Self::Local(store) => store.checksums(volume, at, address, count).await,
-            Self::Mirrored(mirror, permit) => {
-                permit.once_permitted(mirror.checksums(volume, at, address, count).await?).await
             }
         }
     }

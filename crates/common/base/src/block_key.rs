@@ -31,7 +31,6 @@ struct Derived {
 
 impl BlockKey {
     /// The key for `secret`.
-    #[must_use]
     pub fn new(secret: BlockSecret) -> Self {
         let key = Self::default();
         key.set(secret);

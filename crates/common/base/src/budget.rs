@@ -9,14 +9,12 @@
 //! Connections on different threads may share a budget. A connection that stays within its guarantee takes no lock.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-/// Called when a waiting connection may retry. It must only record that, and must not call back.
-pub type Wake = Rc<dyn Fn()>;
+use crate::sync::Mutex;
 
 /// Memory for commands, of all connections together.
 #[derive(Clone)]
@@ -53,7 +51,7 @@ impl DataBudget {
 
     /// Bytes taken out of the shared limit.
     pub fn used_bytes(&self) -> u64 {
-        self.0.usage().used_bytes
+        self.0.usage.lock().used_bytes
     }
 
     /// Largest charge that can ever be granted.
@@ -62,7 +60,6 @@ impl DataBudget {
     }
 
     /// Creates one connection's share. `waker` tells it to retry after a refusal.
-    #[must_use]
     pub fn member(&self, waker: Waker) -> MemberBudget {
         let (shared, number) = (self.0.clone(), self.0.next_member.fetch_add(1, Relaxed));
         let (held_bytes, refused_at, is_waiting) = Default::default();
@@ -70,12 +67,6 @@ impl DataBudget {
             member: Arc::new(Member { shared, number, held_bytes, refused_at, is_waiting }),
             waker,
         }
-    }
-}
-
-impl std::fmt::Debug for DataBudget {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "DataBudget({} of {} bytes used)", self.used_bytes(), self.0.limit_bytes)
     }
 }
 
@@ -156,16 +147,6 @@ impl MemberBudget {
         next.into_iter().for_each(Waker::wake);
     }
 
-    /// Replaces the waker, also in the queue.
-    pub fn set_waker(&mut self, waker: Waker) {
-        let mut usage = self.member.shared.usage();
-        if let Some((_, queued)) = usage.waiting.iter_mut().find(|(number, _)| *number == self.member.number)
-        {
-            queued.clone_from(&waker);
-        }
-        self.waker = waker;
-    }
-
     /// Whether memory is so low that the connection should accept fewer commands.
     pub fn is_short(&self) -> bool {
         self.member.shared.is_short.load(Relaxed)
@@ -213,12 +194,8 @@ impl Member {
 }
 
 impl Shared {
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn update<T>(&self, change: impl FnOnce(&mut Usage) -> T) -> T {
-        let mut usage = self.usage();
+        let mut usage = self.usage.lock();
         let result = change(&mut usage);
         self.is_short
             .store(!usage.waiting.is_empty() || usage.used_bytes > self.limit_bytes / 4 * 3, Relaxed);

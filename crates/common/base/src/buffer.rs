@@ -8,11 +8,13 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::units::BLOCK_SIZE;
+
+use crate::sync::Mutex;
 
 /// A writable buffer whose address and capacity are multiples of [`BLOCK_SIZE`].
 pub struct AlignedBuf {
@@ -31,11 +33,6 @@ impl AlignedBuf {
         let mut buffer = Self::zeroed(data.len());
         buffer.copy_from_slice(data);
         buffer
-    }
-
-    /// Shortens the buffer to its first `length` bytes. A greater length has no effect.
-    pub fn truncate(&mut self, length: usize) {
-        self.length = self.length.min(length);
     }
 
     /// Makes the buffer shared and immutable.
@@ -101,7 +98,7 @@ impl BufferPool {
     /// overwrite it before exposing it.
     pub fn get(&self, length: usize) -> AlignedBuf {
         let capacity = capacity_for(length);
-        let kept = lock(&self.free_lists).take(capacity);
+        let kept = self.free_lists.lock().take(capacity);
         let region = match kept {
             Some(mut region) => {
                 region.home = Some(self.free_lists.clone());
@@ -122,7 +119,7 @@ impl BufferPool {
 
 impl std::fmt::Debug for BufferPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "BufferPool({} bytes kept)", lock(&self.free_lists).kept_bytes)
+        write!(f, "BufferPool({} bytes kept)", self.free_lists.lock().kept_bytes)
     }
 }
 
@@ -187,7 +184,7 @@ impl Region {
 impl Drop for Region {
     fn drop(&mut self) {
         if let Some(home) = self.home.take() {
-            let mut free_lists = lock(&home);
+            let mut free_lists = home.lock();
             if free_lists.make_room(self.capacity) {
                 free_lists.kept_bytes += self.capacity;
                 let region = Self { address: self.address, capacity: self.capacity, home: None };
@@ -217,11 +214,6 @@ fn layout_of(capacity: usize) -> Layout {
         Ok(layout) => layout,
         Err(_) => panic!("buffer of {capacity} bytes exceeds the address space"),
     }
-}
-
-fn lock(free_lists: &Mutex<FreeLists>) -> std::sync::MutexGuard<'_, FreeLists> {
-    // The free lists are consistent between any two statements, so a poisoned lock is safe to use.
-    free_lists.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -257,7 +249,7 @@ mod tests {
         let pool = BufferPool::new(8192);
         let held: Vec<_> = (0..4).map(|_| pool.get(4096)).collect();
         drop(held);
-        assert_eq!(lock(&pool.free_lists).kept_bytes, 8192);
+        assert_eq!(pool.free_lists.lock().kept_bytes, 8192);
     }
 
     #[test]
@@ -265,7 +257,7 @@ mod tests {
         let pool = BufferPool::new(8192);
         drop((pool.get(4096), pool.get(4096)));
         drop(pool.get(8192));
-        let kept = lock(&pool.free_lists).classes.each_ref().map(Vec::len);
+        let kept = pool.free_lists.lock().classes.each_ref().map(Vec::len);
         assert_eq!(kept[..2], [0, 1]);
     }
 

@@ -1,5 +1,7 @@
 //! Little-endian fields in byte strings: the encoding of every on-disk format.
 
+use crate::units::Version;
+
 /// Reads fields from the front of a byte string. Truncated input is an error, never a panic.
 #[derive(Debug)]
 pub struct Reader<'a> {
@@ -57,6 +59,12 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
+    /// Reads the epoch, then the sequence number.
+    #[inline]
+    pub fn version(&mut self) -> Result<Version, CutShort> {
+        Ok(Version { epoch: self.u32()?, sequence: self.u64()? })
+    }
+
     /// How many bytes are left.
     #[inline]
     pub fn remaining(&self) -> usize {
@@ -87,6 +95,12 @@ pub trait Writer {
     /// Appends eight bytes.
     fn put_u64(&mut self, value: u64) {
         self.put(&value.to_le_bytes());
+    }
+
+    /// Writes the epoch, then the sequence number.
+    fn put_version(&mut self, version: Version) {
+        self.put_u32(version.epoch);
+        self.put_u64(version.sequence);
     }
 }
 

@@ -8,7 +8,7 @@
 pub const LIMIT: u64 = 1 << (TOP_OCTAVE + 1);
 
 /// Counts of values by magnitude.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Histogram {
     /// Empty, or [`BUCKETS`] long.
     buckets: Vec<u64>,
@@ -18,11 +18,6 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// An empty histogram.
-    pub const fn new() -> Self {
-        Self { buckets: Vec::new(), count: 0, sum: 0, maximum: 0 }
-    }
-
     /// Counts `value` once.
     pub fn record(&mut self, value: u64) {
         if self.buckets.is_empty() {
@@ -87,12 +82,6 @@ impl Histogram {
     }
 }
 
-impl Default for Histogram {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl std::fmt::Debug for Histogram {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (p50, p99) = (self.quantile(0.5), self.quantile(0.99));
@@ -147,7 +136,7 @@ mod tests {
 
     #[test]
     fn quantiles_are_those_of_the_values() {
-        let mut histogram = Histogram::new();
+        let mut histogram = Histogram::default();
         assert_eq!(histogram.quantile(0.5), 0);
         (1..=10_000u64).for_each(|value| histogram.record(value * 1000));
         for (quantile, exact) in [(0.5, 5_000_000), (0.9, 9_000_000), (0.99, 9_900_000)] {
@@ -161,7 +150,7 @@ mod tests {
 
     #[test]
     fn counts_up_to_a_bound_are_exact_at_powers_of_two() {
-        let mut histogram = Histogram::new();
+        let mut histogram = Histogram::default();
         (0..100_000u64).for_each(|value| histogram.record(value));
         for exponent in 0..17 {
             assert_eq!(histogram.count_at_most((1 << exponent) - 1), (1 << exponent).min(100_000));
@@ -171,7 +160,8 @@ mod tests {
 
     #[test]
     fn merging_equals_recording_together() {
-        let (mut left, mut right, mut both) = (Histogram::new(), Histogram::new(), Histogram::new());
+        let (mut left, mut right, mut both) =
+            (Histogram::default(), Histogram::default(), Histogram::default());
         for value in [0, 1, 15, 16, 17, 1 << 20, LIMIT, u64::MAX] {
             left.record(value);
             both.record(value);

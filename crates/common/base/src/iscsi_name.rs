@@ -5,7 +5,7 @@ use std::sync::Arc;
 use gemel_message::{Message, ToMessage, message};
 
 /// Maximum length of an iSCSI name in bytes.
-pub const MAXIMUM_NAME_LENGTH: usize = 223;
+pub(crate) const MAXIMUM_NAME_LENGTH: usize = 223;
 
 /// A valid iSCSI name, normalised to lower case for comparison. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -2,9 +2,11 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+
+use crate::sync::Mutex;
 
 /// Tells whether one part of a task has been woken. At first it has.
 pub struct Woken {
@@ -36,7 +38,7 @@ impl Woken {
         }
         if !is_known {
             self.task = Some(task.waker().clone());
-            *self.flag.task.lock().unwrap_or_else(PoisonError::into_inner) = task.waker().clone();
+            *self.flag.task.lock() = task.waker().clone();
         }
         self.flag.is_set.swap(false, Ordering::AcqRel).then(|| Context::from_waker(&self.own))
     }
@@ -51,7 +53,7 @@ impl Wake for Flag {
     fn wake(self: Arc<Self>) {
         // While the flag is set, the task has been woken already.
         if !self.is_set.swap(true, Ordering::AcqRel) {
-            let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let task = self.task.lock().clone();
             task.wake();
         }
     }

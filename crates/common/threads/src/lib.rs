@@ -121,7 +121,6 @@ impl IoThreads {
     ///
     /// # Panics
     /// If there are no I/O threads.
-    #[must_use]
     pub fn pick(&self, bytes: usize) -> &Thread {
         let (threads, (mut index, mut batched)) = (&self.0.threads, self.0.batch.get());
         if batched >= BATCH_BYTES {

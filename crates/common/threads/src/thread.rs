@@ -12,7 +12,6 @@ use std::task::{Context, Poll, Waker};
 
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
-use tokio::runtime::Handle;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -23,7 +22,6 @@ pub struct Thread(Arc<Inbox>);
 struct Inbox {
     jobs: Mutex<Vec<Job>>,
     waker: AtomicWaker,
-    runtime: Handle,
     /// The bytes of work whose results have not come back yet.
     backlog: AtomicUsize,
 }
@@ -44,7 +42,7 @@ impl Thread {
     /// Starts the tasks that run and deliver jobs on the calling thread.
     pub(crate) fn adopt_current() -> Self {
         let (jobs, waker, backlog) = Default::default();
-        let thread = Self(Arc::new(Inbox { jobs, waker, runtime: Handle::current(), backlog }));
+        let thread = Self(Arc::new(Inbox { jobs, waker, backlog }));
         OUTBOX.set(Some(Outbox { own: thread.clone(), batches: Vec::new(), waker: None }));
         let own = thread.clone();
         tokio::task::spawn_local(poll_fn(move |context| own.run_jobs(context)));
@@ -60,11 +58,6 @@ impl Thread {
     /// Whether this is the calling thread.
     pub fn is_current(&self) -> bool {
         OUTBOX.with_borrow(|outbox| outbox.as_ref().is_some_and(|outbox| outbox.own == *self))
-    }
-
-    /// The thread's runtime, for spawning tasks and registering sockets.
-    pub fn runtime(&self) -> &Handle {
-        &self.0.runtime
     }
 
     /// Runs `job` on this thread, inside a task: it may call `spawn_local`.

@@ -11,9 +11,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
+use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 
 /// The windows of a node's volumes. Clones share them.
@@ -93,7 +94,7 @@ impl Throttles {
     /// Sets a volume's limits. Zero means unlimited.
     pub fn set(&self, volume: VolumeId, operations_per_second: u64, bytes_per_second: u64) {
         let half = |rate: u64| if rate == 0 { u64::MAX } else { rate.div_ceil(2) };
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         if (operations_per_second, bytes_per_second) == (0, 0) {
             state.windows.remove(&volume);
         } else {
@@ -106,7 +107,6 @@ impl Throttles {
     }
 
     /// The throttle of a new session, which has no LUNs yet.
-    #[must_use]
     pub fn session(&self) -> Throttle {
         Throttle {
             shared: self.0.clone(),
@@ -119,7 +119,7 @@ impl Throttles {
 impl Throttle {
     /// Sets the volumes by LUN, ascending. Commands that wait for a LUN that has gone must not reach its next volume.
     pub fn set_luns(&self, luns: &[(u16, VolumeId)]) {
-        let former = std::mem::replace(&mut *lock(&self.luns), luns.to_vec());
+        let former = std::mem::replace(&mut *self.luns.lock(), luns.to_vec());
         for (_, volume) in former.iter().filter(|entry| luns.binary_search(entry).is_err()) {
             self.revoke(*volume);
         }
@@ -129,9 +129,9 @@ impl Throttle {
     /// such a command. `waker` tells of a later decision, and must not call back.
     pub fn request(&self, lun: impl FnOnce() -> Option<u16>, bytes: u64, waker: &Waker) -> Option<Permit> {
         let lun = self.shared.has_limits.load(Relaxed).then(lun)??;
-        let luns = lock(&self.luns);
+        let luns = self.luns.lock();
         let volume = luns[luns.binary_search_by_key(&lun, |(number, _)| *number).ok()?].1;
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         let (share, key) = (state.share(volume)?, (volume, self.session));
         let (lane, number) =
             (state.lanes.entry(key).or_default(), self.shared.next_number.fetch_add(1, Relaxed));
@@ -154,7 +154,7 @@ impl Throttle {
 
     /// Revokes the session's permits for a volume, granted or not, and refuses the commands that wait.
     pub fn revoke(&self, volume: VolumeId) {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         let Some(lane) = state.lanes.get_mut(&(volume, self.session)) else { return };
         std::mem::take(&mut lane.is_revoked).store(true, Relaxed);
         lane.revoked_commands = lane.granted.commands;
@@ -167,7 +167,10 @@ impl Throttle {
     /// Whether a command of the session still holds a permit for the volume that was granted and then revoked.
     pub fn has_revoked(&self, volume: VolumeId) -> bool {
         self.shared.has_limits.load(Relaxed)
-            && lock(&self.shared.state)
+            && self
+                .shared
+                .state
+                .lock()
                 .lanes
                 .get(&(volume, self.session))
                 .is_some_and(|lane| lane.revoked_commands > 0)
@@ -198,7 +201,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.shared.buffered_bytes.fetch_sub(self.buffered_bytes, Relaxed);
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         let share = state.share(self.lane.0);
         let Some(lane) = state.lanes.get_mut(&self.lane) else { return };
         lane.waiting.remove(&self.number);
@@ -240,10 +243,6 @@ impl Lane {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A small part of a node's command memory, and of what it may forward.
 const MAX_WINDOW: Load = Load { commands: 256, bytes: 8 << 20 };
 
@@ -281,7 +280,7 @@ mod tests {
             first.remove(0);
             assert_eq!(decisions(&first), [Some(Granted); 2]);
             drop((first, second));
-            assert!(lock(&throttles.0.state).lanes.is_empty());
+            assert!(throttles.0.state.lock().lanes.is_empty());
         }
     }
 

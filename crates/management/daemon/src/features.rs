@@ -73,7 +73,7 @@ pub(crate) fn check_local(config: &Config, faults: &Faults) {
             Authority::load(&pair.tls_dir, pair.cluster_uuid).err().map(|error| error.to_message()),
         );
     }
-    if let Some(file) = config.ldap.as_ref().and_then(ldap::authority_file) {
+    if let Some(file) = config.ldap.as_ref().and_then(|ldap| ldap.authority.as_ref()) {
         faults.set(FaultKind::Expiring, "ldap.authority", authority_warning(file));
     }
 }

@@ -236,7 +236,10 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let mut access = control.data_plane.access_rules();
     if is_single {
         // Until the pool has confirmed that they are replicas, hosts could be shown outdated contents.
-        control.core.look(|state| access.allowed.retain(|(volume, _)| !state.is_replica(*volume)));
+        control.core.look(|state| {
+            let replicas = access.volumes.iter_mut().filter(|(volume, _)| state.is_replica(*volume));
+            replicas.for_each(|(_, rules)| rules.allowed.clear());
+        });
     }
     let setup = Setup {
         renewal,
@@ -264,7 +267,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     if let Err(error) = started {
         if !had_state && error.id() == "pool-belongs-to-pair" {
-            gemel_node::pairing::undo_single_start(&state)?;
+            state.remove_control()?;
         }
         // A stale pool is refused if it holds a volume's only copy, but the saved control state may be outdated on
         // that.
@@ -416,9 +419,8 @@ fn pair_setup(
     let peer = settings.peers.iter().find(|peer| !peer.witness)?.name.clone();
     let (quorum, _) = quorum?;
     let (own, quorum, records) = (config.node.clone(), quorum.clone(), records.clone());
-    let spec = Box::new(gemel_control::control::volume_spec);
     let (explicit_alua, timeouts) = (config.iscsi.explicit_alua, config.timeouts.to_timeouts());
-    Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience: timeouts })
+    Some(PairSetup { own, peer, quorum, records, clock, explicit_alua, patience: timeouts })
 }
 
 /// Stops the quorum member. Call this after the last volume has stopped.

@@ -40,7 +40,7 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
     if let Some(known) =
         known.map(std::sync::Arc::new).or_else(|| config.pair.as_ref().and_then(|_| in_pair()))
     {
-        gemel_source::check_unused(&known, &[&config.pool.disks[..], &config.pool.fast_disks].concat())?;
+        gemel_source::check_unused(&known, &config.pool.all_disks())?;
     }
     if volumes > 0 && !force {
         return Err(format!(

@@ -38,32 +38,9 @@ pub enum DiskChange {
     AddSpare(PathBuf),
     RemoveSpare(PathBuf),
     /// Set the rebuild priority.
-    SetPriority(Priority),
+    SetPriority(RebuildPriority),
     StartScrub,
     StopScrub,
-}
-
-/// The serialized form of [`RebuildPriority`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Priority {
-    /// Host I/O comes first.
-    Low,
-    /// The rebuild comes first, but hosts still get adequate service.
-    #[default]
-    Normal,
-    /// Rebuild as fast as the disks allow.
-    High,
-}
-
-impl From<Priority> for RebuildPriority {
-    fn from(priority: Priority) -> Self {
-        match priority {
-            Priority::Low => Self::Low,
-            Priority::Normal => Self::Normal,
-            Priority::High => Self::High,
-        }
-    }
 }
 
 /// Progress and results of the current or last scrub. Times are milliseconds since the Unix epoch.

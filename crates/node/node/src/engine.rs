@@ -13,8 +13,8 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 pub use crate::disks::DiskChange;
-use crate::disks::{Priority, ScrubProgress};
-pub use crate::expansion::{ExpandRequest, ExpansionPlan, FastTierReport};
+use crate::disks::ScrubProgress;
+pub use crate::expansion::ExpandRequest;
 use crate::internal_requests::{ChapSource, GroupRequest, PoolOutlook};
 use crate::sessions::{LoadReport, SessionsReport};
 use gemel_base::histogram::Histogram;
@@ -27,9 +27,9 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::ReplicaReport;
 use gemel_scsi::rate_limit::RateLimits;
-use gemel_scsi::write_access::WriteAccess;
 use gemel_store_api::BlockRun;
-use gemel_store_api::pool::{MapDamage, TierPolicy};
+pub use gemel_store_api::pool::{ExpansionPlan, FastTierReport, RebuildReport};
+use gemel_store_api::pool::{MapDamage, RebuildPriority, TierPolicy};
 use gemel_store_api::space::{Headroom, SpaceRule};
 use gemel_volume::device::DeviceError;
 use gemel_volume::snapshot::SnapshotRecord;
@@ -75,14 +75,10 @@ pub struct VolumeSpec {
 /// Which initiators may log in to which volumes. The data plane receives the complete rules after each change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessRules {
-    /// Volumes and the initiators that may access them. `*` matches all initiators.
-    pub allowed: Vec<(VolumeId, Vec<String>)>,
-    /// CHAP credentials by initiator name.
+    /// The rules of each volume.
+    pub volumes: Vec<(VolumeId, crate::volume_access::VolumeAccess)>,
+    /// The initiators that must authenticate.
     pub chap: Vec<ChapRule>,
-    /// The volumes that some initiators may only read, and who may write to them.
-    pub write_access: Vec<(VolumeId, WriteAccess)>,
-    /// The volumes of which hosts read a snapshot instead of the current contents.
-    pub pinned: Vec<(VolumeId, Version)>,
 }
 
 /// CHAP credentials of an initiator.
@@ -142,9 +138,8 @@ pub enum Request {
     FreeSpace(Reply<Option<Headroom>>),
     /// Change the pool's disks.
     ChangeDisks(DiskChange, Reply<()>),
-    /// Expand the pool, or only plan that, with the parity that the tier is to have. The answer includes the tier's parity
-    /// before and after.
-    ExpandPool(ExpandRequest, Option<u32>, Reply<(ExpansionPlan, (u32, u32))>),
+    /// Expand the pool, or only plan that, with the parity that the tier is to have.
+    ExpandPool(ExpandRequest, Option<u32>, Reply<ExpansionPlan>),
     /// Snapshot these volumes, served by this node, at one consistent point in time. That point may be shared with
     /// volumes that the other node serves. The records are stored as given; their names must be new within their
     /// volumes.
@@ -327,6 +322,12 @@ pub enum EngineError {
     Device(#[from] DeviceError),
     /// The volume or the pool failed.
     Failed(Message),
+}
+
+impl From<Message> for EngineError {
+    fn from(reason: Message) -> Self {
+        Self::Failed(reason)
+    }
 }
 
 impl ToMessage for EngineError {
@@ -523,7 +524,7 @@ pub struct PoolReport {
     pub repaired_blocks: u64,
     /// Members, former members that have not been replaced, and spares.
     pub disks: Vec<DiskReport>,
-    pub rebuild_priority: Priority,
+    pub rebuild_priority: RebuildPriority,
     /// Progress and results of the scrub.
     pub scrub: ScrubProgress,
     /// Number of segments, which is the number of steps in a scrub.
@@ -570,19 +571,6 @@ pub struct DiskReport {
     pub silence: Option<Duration>,
     /// Whether it belongs to the fast tier.
     pub is_fast: bool,
-}
-
-/// Progress of a disk rebuild or a restripe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RebuildReport {
-    /// Bytes to write in this run.
-    pub total_bytes: u64,
-    /// Bytes written so far.
-    pub done_bytes: u64,
-    /// The rebuild rate.
-    pub bytes_per_second: u64,
-    /// Estimated time remaining. `None` until there is an estimate.
-    pub remaining: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

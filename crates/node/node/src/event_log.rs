@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::faults::Faults;
 use super::peer_events::PeerEvents;
-use super::state_directory::{FORMER_EVENTS, PEER_EVENTS, StateDirectory, StateError};
+use super::state_directory::{EVENTS, FORMER_EVENTS, PEER_EVENTS, StateDirectory, StateError};
 use gemel_base::sync::Mutex;
 use gemel_cluster::state::volume::MAX_VOLUMES;
 use gemel_message::{Message, ToMessage};
@@ -102,7 +102,7 @@ pub fn open(
     keep: usize,
 ) -> Result<(EventReporter, EventLog, EventWriter), StateError> {
     let mut recent = VecDeque::new();
-    for (sequence, bytes) in state.events()? {
+    for (sequence, bytes) in state.rows(EVENTS)? {
         // An event that this version can't read keeps its number and is not shown.
         match serde_json::from_slice::<Event>(&bytes) {
             // Earlier releases stored control characters.
@@ -226,7 +226,7 @@ impl EventWriter {
         let oldest_kept = recent.front().map_or(0, |event| event.sequence);
         drop(recent);
         self.newest.send_replace(newest);
-        self.state.append_events(&saved, oldest_kept)
+        self.state.append(EVENTS, &saved, oldest_kept)
     }
 }
 
@@ -344,7 +344,7 @@ mod tests {
         let state = Arc::new(StateDirectory::open(place.path()).unwrap());
         let stored =
             r#"{"sequence":1,"time_ms":5,"severity":"info","kind":"x","message":"a\nb","evidence":[]}"#;
-        state.append_events(&[(1, stored.into())], 0).unwrap();
+        state.append(EVENTS, &[(1, stored.into())], 0).unwrap();
         let (reporter, log, writer) = open(state, 9).unwrap();
         reporter.log_info("x", Message::list(["a\u{1b}", "b"]), &[("path", "\r".to_owned())]);
         drop(reporter);

@@ -26,8 +26,7 @@ pub struct LdapConfig {
     /// `ldaps://HOST`, or `ldap://HOST` with StartTLS. The first server that responds is used.
     servers: Vec<ServerUrl>,
     /// PEM file with the CA certificates for the servers. Defaults to the system's.
-    #[serde(default)]
-    authority: Option<PathBuf>,
+    pub authority: Option<PathBuf>,
     /// The bind name. `{user}` is replaced by the name that the user entered.
     bind: BindName,
     /// The search base for users.
@@ -221,11 +220,6 @@ pub async fn check(config: &LdapConfig) -> Result<(), Message> {
         }
     }
     Err(if failures.is_empty() { message!("ldap-no-servers") } else { Message::list(failures) })
-}
-
-/// The configured file of CA certificates.
-pub fn authority_file(config: &LdapConfig) -> Option<&PathBuf> {
-    config.authority.as_ref()
 }
 
 async fn connect(url: &str, tls: &Arc<ClientConfig>) -> Result<(LdapConnAsync, Ldap), LdapError> {

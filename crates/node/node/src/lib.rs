@@ -20,7 +20,7 @@ pub mod own_addresses;
 pub mod pairing;
 pub mod parity;
 pub mod peer_clients;
-pub mod peer_events;
+mod peer_events;
 pub mod pool_recreation;
 pub mod remembered;
 pub mod runtime;

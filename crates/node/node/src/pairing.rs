@@ -168,11 +168,6 @@ pub fn finish_undoing(config: &Config) -> std::io::Result<()> {
     std::fs::remove_file(config.state_dir.join(UNDONE))
 }
 
-/// Removes the control state that a refused first start as a single node has saved. It would keep the node out of its pair.
-pub fn undo_single_start(records: &StateDirectory) -> Result<(), Box<dyn std::error::Error>> {
-    Ok(records.remove_control()?)
-}
-
 /// Refuses to start a node of a pair as a single node, which would serve without a majority.
 pub fn check_single(config: &Config, records: &StateDirectory) -> Result<(), Box<dyn std::error::Error>> {
     if config.state_dir.join(NODE_DIRECTORY).exists()

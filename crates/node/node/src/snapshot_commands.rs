@@ -70,13 +70,8 @@ struct PostCommandGuard {
 }
 
 impl SnapshotCommands {
-    /// The commands in `config`. Failures are reported to `events`.
-    pub fn new(config: SnapshotsConfig, node: String, events: EventReporter) -> Self {
-        Self::remembering(config, node, events, Remembered::default())
-    }
-
-    /// The same with what an earlier process has left.
-    pub fn remembering(
+    /// The commands in `config`, with what an earlier process has left. Failures are reported to `events`.
+    pub fn new(
         config: SnapshotsConfig,
         node: String,
         events: EventReporter,
@@ -128,23 +123,11 @@ impl SnapshotCommands {
         unquiesced.clone()
     }
 
-    /// Runs `work` between the two commands.
+    /// Runs `work` between the two commands, for a snapshot of a `class`, such as its policy. Classes whose commands fail give
+    /// way to the others. A scheduled snapshot goes without its commands once those of others have stalled it for `max_stall`.
     ///
     /// # Errors
     /// The pre-snapshot command failed, and `work` was not run. A scheduled snapshot is taken despite that failure.
-    pub async fn hold<T, E>(
-        &self,
-        context: SnapshotContext,
-        work: impl Future<Output = Result<T, E>>,
-    ) -> Result<Result<T, E>, Message> {
-        self.hold_in_class(context, (String::new(), Duration::MAX), work).await
-    }
-
-    /// The same for a snapshot of a `class`, such as its policy. Classes whose commands fail give way to the others. A scheduled
-    /// snapshot goes without its commands once those of others have stalled it for `max_stall`.
-    ///
-    /// # Errors
-    /// As [`Self::hold`].
     pub async fn hold_in_class<T, E>(
         &self,
         context: SnapshotContext,
@@ -295,6 +278,8 @@ mod tests {
     use crate::state_directory::StateDirectory;
 
     /// Commands that run these shell scripts, and the log of their events.
+    const NO_CLASS: (String, Duration) = (String::new(), Duration::MAX);
+
     fn commands(place: &Path, before: &str, after: &str) -> (SnapshotCommands, EventLog) {
         let shell = |text: &str| ["sh", "-c", text].map(str::to_owned).to_vec();
         let config = SnapshotsConfig {
@@ -305,7 +290,7 @@ mod tests {
         let state = Arc::new(StateDirectory::open(&place.join("state")).unwrap());
         let (events, log, writer) = event_log::open(state, 100).unwrap();
         tokio::spawn(writer.run());
-        (SnapshotCommands::new(config, "a".to_owned(), events), log)
+        (SnapshotCommands::new(config, "a".to_owned(), events, Remembered::default()), log)
     }
 
     fn context(is_scheduled: bool) -> SnapshotContext {
@@ -334,10 +319,10 @@ mod tests {
             std::fs::write(&log, std::fs::read_to_string(&log).unwrap() + "taken\n").unwrap();
             Ok::<_, ()>(5)
         };
-        assert_eq!(commands.hold(context(false), work).await, Ok(Ok(5)));
+        assert_eq!(commands.hold_in_class(context(false), NO_CLASS, work).await, Ok(Ok(5)));
         let text = std::fs::read_to_string(&log).unwrap();
         assert_eq!(text, "before a db logs monday command \ntaken\nafter a db logs monday command yes\n");
-        let refused = commands.hold(context(true), async { Err::<(), _>("no") }).await;
+        let refused = commands.hold_in_class(context(true), NO_CLASS, async { Err::<(), _>("no") }).await;
         assert_eq!(refused, Ok(Err("no")));
         assert!(std::fs::read_to_string(&log).unwrap().ends_with("after a db logs monday schedule no\n"));
         assert!(events.after(0, 100).is_empty());
@@ -350,9 +335,13 @@ mod tests {
         let after = format!("echo $GEMEL_TAKEN >> {log:?}; sleep 9");
         let (commands, events) = commands(place.path(), "exit 3", &after);
         let never = async { panic!("it is not to be taken") };
-        let refused: Result<Result<(), ()>, Message> = commands.hold(context(false), never).await;
+        let refused: Result<Result<(), ()>, Message> =
+            commands.hold_in_class(context(false), NO_CLASS, never).await;
         assert!(refused.unwrap_err().contains("exit status: 3"));
-        assert_eq!(commands.hold(context(true), async { Ok::<_, ()>(1) }).await, Ok(Ok(1)));
+        assert_eq!(
+            commands.hold_in_class(context(true), NO_CLASS, async { Ok::<_, ()>(1) }).await,
+            Ok(Ok(1))
+        );
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "no\nyes\n");
         let logged = logged(&events, 3).await;
         assert!(
@@ -367,7 +356,7 @@ mod tests {
         let (mut commands, _) = commands(place.path(), "", "");
         let site = Arc::get_mut(&mut commands.site).unwrap();
         site.config.before = vec!["/nowhere/at-all".to_owned()];
-        let refused = commands.hold(context(false), async { Ok::<_, ()>(()) }).await;
+        let refused = commands.hold_in_class(context(false), NO_CLASS, async { Ok::<_, ()>(()) }).await;
         assert!(refused.unwrap_err().contains("cannot run"));
     }
 
@@ -409,10 +398,14 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let log = place.path().join("log");
         let (commands, _) = commands(place.path(), "true", &say("after", &log));
-        let endless = commands.hold(context(false), std::future::pending::<Result<(), ()>>());
+        let endless =
+            commands.hold_in_class(context(false), NO_CLASS, std::future::pending::<Result<(), ()>>());
         assert!(tokio::time::timeout(Duration::from_millis(200), endless).await.is_err());
         // The next snapshot waits for the pending post-snapshot command.
-        assert_eq!(commands.hold(context(false), async { Ok::<_, ()>(()) }).await, Ok(Ok(())));
+        assert_eq!(
+            commands.hold_in_class(context(false), NO_CLASS, async { Ok::<_, ()>(()) }).await,
+            Ok(Ok(()))
+        );
         let text = std::fs::read_to_string(&log).unwrap();
         assert_eq!(text, "after a db logs monday command no\nafter a db logs monday command yes\n");
     }

@@ -20,7 +20,7 @@ pub(crate) type EventTable = TableDefinition<'static, u64, &'static [u8]>;
 /// The control state, under a single key.
 const CONTROL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("control");
 /// Events by sequence number.
-const EVENTS: EventTable = TableDefinition::new("events");
+pub(crate) const EVENTS: EventTable = TableDefinition::new("events");
 /// Copies of the other node's events, in the order of their arrival.
 pub(crate) const PEER_EVENTS: EventTable = TableDefinition::new("peer-events");
 /// The same for the events of this node's earlier machines.
@@ -153,7 +153,7 @@ impl StateDirectory {
     }
 
     /// Removes the saved control state, once a Raft log has it.
-    pub(crate) fn remove_control(&self) -> Result<(), StateError> {
+    pub fn remove_control(&self) -> Result<(), StateError> {
         self.write(|transaction| Ok(transaction.open_table(CONTROL)?.remove(CONTROL_KEY).map(drop)?))
     }
 
@@ -199,8 +199,8 @@ impl StateDirectory {
     }
 
     /// The newest epoch promised for a volume, or zero if there is none.
-    pub fn promise(&self, volume: u32) -> Result<u32, StateError> {
-        Ok(self.promises.lock().get(&volume).copied().unwrap_or(0))
+    pub fn promise(&self, volume: u32) -> u32 {
+        self.promises.lock().get(&volume).copied().unwrap_or(0)
     }
 
     /// Saves promises, given as volume and epoch. A promise never replaces a newer one.
@@ -221,11 +221,6 @@ impl StateDirectory {
         Ok(())
     }
 
-    /// All saved events, oldest first.
-    pub fn events(&self) -> Result<Vec<(u64, Vec<u8>)>, StateError> {
-        self.rows(EVENTS)
-    }
-
     pub(crate) fn rows(&self, table: EventTable) -> Result<Vec<(u64, Vec<u8>)>, StateError> {
         self.access(|database| {
             let table = database.begin_read()?.open_table(table)?;
@@ -236,11 +231,6 @@ impl StateDirectory {
             }
             Ok(events)
         })
-    }
-
-    /// Adds events and removes those below the sequence number `oldest_kept`.
-    pub fn append_events(&self, events: &[(u64, Vec<u8>)], oldest_kept: u64) -> Result<(), StateError> {
-        self.append(EVENTS, events, oldest_kept)
     }
 
     pub(crate) fn append(
@@ -396,11 +386,11 @@ mod tests {
     fn promises_only_grow() {
         let place = tempfile::tempdir().unwrap();
         let state = StateDirectory::open(place.path()).unwrap();
-        assert_eq!(state.promise(1).unwrap(), 0);
+        assert_eq!(state.promise(1), 0);
         [3, 2].iter().for_each(|epoch| state.save_promises(&[(1, *epoch), (1, 1)]).unwrap());
         drop(state);
         let state = StateDirectory::open(place.path()).unwrap();
-        assert_eq!((state.promise(1).unwrap(), state.promise(2).unwrap()), (3, 0));
+        assert_eq!((state.promise(1), state.promise(2)), (3, 0));
     }
 
     #[test]
@@ -408,8 +398,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let state = StateDirectory::open(place.path()).unwrap();
         let event = |sequence: u64| (sequence, vec![0]);
-        state.append_events(&[event(1), event(2), event(3)], 0).unwrap();
-        state.append_events(&[event(4)], 3).unwrap();
-        assert_eq!(state.events().unwrap(), vec![event(3), event(4)]);
+        state.append(EVENTS, &[event(1), event(2), event(3)], 0).unwrap();
+        state.append(EVENTS, &[event(4)], 3).unwrap();
+        assert_eq!(state.rows(EVENTS).unwrap(), vec![event(3), event(4)]);
     }
 }

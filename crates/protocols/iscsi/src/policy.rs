@@ -91,10 +91,6 @@ pub enum Authorization {
     Denied,
     /// There is no such target here, or none that this initiator should know of.
     NotFound,
-    /// The target was deleted.
-    Removed,
-    /// The target exists but can't serve now.
-    Unavailable,
     /// Access is granted, but the target is temporarily at this `ADDRESS:PORT`.
     Moved(String),
 }

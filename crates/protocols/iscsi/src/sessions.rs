@@ -144,34 +144,14 @@ impl Sessions {
         }
     }
 
-    /// The connections that have or await a session with `target`. Drop them when the target is removed.
-    pub fn connections_of_target(&self, target: &IscsiName) -> Vec<ConnectionId> {
-        self.connections_where(|identity| identity.target == *target)
-    }
-
-    /// The connections of an initiator's sessions with `target`. Drop them when its access is revoked.
-    pub fn connections_of(&self, initiator: &IscsiName, target: &IscsiName) -> Vec<ConnectionId> {
-        self.connections_where(|identity| identity.initiator == *initiator && identity.target == *target)
-    }
-
     /// The normal sessions, in no order.
     pub fn iter(&self) -> impl Iterator<Item = (&SessionIdentity, Tsih, ConnectionId)> {
         self.normal.iter().map(|(identity, entry)| (identity, entry.tsih, entry.owner))
     }
 
-    /// How many sessions there are, discovery included.
-    pub fn len(&self) -> usize {
-        self.normal.len() + self.discovery_sessions()
-    }
-
     fn discovery_sessions(&self) -> usize {
         let is_discovery = |member: &&Membership| matches!(member, Membership::Discovery(_));
         self.connections.values().filter(is_discovery).count()
-    }
-
-    /// Whether there are no sessions.
-    pub fn is_empty(&self) -> bool {
-        self.normal.is_empty() && self.connections.is_empty()
     }
 
     fn admit_discovery(&mut self, connection: ConnectionId, tsih: u16) -> Admission {
@@ -184,17 +164,6 @@ impl Sessions {
         let tsih = self.allocate_tsih();
         self.connections.insert(connection, Membership::Discovery(tsih));
         Admission::Admitted(tsih)
-    }
-
-    fn connections_where(&self, is_meant: impl Fn(&SessionIdentity) -> bool) -> Vec<ConnectionId> {
-        let mut found: Vec<_> = self
-            .connections
-            .iter()
-            .filter(|(_, member)| matches!(member, Membership::Normal(identity) if is_meant(identity)))
-            .map(|(connection, _)| *connection)
-            .collect();
-        found.sort_unstable();
-        found
     }
 
     /// An unused TSIH. The session limits guarantee that one exists.
@@ -246,9 +215,7 @@ mod tests {
         assert_eq!(admit(3, request(1, 0, OTHER)), Admission::Admitted(Tsih(3)));
         assert_eq!(admit(4, request(1, 0, None)), Admission::Admitted(Tsih(4)));
         assert_eq!(admit(5, request(1, 0, None)), Admission::Admitted(Tsih(5)));
-        assert_eq!(sessions.len(), 5);
-        let target = IscsiName::new(TARGET.unwrap()).unwrap();
-        assert_eq!(sessions.connections_of_target(&target), [ConnectionId(1), ConnectionId(2)]);
+        assert_eq!(sessions.connections.len(), 5);
     }
 
     #[test]
@@ -263,9 +230,9 @@ mod tests {
         assert_eq!(sessions.release(ConnectionId(2)), None);
         assert_eq!(sessions.release(ConnectionId(1)), Some((ConnectionId(3), Tsih(1))));
         assert_eq!(sessions.release(ConnectionId(1)), None);
-        assert_eq!(sessions.len(), 1);
+        assert_eq!(sessions.connections.len(), 1);
         assert_eq!(sessions.release(ConnectionId(3)), None);
-        assert!(sessions.is_empty());
+        assert!(sessions.normal.is_empty() && sessions.connections.is_empty());
     }
 
     #[test]
@@ -275,7 +242,7 @@ mod tests {
         sessions.request(ConnectionId(2), &request(1, 0, TARGET));
         assert_eq!(sessions.release(ConnectionId(2)), None);
         assert_eq!(sessions.release(ConnectionId(1)), None);
-        assert!(sessions.is_empty());
+        assert!(sessions.normal.is_empty() && sessions.connections.is_empty());
     }
 
     #[test]

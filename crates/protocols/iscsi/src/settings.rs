@@ -147,7 +147,7 @@ impl Default for Parameters {
 }
 
 /// MaxRecvDataSegmentLength before anything else is declared, and throughout login.
-pub const DEFAULT_DATA_SEGMENT_LENGTH: u32 = 8192;
+pub(crate) const DEFAULT_DATA_SEGMENT_LENGTH: u32 = 8192;
 
 #[cfg(test)]
 mod tests {

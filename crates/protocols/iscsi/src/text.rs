@@ -4,13 +4,13 @@ use base64::Engine;
 use gemel_message::{Message, ToMessage, message};
 
 /// Longest key name in bytes (section 6.1).
-pub const MAXIMUM_KEY_LENGTH: usize = 63;
+pub(crate) const MAXIMUM_KEY_LENGTH: usize = 63;
 /// Longest value in bytes: the largest that the standard asks for (section 6.1, binary values).
-pub const MAXIMUM_VALUE_LENGTH: usize = 8192;
+pub(crate) const MAXIMUM_VALUE_LENGTH: usize = 8192;
 /// Maximum keys in one request. The standard defines about thirty.
-pub const MAXIMUM_KEYS: usize = 64;
+pub(crate) const MAXIMUM_KEYS: usize = 64;
 /// Maximum text of one request, over all its continuations.
-pub const MAXIMUM_TEXT_LENGTH: usize = 16 * 1024;
+pub(crate) const MAXIMUM_TEXT_LENGTH: usize = 16 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyValue<'a> {
@@ -141,7 +141,7 @@ impl TextWriter {
 }
 
 /// `Yes` or `No`.
-pub fn parse_boolean(value: &str) -> Option<bool> {
+pub(crate) fn parse_boolean(value: &str) -> Option<bool> {
     match value {
         "Yes" => Some(true),
         "No" => Some(false),
@@ -150,12 +150,12 @@ pub fn parse_boolean(value: &str) -> Option<bool> {
 }
 
 /// A boolean as it is sent.
-pub fn boolean_text(value: bool) -> &'static str {
+pub(crate) fn boolean_text(value: bool) -> &'static str {
     if value { "Yes" } else { "No" }
 }
 
 /// A decimal or hexadecimal number of at most 32 bits; all numbers of the standard are smaller.
-pub fn parse_number(value: &str) -> Option<u32> {
+pub(crate) fn parse_number(value: &str) -> Option<u32> {
     let (digits, radix) = match value.strip_prefix("0x").or_else(|| value.strip_prefix("0X")) {
         Some(digits) => (digits, 16),
         None => (value, 10),
@@ -169,7 +169,7 @@ pub fn parse_number(value: &str) -> Option<u32> {
 
 /// A binary value in hexadecimal (`0x`) or base64 (`0b`) of 1 to `maximum` bytes; an odd number of
 /// hexadecimal digits has a zero in front (RFC 7143 section 6.1).
-pub fn parse_binary(value: &str, maximum: usize) -> Option<Vec<u8>> {
+pub(crate) fn parse_binary(value: &str, maximum: usize) -> Option<Vec<u8>> {
     let (encoding, digits) = value.split_at_checked(2)?;
     // Base64 is the denser encoding: four digits for three bytes.
     if digits.is_empty() || digits.len() > maximum.saturating_mul(2).saturating_add(4) {
@@ -184,7 +184,7 @@ pub fn parse_binary(value: &str, maximum: usize) -> Option<Vec<u8>> {
 }
 
 /// A binary value in hexadecimal, as it is sent.
-pub fn binary_text(bytes: &[u8]) -> String {
+pub(crate) fn binary_text(bytes: &[u8]) -> String {
     format!("0x{}", hex::encode(bytes))
 }
 

@@ -36,7 +36,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// LUN 0 of a target, as [`INITIATOR_NAME`] and without CHAP.
+    /// LUN 0 of a target, as `INITIATOR_NAME` and without CHAP.
     pub fn new(address: SocketAddr, target_name: &str) -> Self {
         let (target_name, initiator_name) = (target_name.to_owned(), INITIATOR_NAME.to_owned());
         Self { address, target_name, lun: 0, initiator_name, chap: None }
@@ -126,7 +126,7 @@ fn sense_text(sense: Option<(u8, u8, u8)>) -> String {
 }
 
 /// The default InitiatorName.
-pub const INITIATOR_NAME: &str = "iqn.2026-11.io.gemel:bench";
+pub(crate) const INITIATOR_NAME: &str = "iqn.2026-11.io.gemel:bench";
 /// How long a target may be unresponsive.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// As a limit on the address range: no limit.

@@ -102,4 +102,4 @@ fn poll(polled: &mut [libc::pollfd], timeout: Duration) -> io::Result<()> {
 }
 
 /// How often one command is repeated after a transient failure.
-pub const MAX_RETRIES: u8 = 8;
+pub(crate) const MAX_RETRIES: u8 = 8;

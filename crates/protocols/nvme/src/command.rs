@@ -68,7 +68,7 @@ impl Entry {
 
 impl Reply {
     /// Success with a result.
-    pub fn with_result(result: u64) -> Self {
+    pub(crate) fn with_result(result: u64) -> Self {
         Self { result, ..Status::SUCCESS.into() }
     }
 

@@ -280,7 +280,7 @@ mod opcodes {
     pub const READ: u8 = 0x02;
     pub const COMPARE: u8 = 0x05;
     pub const WRITE_ZEROES: u8 = 0x08;
-    pub const DATASET_MANAGEMENT: u8 = 0x09;
+    pub(crate) const DATASET_MANAGEMENT: u8 = 0x09;
     pub const REGISTER: u8 = 0x0d;
     pub const REPORT: u8 = 0x0e;
     pub const ACQUIRE: u8 = 0x11;

@@ -6,7 +6,7 @@
 //! its nexuses of changes.
 //!
 //! Invariant I23: a node reports its own groups as active/optimized only while it has the device and the right to serve
-//! ([`AccessState::as_reported`]). Otherwise it reports transitioning, even if the state was set to active/optimized.
+//! (`AccessState::as_reported`). Otherwise it reports transitioning, even if the state was set to active/optimized.
 //!
 //! A command that cannot be executed fails according to the state of the group through which it arrived:
 //!
@@ -21,7 +21,7 @@
 //!
 //! So a node that does not serve reports standby, and its path is usable again as soon as it serves. Most transitions
 //! cause none of these errors: a command that needs the device and arrives while its group is transitioning is held
-//! until the state settles, for at most [`limits::TRANSITION_HOLD`]. Otherwise a host that polls the transition only
+//! until the state settles, for at most `limits::TRANSITION_HOLD`. Otherwise a host that polls the transition only
 //! every two seconds (Linux) would lose that much time.
 
 use std::cell::{Cell, RefCell};
@@ -125,7 +125,7 @@ impl AccessState {
     /// The state that a node may report for a group that is set to this state. `serves` means that the node has the
     /// device and the right to serve. Without that, its own groups are never active/optimized (I23).
     #[must_use]
-    pub fn as_reported(self, is_local: bool, serves: bool) -> Self {
+    pub(crate) fn as_reported(self, is_local: bool, serves: bool) -> Self {
         let may_say = !is_local || serves || mutant::is(Mutant::OptimizedWithoutRight);
         if self == Self::ActiveOptimized && !may_say { Self::Transitioning } else { self }
     }
@@ -301,29 +301,29 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Attach the device to the new serving node before this call. Set the old serving node to transitioning or standby
     /// before detaching its device. In between, a node reports transitioning on its own.
     pub fn set_access_states(&self, groups: &[GroupAccess]) {
-        if self.asymmetric_access().replace(groups) {
+        if self.asymmetric_access.replace(groups) {
             // The other node notifies its own sessions.
             self.attention_to_own(AdditionalSense::ASYMMETRIC_ACCESS_STATE_CHANGED);
         }
-        self.asymmetric_access().since.set(self.services().runtime.now());
-        self.asymmetric_access().rejected_initiators.take();
-        self.asymmetric_access().wake();
+        self.asymmetric_access.since.set(self.services.runtime.now());
+        self.asymmetric_access.rejected_initiators.take();
+        self.asymmetric_access.wake();
     }
 
     /// Lets held commands start if they now can. The right to serve can return without a state change.
     pub fn look_again(&self) {
-        self.asymmetric_access().wake();
+        self.asymmetric_access.wake();
     }
 
     /// The state of a target port group as this node reports it now.
     pub fn access_state(&self, portal_group: u16) -> AccessState {
-        let assigned = self.asymmetric_access().group(portal_group).access.state;
-        assigned.as_reported(self.services().access.is_local(portal_group), self.serves())
+        let assigned = self.asymmetric_access.group(portal_group).access.state;
+        assigned.as_reported(self.services.access.is_local(portal_group), self.serves())
     }
 
     /// Whether this node serves the unit: it has the device and the right to serve.
     pub fn serves(&self) -> bool {
-        self.has_device() && self.services().access.may_serve()
+        self.has_device() && self.services.access.may_serve()
     }
 
     fn may_be_outdated(&self) -> bool {
@@ -337,7 +337,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return if self.serves() { Ok(()) } else { Err(Failure::Status(RETRY_STATUS)) };
         }
         let TargetPort { portal_group, .. } = self.target_port(nexus);
-        let state = self.asymmetric_access().group(portal_group).access.state;
+        let state = self.asymmetric_access.group(portal_group).access.state;
         if state.is_active() && self.serves() {
             return Ok(());
         }
@@ -348,7 +348,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Ok(());
         }
         if kind == Kind::PersistentReserveOut {
-            let mut rejected_initiators = self.asymmetric_access().rejected_initiators.borrow_mut();
+            let mut rejected_initiators = self.asymmetric_access.rejected_initiators.borrow_mut();
             if rejected_initiators.len() < limits::REGISTRATIONS {
                 rejected_initiators.extend(self.with_nexus(nexus, |nexus| nexus.initiator.name.clone()));
             }
@@ -360,14 +360,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// commands. Microsoft's clusters register on every path that has not failed and give up if one refuses, so they
     /// work only once this node's paths are gone.
     pub fn stranded_registrants(&self) -> BTreeSet<String> {
-        let access = self.asymmetric_access();
+        let access = &self.asymmetric_access;
         let mut ports = self.identity().target_ports.iter().map(|port| port.portal_group);
-        let own = ports.find(|group| self.services().access.is_local(*group));
+        let own = ports.find(|group| self.services.access.is_local(*group));
         let is_standby = own.is_some_and(|group| self.access_state(group) == AccessState::Standby);
-        if !is_standby || self.services().runtime.now().since(access.since.get()) < limits::STRANDED_AFTER {
+        if !is_standby || self.services.runtime.now().since(access.since.get()) < limits::STRANDED_AFTER {
             return BTreeSet::new();
         }
-        let reservations = self.reservations().persistent();
+        let reservations = self.reservations.persistent();
         let registered =
             reservations.registrations().map(|(registrant, _)| registrant.initiator.name.clone());
         registered.chain(access.rejected_initiators.borrow().iter().cloned()).collect()
@@ -395,7 +395,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Waits until the transition ends or times out, or the task is aborted. The task has not started, so neither a
     /// drain nor a device detach waits for it.
     pub(super) async fn hold(&self, task: &Task, cdb: &Cdb) {
-        let hold = self.asymmetric_access().begin_hold();
+        let hold = self.asymmetric_access.begin_hold();
         let settled = std::future::poll_fn(|context| {
             if !self.is_held(task.nexus(), cdb) {
                 return Poll::Ready(());
@@ -404,7 +404,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             Poll::Pending
         });
         let aborted = pin!(task.aborted());
-        let given_up = select(self.services().runtime.sleep(limits::TRANSITION_HOLD), aborted);
+        let given_up = select(self.services.runtime.sleep(limits::TRANSITION_HOLD), aborted);
         select(settled, given_up).await;
     }
 }

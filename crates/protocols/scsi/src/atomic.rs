@@ -43,10 +43,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             }
         }
         match self.medium()?.compare_and_write(extent.address, compare, data).await? {
-            CompareOutcome::Written => {
-                self.statistics().count_write(half);
-                Ok(Reply::good())
-            }
+            CompareOutcome::Written => Ok(Reply::good()),
             CompareOutcome::Miscompare { offset } => {
                 let code = AdditionalSense::MISCOMPARE_DURING_VERIFY;
                 Err(Sense::new(SenseKey::Miscompare, code).with_information(offset).into())
@@ -74,7 +71,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             if self.medium()?.compare_and_write(extent.address, stored, united).await?
                 == CompareOutcome::Written
             {
-                self.statistics().count_write(bytes);
                 return Ok(Reply::good());
             }
         }

@@ -14,7 +14,7 @@ pub struct UnitAttentions {
 impl UnitAttentions {
     /// Adds a condition unless it is already pending. A reset or nexus loss replaces all earlier conditions, which it
     /// implies (SAM-5 section 5.14).
-    pub fn establish(&mut self, code: AdditionalSense) {
+    pub(crate) fn establish(&mut self, code: AdditionalSense) {
         if is_reset(code) {
             self.pending.clear();
         }

@@ -13,7 +13,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Err(Sense::invalid_cdb_field(2).into()); // PMI, obsolete
         }
         let geometry = self.geometry();
-        let last = u32::try_from(last_address(geometry.block_count)).unwrap_or(u32::MAX);
+        let last = u32::try_from(geometry.block_count.saturating_sub(1)).unwrap_or(u32::MAX);
         let mut data = last.to_be_bytes().to_vec();
         data.extend_from_slice(&geometry.logical_block_bytes.to_be_bytes());
         Ok(Reply::parameters(data, 8))
@@ -22,15 +22,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn read_capacity_16(&self, cdb: &Cdb) -> Outcome {
         let geometry = self.geometry();
         let mut data = vec![0; 32];
-        data[0..8].copy_from_slice(&last_address(geometry.block_count).to_be_bytes());
+        data[0..8].copy_from_slice(&geometry.block_count.saturating_sub(1).to_be_bytes());
         data[8..12].copy_from_slice(&geometry.logical_block_bytes.to_be_bytes());
         let in_physical = self.identity().physical_block_bytes / geometry.logical_block_bytes;
         data[13] = u8::try_from(in_physical.max(1).trailing_zeros()).expect("0 or 3");
         data[14] = 0xc0; // LBPME, LBPRZ; lowest aligned address 0
         Ok(Reply::parameters(data, usize::try_from(cdb.u32(10)).unwrap_or(usize::MAX)))
     }
-}
-
-fn last_address(block_count: u64) -> u64 {
-    block_count.saturating_sub(1)
 }

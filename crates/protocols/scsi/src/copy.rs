@@ -69,7 +69,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             result.fail(sense_of(failure));
         }
         if list.holds_result {
-            self.copy_results().borrow_mut().keep(context.nexus(), list.id.into(), result);
+            self.copy_results.borrow_mut().keep(context.nexus(), list.id.into(), result);
         }
         outcome.map(|()| Reply::good())
     }
@@ -145,13 +145,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if *naa == self.identity().naa() {
             return Some(self.shared());
         }
-        self.services().copies.resolve(initiator, naa)
+        self.services.copies.resolve(initiator, naa)
     }
 
     /// Checks that a copy by `initiator` may read or write this unit: reservations (as if it came through any of the
     /// initiator's nexuses), write protection, and sanitize state.
     pub(super) fn check_copy(&self, initiator: &InitiatorPort, access: Access) -> Result<(), Failure> {
-        self.sanitizer().check(access)?;
+        self.sanitizer.check(access)?;
         self.check_not_suspended(access)?;
         if access == Access::Write {
             self.check_writable()?;
@@ -168,7 +168,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// The device, when this node serves the unit.
     pub(super) fn copy_medium(&self) -> Result<Rc<D>, Failure> {
-        self.device().filter(|_| self.services().access.may_serve()).ok_or_else(unreachable_target)
+        self.device().filter(|_| self.services.access.may_serve()).ok_or_else(unreachable_target)
     }
 }
 
@@ -228,7 +228,7 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
             return Ok(());
         }
         self.unit.copy_target(self.initiator, &naa).ok_or_else(unreachable_target)?;
-        let admitted = unit.tasks().admit(COPY_MANAGER, 0, TaskAttribute::HeadOfQueue);
+        let admitted = unit.tasks.admit(COPY_MANAGER, 0, TaskAttribute::HeadOfQueue);
         let task = admitted.map_err(|refusal| Failure::Status(refusal.status()))?;
         task.start().await;
         task.set_uses_device();
@@ -249,7 +249,7 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
         // alternate.
         let in_turn = |(index, piece)| async move {
             if index > 0 {
-                self.unit.services().runtime.give_way().await;
+                self.unit.services.runtime.give_way().await;
             }
             piece
         };
@@ -284,7 +284,7 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
                 if shared {
                     break;
                 }
-                let chunk = self.unit.services().chunks.take();
+                let chunk = self.unit.services.chunks.take();
                 turn = Some((self.data_lock.lock().await, context.unless_aborted(chunk).await?));
                 continue; // the state may have changed during the wait
             }
@@ -292,14 +292,12 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
             let data =
                 source.copy_medium()?.read(from.address + done / from_bytes, step / from_bytes).await?;
             destination.check_copy(initiator, Access::Write)?;
-            if context.task().is_stopped() || self.is_stopped() {
+            if context.task.is_stopped() || self.is_stopped() {
                 continue; // handled at the top of the loop
             }
             destination.copy_medium()?.write(to.address + done / to_bytes, data).await?;
             done += step;
         }
-        source.statistics().count_read(usize::try_from(bytes).unwrap_or(usize::MAX));
-        destination.statistics().count_write(usize::try_from(bytes).unwrap_or(usize::MAX));
         Ok(())
     }
 }
@@ -541,7 +539,7 @@ mod tests {
         let list = pieces(&bench, 1);
         let mut copying = bench.begin(bench.nexus, 5, &cdb(&list), &list);
         assert!(poll(&mut copying, 3).is_none());
-        let drain = bench.unit.abort_task(bench.nexus, 5).unwrap();
+        let drain = bench.unit.tasks.abort_task(bench.nexus, 5).unwrap();
         bench.device.state().held.set(false);
         assert!(run(copying).is_none());
         run(drain.wait());

@@ -74,7 +74,7 @@ impl<T> Results<T> {
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn receive_copy_results(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
-        let results = self.copy_results().borrow();
+        let results = self.copy_results.borrow();
         let find = || results.find(nexus, cdb.byte(2).into()).ok_or(Sense::invalid_cdb_field(2));
         let data = match cdb.service_action() {
             COPY_STATUS => copy_status(find()?),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::cdb::Cdb;
-use super::command::{Failure, Outcome, Reply, joined, total_length};
+use super::command::{Failure, Outcome, Reply};
 use super::copy::{ConcurrentCopies, as_copy_failure, sense_of};
 use super::copy_results::Results;
 use super::execution::Context;
@@ -22,6 +22,7 @@ use super::identity::{InitiatorPort, NexusId};
 use super::limits;
 use super::logical_unit::LogicalUnit;
 use super::medium::Extent;
+use super::mode::parameter_list;
 use super::sense::{AdditionalSense, Sense};
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::runtime::Instant;
@@ -90,9 +91,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             request.extents.0.iter().map(|extent| extent.address..extent.address + extent.count).collect();
         let watch = device.watch(&ranges).await?;
         let watch = watch.ok_or(Sense::illegal(AdditionalSense::UNSUPPORTED_TOKEN_TYPE))?;
-        let runtime = &self.services().runtime;
+        let runtime = &self.services.runtime;
         let token = token_bytes(&self.identity().naa(), bytes, || runtime.random());
-        let mut held = self.tokens().held.borrow_mut();
+        let mut held = self.tokens.held.borrow_mut();
         held.retain(|token| !token.watch.has_changed() && runtime.now().since(token.used) < token.timeout);
         if held.len() == limits::TOKENS {
             held.pop_front();
@@ -158,15 +159,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Err(Sense::illegal(AdditionalSense::TOKEN_REVOKED).into());
         }
         if request.deletes_token {
-            source.tokens().held.borrow_mut().retain(|token| token.bytes != request.token);
+            source.tokens.held.borrow_mut().retain(|token| token.bytes != request.token);
         }
         Ok(())
     }
 
     /// The blocks that a token of this unit represents, unless the token is invalid.
     fn use_token(&self, bytes: &Bytes) -> Option<(Extents, Watch)> {
-        let (now, device) = (self.services().runtime.now(), self.device()?);
-        let mut held = self.tokens().held.borrow_mut();
+        let (now, device) = (self.services.runtime.now(), self.device()?);
+        let mut held = self.tokens.held.borrow_mut();
         let token = held.iter_mut().find(|token| token.bytes == *bytes)?;
         let is_valid = !token.watch.has_changed()
             && now.since(token.used) < token.timeout
@@ -187,13 +188,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let failure = done.as_ref().err().map(sense_of);
         let (blocks, token) = done.as_ref().map_or((0, None), Clone::clone);
         let result = TokenResult { service_action: cdb.service_action(), blocks, failure, token };
-        self.tokens().results.borrow_mut().keep(context.nexus(), cdb.u32(6), result);
+        self.tokens.results.borrow_mut().keep(context.nexus(), cdb.u32(6), result);
         done.map(|_| Reply::good())
     }
 
     /// RECEIVE ROD TOKEN INFORMATION.
     pub(super) fn receive_token_information(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
-        let results = self.tokens().results.borrow();
+        let results = self.tokens.results.borrow();
         let result = results.find(nexus, cdb.u32(2)).ok_or(Sense::invalid_cdb_field(2))?;
         Ok(Reply::parameters(information(result), usize::try_from(cdb.u32(10)).unwrap_or(usize::MAX)))
     }
@@ -221,12 +222,8 @@ fn information(result: &TokenResult) -> Vec<u8> {
 
 /// The parameter list of either command. `None` if it is empty, which is not an error.
 fn token_parameters(context: &Context<'_>, cdb: &Cdb, data_out: &[Bytes]) -> Result<Option<Bytes>, Failure> {
-    let length = usize::try_from(cdb.u32(10)).unwrap_or(usize::MAX);
-    context.wants(length as u64);
-    if length > limits::PARAMETER_LIST_BYTES || total_length(data_out) < length {
-        return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH).into());
-    }
-    Ok((length > 0).then(|| joined(data_out, length)))
+    let list = parameter_list(context, data_out, usize::try_from(cdb.u32(10)).unwrap_or(usize::MAX))?;
+    Ok((!list.is_empty()).then_some(list))
 }
 
 /// A sequence of extents.

@@ -67,7 +67,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         let access = effective_access(operation, cdb);
         if !attention_exempt {
-            self.sanitizer().check(access)?;
+            self.sanitizer.check(access)?;
         }
         self.check_not_suspended(access)?;
         self.check_reservations(context, access)?;
@@ -117,16 +117,16 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let nexus = context.nexus();
         match kind {
             Kind::TestUnitReady => {
-                self.sanitizer().failure().map_or(Ok(Reply::good()), |sense| Err(sense.into()))
+                self.sanitizer.failure().map_or(Ok(Reply::good()), |sense| Err(sense.into()))
             }
             Kind::RequestSense => self.request_sense(nexus, cdb),
             Kind::Inquiry => self.inquiry(nexus, cdb),
             Kind::ReportLuns => self.report_luns(nexus, cdb),
             Kind::ReadCapacity10 => self.read_capacity_10(cdb),
             Kind::ReadCapacity16 => self.read_capacity_16(cdb),
-            Kind::ModeSelect6 => self.mode_select_6(context, cdb, data_out),
+            Kind::ModeSelect6 => self.mode_select(context, cdb, data_out, usize::from(cdb.byte(4)), 4),
             Kind::ModeSense6 => self.mode_sense_6(nexus, cdb),
-            Kind::ModeSelect10 => self.mode_select_10(context, cdb, data_out),
+            Kind::ModeSelect10 => self.mode_select(context, cdb, data_out, usize::from(cdb.u16(7)), 8),
             Kind::ModeSense10 => self.mode_sense_10(nexus, cdb),
             Kind::LogSense => self.log_sense(cdb),
             Kind::Release => self.release(context, cdb),
@@ -148,8 +148,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// REQUEST SENSE (SPC-4 section 6.39): a pending unit attention, otherwise the reason why the unit is not ready,
     /// otherwise NO SENSE.
     fn request_sense(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
-        let pending = self.sanitizer().in_progress().or_else(|| self.take_attention(nexus));
-        let pending = pending.or_else(|| self.access_sense(nexus)).or_else(|| self.sanitizer().failure());
+        let pending = self.sanitizer.in_progress().or_else(|| self.take_attention(nexus));
+        let pending = pending.or_else(|| self.access_sense(nexus)).or_else(|| self.sanitizer.failure());
         let sense = pending.unwrap_or(Sense::new(SenseKey::NoSense, AdditionalSense::NONE));
         Ok(Reply::parameters(sense.encode(cdb.bit(1, 0)), usize::from(cdb.byte(4))))
     }
@@ -169,7 +169,7 @@ fn effective_access(operation: &Operation, cdb: &Cdb) -> Access {
 
 /// The task context of an executing command.
 pub(super) struct Context<'a> {
-    task: &'a Task,
+    pub(super) task: &'a Task,
     /// Bytes of data-out that the command asked for.
     wanted: Cell<u64>,
 }
@@ -182,10 +182,6 @@ impl<'a> Context<'a> {
     /// Bytes of data-out that the command asked for.
     pub(super) fn wanted(&self) -> u64 {
         self.wanted.get()
-    }
-
-    pub(super) fn task(&self) -> &Task {
-        self.task
     }
 
     pub(super) fn nexus(&self) -> NexusId {

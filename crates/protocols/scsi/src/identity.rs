@@ -27,7 +27,7 @@ impl Identity {
     }
 
     /// The serial number: the UUID in hexadecimal.
-    pub fn serial_number(&self) -> String {
+    pub(crate) fn serial_number(&self) -> String {
         hex::encode(self.uuid)
     }
 }
@@ -78,9 +78,9 @@ pub const ALL_PORTS: u16 = 0x8000;
 pub struct NexusId(pub(super) u64);
 
 /// T10 VENDOR IDENTIFICATION.
-pub const VENDOR: &[u8; 8] = b"GEMEL   ";
+pub(crate) const VENDOR: &[u8; 8] = b"GEMEL   ";
 /// PRODUCT IDENTIFICATION.
-pub const PRODUCT: &[u8; 16] = b"VOLUME          ";
+pub(crate) const PRODUCT: &[u8; 16] = b"VOLUME          ";
 
 const LOCAL_COMPANY: [u8; 3] = [0x02, 0x67, 0x6d];
 

@@ -22,7 +22,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 return Err(Sense::invalid_cdb_field(2).into());
             }
             return Ok(Reply::parameters(
-                standard(self.identity(), self.services().access.is_moved_by_hosts()),
+                standard(self.identity(), self.services.access.is_moved_by_hosts()),
                 allocation_length,
             ));
         }
@@ -38,15 +38,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// REPORT LUNS: this logical unit, which is LUN 0.
     pub(super) fn report_luns(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
-        let reply = report_luns(cdb)?;
+        let reply = list_luns(cdb, &[0])?;
         self.clear_attention(nexus, AdditionalSense::REPORTED_LUNS_DATA_HAS_CHANGED);
         Ok(reply)
     }
-}
-
-/// REPORT LUNS for a target whose only logical unit is LUN 0.
-pub(super) fn report_luns(cdb: &Cdb) -> Outcome {
-    list_luns(cdb, &[0])
 }
 
 /// REPORT LUNS for a target with these LUNs.

@@ -5,38 +5,38 @@ use std::time::Duration;
 /// Largest data transfer of one command, in bytes: one command can hold that much memory.
 pub const TRANSFER_BYTES: u32 = 8 << 20;
 /// Optimal transfer length, in bytes: large enough to fill the columns of many batches.
-pub const OPTIMAL_TRANSFER_BYTES: u32 = 1 << 20;
+pub(crate) const OPTIMAL_TRANSFER_BYTES: u32 = 1 << 20;
 /// Longest range that one WRITE SAME may write, in bytes.
-pub const WRITE_SAME_BYTES: u32 = 16 << 20;
+pub(crate) const WRITE_SAME_BYTES: u32 = 16 << 20;
 /// Maximum logical blocks in one COMPARE AND WRITE. The field has 8 bits.
-pub const COMPARE_AND_WRITE_BLOCKS: u8 = 255;
+pub(crate) const COMPARE_AND_WRITE_BLOCKS: u8 = 255;
 /// Maximum logical blocks that one UNMAP may release over all of its descriptors.
 pub const UNMAP_BLOCKS: u32 = 1 << 20;
 /// Maximum descriptors in one UNMAP parameter list.
 pub const UNMAP_DESCRIPTORS: u32 = 256;
 /// Longest parameter list of any command but EXTENDED COPY and UNMAP, in bytes.
-pub const PARAMETER_LIST_BYTES: usize = 64 << 10;
+pub(crate) const PARAMETER_LIST_BYTES: usize = 64 << 10;
 /// Maximum runs in one GET LBA STATUS response.
-pub const LBA_STATUS_RUNS: usize = 1024;
+pub(crate) const LBA_STATUS_RUNS: usize = 1024;
 /// Maximum tasks in a logical unit, over all nexuses. Further commands get TASK SET FULL.
-pub const TASKS: usize = 16384;
+pub(crate) const TASKS: usize = 16384;
 /// Maximum tasks of one nexus. Further commands get TASK SET FULL.
-pub const TASKS_PER_NEXUS: usize = 1024;
+pub(crate) const TASKS_PER_NEXUS: usize = 1024;
 /// Maximum unit attentions queued for one nexus. Each code is queued at most once, and there are fewer codes than this.
 pub const ATTENTIONS: usize = 16;
 /// Number of lost nexuses that are remembered, so that a returning initiator gets I_T NEXUS LOSS OCCURRED.
-pub const LOST_NEXUSES: usize = 1024;
+pub(crate) const LOST_NEXUSES: usize = 1024;
 /// How long a command that needs the device waits for its target port group to finish a transition. This is longer than
 /// a failover, and shorter than every host's timeout.
-pub const TRANSITION_HOLD: Duration = Duration::from_secs(3);
+pub(crate) const TRANSITION_HOLD: Duration = Duration::from_secs(3);
 /// How long a command waits for its volume's rate limits before it gets BUSY. The transports keep the backlog, so this is
 /// reached mainly by commands that were under way when a limit was set.
 pub const RATE_LIMIT_HOLD: Duration = Duration::from_secs(9);
 /// How long a node's path must be in standby before it counts as blocking initiators that register on every path. No
 /// failover takes this long.
-pub const STRANDED_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const STRANDED_AFTER: Duration = Duration::from_secs(10);
 /// Maximum commands that a node has in flight at the other node. Further commands get TASK SET FULL.
-pub const FORWARDED_COMMANDS: usize = 4096;
+pub(crate) const FORWARDED_COMMANDS: usize = 4096;
 /// Maximum bytes of those commands, data-out and expected data-in together.
 pub const FORWARDED_BYTES: usize = 64 << 20;
 /// What a volume with no such command may add to both limits, as a divisor, so that busy volumes cannot keep it out.
@@ -44,30 +44,30 @@ pub const FORWARDED_RESERVE_DIVISOR: usize = 16;
 /// Maximum paths of a node's shared targets: each LUN that a session uses is one.
 pub const LUN_PATHS: usize = 1 << 18;
 /// Maximum nexuses of the other node: its sessions with volumes' own targets, and its paths.
-pub const FORWARDED_NEXUSES: usize = 65536 + LUN_PATHS;
+pub(crate) const FORWARDED_NEXUSES: usize = 65536 + LUN_PATHS;
 /// Maximum retries of a command that the other node did not start. Each goes to whichever node serves by then.
-pub const FORWARD_ATTEMPTS: usize = 4;
+pub(crate) const FORWARD_ATTEMPTS: usize = 4;
 /// Persistent reservation registrations.
-pub const REGISTRATIONS: usize = 1024;
+pub(crate) const REGISTRATIONS: usize = 1024;
 /// EXTENDED COPY: copy target descriptors.
-pub const COPY_TARGETS: u16 = 16;
+pub(crate) const COPY_TARGETS: u16 = 16;
 /// EXTENDED COPY: segment descriptors.
-pub const COPY_SEGMENTS: u16 = 64;
+pub(crate) const COPY_SEGMENTS: u16 = 64;
 /// EXTENDED COPY: bytes that one segment descriptor may copy.
-pub const COPY_SEGMENT_BYTES: u32 = 16 << 20;
+pub(crate) const COPY_SEGMENT_BYTES: u32 = 16 << 20;
 /// EXTENDED COPY results that are kept for RECEIVE COPY RESULTS.
-pub const COPY_RESULTS: usize = 64;
+pub(crate) const COPY_RESULTS: usize = 64;
 /// Maximum bytes that one token represents or that one command writes with it. This is small enough to copy while a
 /// host waits, if the blocks cannot be shared.
 pub const TOKEN_BYTES: u64 = 256 << 20;
 /// Ranges in one POPULATE TOKEN or WRITE USING TOKEN.
-pub const TOKEN_RANGES: u16 = 64;
+pub(crate) const TOKEN_RANGES: u16 = 64;
 /// Maximum tokens in a logical unit. Each write is checked against the ranges of all of them.
 pub const TOKENS: usize = 64;
 /// Default inactivity timeout of a token.
-pub const TOKEN_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TOKEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum inactivity timeout that a host may request.
-pub const MAX_TOKEN_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const MAX_TOKEN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Bytes read or written at a time by commands that process a range (VERIFY, copies, SANITIZE).
 pub const CHUNK_BYTES: u32 = 1 << 20;
 /// Maximum number of such chunks that a node has in memory, for all its logical units.
@@ -76,7 +76,7 @@ pub const CHUNKS: usize = 16;
 const _: () = assert!(TRANSFER_BYTES.is_multiple_of(4096) && CHUNK_BYTES.is_multiple_of(4096));
 
 /// Longest EXTENDED COPY descriptor list: all targets and all segments.
-pub const fn copy_list_bytes() -> u32 {
+pub(crate) const fn copy_list_bytes() -> u32 {
     COPY_TARGETS as u32 * 32 + COPY_SEGMENTS as u32 * 28
 }
 

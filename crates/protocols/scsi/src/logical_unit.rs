@@ -34,7 +34,6 @@ use super::reservation::{PersistedReservations, ReservationStore, Reservations};
 use super::sanitize::Sanitizer;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use super::space::{PoolSpace, SpaceWatch};
-use super::statistics::Statistics;
 use super::suspension::Suspension;
 use super::task_set::{Abort, Drain, Task, TaskAttribute, TaskSet};
 use super::write_access::WriteAccess;
@@ -46,26 +45,25 @@ pub struct LogicalUnit<D> {
     identity: Identity,
     /// The current target name, which replaces that of `identity`.
     pub(super) target_name: RefCell<String>,
-    device: RefCell<Option<Rc<D>>>,
+    pub(super) device: RefCell<Option<Rc<D>>>,
     /// The size of the last attached device, or the one given to [`LogicalUnit::set_geometry`].
-    geometry: Cell<DeviceGeometry>,
-    services: Services<D>,
+    pub(super) geometry: Cell<DeviceGeometry>,
+    pub(super) services: Services<D>,
     pub(super) nexuses: Nexuses,
     pub(super) write_access: RefCell<WriteAccess>,
     pub(super) suspension: Suspension,
     pub(super) outdated_check: RefCell<Option<Box<dyn Fn() -> bool>>>,
-    mode_pages: RefCell<ModePages>,
-    tasks: TaskSet,
-    reservations: Reservations,
-    sanitizer: Sanitizer,
-    space_watch: SpaceWatch,
-    copy_results: RefCell<Results<CopyResult>>,
-    tokens: Tokens<D>,
-    asymmetric_access: AsymmetricAccess,
-    statistics: Statistics,
+    pub(super) mode_pages: RefCell<ModePages>,
+    pub(super) tasks: TaskSet,
+    pub(super) reservations: Reservations,
+    pub(super) sanitizer: Sanitizer,
+    pub(super) space_watch: SpaceWatch,
+    pub(super) copy_results: RefCell<Results<CopyResult>>,
+    pub(super) tokens: Tokens<D>,
+    pub(super) asymmetric_access: AsymmetricAccess,
     rate_limiter: RateLimiter,
     /// The path to the serving node, while commands are forwarded.
-    forwarding: RefCell<Option<Rc<dyn ForwardPath>>>,
+    pub(super) forwarding: RefCell<Option<Rc<dyn ForwardPath>>>,
     this: Weak<Self>,
 }
 
@@ -131,7 +129,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             copy_results: RefCell::default(),
             tokens: Tokens::default(),
             asymmetric_access,
-            statistics: Statistics::default(),
             rate_limiter: RateLimiter::default(),
             forwarding: RefCell::default(),
             this: this.clone(),
@@ -180,7 +177,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// The response to a command that was executed here.
     pub(super) fn respond(&self, context: &Context<'_>, outcome: Outcome) -> Option<Response> {
-        let task = context.task();
+        let task = context.task;
         let outcome = outcome.map_err(|failure| match failure {
             // Whatever the error, the host must retry a task whose device was detached.
             _ if task.is_withdrawn() => self.refusal(task.nexus()),
@@ -225,18 +222,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.tasks.abort_nexus(COPY_MANAGER)
     }
 
-    /// ABORT TASK. Returns `None` if the nexus has no such task.
-    pub fn abort_task(&self, nexus: NexusId, tag: u64) -> Option<Drain> {
-        self.tasks.abort_task(nexus, tag)
-    }
-
-    /// ABORT TASK SET: all tasks of the nexus.
-    pub fn abort_task_set(&self, nexus: NexusId) -> Drain {
-        self.tasks.abort_nexus(nexus)
-    }
-
     /// CLEAR TASK SET: all tasks of all nexuses. Other nexuses that lose tasks get a unit attention.
-    pub fn clear_task_set(&self, nexus: NexusId) -> Drain {
+    pub(crate) fn clear_task_set(&self, nexus: NexusId) -> Drain {
         self.revoke_permits(|other| other != nexus);
         let (drain, mut others) = self.tasks.abort_all(Some(nexus));
         if self.rate_limiter.is_on() {
@@ -261,11 +248,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.tasks.reset(requester)
     }
 
-    /// QUERY TASK (with a tag) and QUERY TASK SET.
-    pub fn query_task(&self, nexus: NexusId, tag: Option<u64>) -> bool {
-        self.tasks.query(nexus, tag)
-    }
-
     /// Call this when the device's size has changed.
     pub fn capacity_changed(&self) {
         self.attention_to_all(AdditionalSense::CAPACITY_DATA_HAS_CHANGED);
@@ -283,11 +265,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Changes the target name that the unit reports. No host may be logged in.
     pub fn set_target_name(&self, name: String) {
         self.target_name.replace(name);
-    }
-
-    /// Counters since start.
-    pub fn statistics(&self) -> &Statistics {
-        &self.statistics
     }
 
     /// Refuses writing while SWP is set.
@@ -318,54 +295,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// The size of the unit: the device's, or the latest known.
     pub fn geometry(&self) -> DeviceGeometry {
         self.device.borrow().as_ref().map_or(self.geometry.get(), |device| device.geometry())
-    }
-
-    pub(super) fn keep_geometry(&self, geometry: DeviceGeometry) {
-        self.geometry.set(geometry);
-    }
-
-    pub(super) fn device_slot(&self) -> &RefCell<Option<Rc<D>>> {
-        &self.device
-    }
-
-    pub(super) fn forwarding_slot(&self) -> &RefCell<Option<Rc<dyn ForwardPath>>> {
-        &self.forwarding
-    }
-
-    pub(super) fn asymmetric_access(&self) -> &AsymmetricAccess {
-        &self.asymmetric_access
-    }
-
-    pub(super) fn mode_pages(&self) -> &RefCell<ModePages> {
-        &self.mode_pages
-    }
-
-    pub(super) fn services(&self) -> &Services<D> {
-        &self.services
-    }
-
-    pub(super) fn tasks(&self) -> &TaskSet {
-        &self.tasks
-    }
-
-    pub(super) fn reservations(&self) -> &Reservations {
-        &self.reservations
-    }
-
-    pub(super) fn sanitizer(&self) -> &Sanitizer {
-        &self.sanitizer
-    }
-
-    pub(super) fn space_watch(&self) -> &SpaceWatch {
-        &self.space_watch
-    }
-
-    pub(super) fn copy_results(&self) -> &RefCell<Results<CopyResult>> {
-        &self.copy_results
-    }
-
-    pub(super) fn tokens(&self) -> &Tokens<D> {
-        &self.tokens
     }
 
     /// This unit, for work that outlives the command.

@@ -110,7 +110,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             let part = joined(&slice_pieces(&data, whole, bytes), block_bytes);
             self.write_part(context, address + (whole / block_bytes) as u64, &part).await?;
         }
-        self.statistics().count_write(bytes);
         Ok(())
     }
 
@@ -146,7 +145,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             0 => Vec::new(),
             count => self.medium()?.read_cached(extent.address, count, mode).await?.into_data(),
         };
-        self.statistics().count_read(total_length(&data_in));
         Ok(Reply { data_in, whole_length: Some(bytes as u64) })
     }
 
@@ -183,7 +181,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let data = self.data_to_write(context, data_out, bytes);
         self.write_data(context, extent.address, data.clone()).await?;
         let count = (total_length(&data) / self.block_bytes() as usize) as u64;
-        self.compare(context, Extent { count, ..extent }, &data).await?;
+        self.compare(context, Extent { count, ..extent }, &data, 0).await?;
         Ok(Reply::good())
     }
 
@@ -205,7 +203,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             1 => {
                 let bytes = self.transfer_bytes(cdb, extent.count)?;
                 let data = self.data_out(context, data_out, bytes)?;
-                self.compare(context, extent, &data).await?;
+                self.compare(context, extent, &data, 0).await?;
             }
             // One block is sent and compared with each block.
             3 => {
@@ -216,7 +214,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                     let count = (extent.count - done).min(self.chunk_blocks());
                     let expected: Vec<Bytes> = (0..count).flat_map(|_| block.iter().cloned()).collect();
                     let chunk = Extent { address: extent.address + done, count };
-                    self.compare_at(context, chunk, &expected, done * u64::from(self.block_bytes())).await?;
+                    self.compare(context, chunk, &expected, done * u64::from(self.block_bytes())).await?;
                     done += count;
                 }
             }
@@ -234,13 +232,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::good())
     }
 
-    /// Compares the medium with `data`, a chunk at a time.
-    async fn compare(&self, context: &Context<'_>, extent: Extent, data: &[Bytes]) -> Result<(), Failure> {
-        self.compare_at(context, extent, data, 0).await
-    }
-
-    /// Like `compare`, for an `extent` that starts `base` bytes into the command's range.
-    async fn compare_at(
+    /// Compares the medium with `data`, a chunk at a time. `extent` starts `base` bytes into the command's range.
+    async fn compare(
         &self,
         context: &Context<'_>,
         extent: Extent,
@@ -275,7 +268,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         count: u64,
     ) -> Result<(Vec<Bytes>, impl Sized), Failure> {
         yield_now().await;
-        let turn = context.unless_aborted(self.services().chunks.take()).await?;
+        let turn = context.unless_aborted(self.services.chunks.take()).await?;
         Ok((self.medium()?.read(address, count).await?, turn))
     }
 
@@ -350,7 +343,7 @@ mod tests {
         }
         assert_eq!(bench.device.state().waiting.get(), limits::CHUNKS);
         // A command that waits for a permit can be aborted.
-        let drain = bench.unit.abort_task(bench.nexus, limits::CHUNKS as u64 * 3 - 1).unwrap();
+        let drain = bench.unit.tasks.abort_task(bench.nexus, limits::CHUNKS as u64 * 3 - 1).unwrap();
         assert!(poll(&mut all.pop().unwrap(), 1).is_some_and(|response| response.is_none()));
         run(drain.wait());
         bench.device.state().held.set(false);

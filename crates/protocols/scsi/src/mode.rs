@@ -42,15 +42,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::parameters(data, usize::from(cdb.u16(7))))
     }
 
-    pub(super) fn mode_select_6(&self, context: &Context<'_>, cdb: &Cdb, data_out: &[Bytes]) -> Outcome {
-        self.mode_select(context, cdb, data_out, usize::from(cdb.byte(4)), 4)
-    }
-
-    pub(super) fn mode_select_10(&self, context: &Context<'_>, cdb: &Cdb, data_out: &[Bytes]) -> Outcome {
-        self.mode_select(context, cdb, data_out, usize::from(cdb.u16(7)), 8)
-    }
-
-    fn mode_select(
+    pub(super) fn mode_select(
         &self,
         context: &Context<'_>,
         cdb: &Cdb,
@@ -64,7 +56,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if cdb.bit(1, 0) {
             return Err(Sense::invalid_cdb_bit(1, 0).into()); // SP: nothing can be saved
         }
-        let list = self.parameter_list(context, data_out, list_length)?;
+        let list = parameter_list(context, data_out, list_length)?;
         if list.is_empty() {
             return Ok(Reply::good());
         }
@@ -81,25 +73,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         check_descriptor(&list[header_bytes..pages_at], long, self.geometry(), header_bytes)?;
         let threshold = self.threshold_count();
-        let changed = self.mode_pages().borrow_mut().select(&list[pages_at..], pages_at, threshold)?;
+        let changed = self.mode_pages.borrow_mut().select(&list[pages_at..], pages_at, threshold)?;
         if changed {
             self.attention_to_others(context.nexus(), AdditionalSense::MODE_PARAMETERS_CHANGED);
         }
         Ok(Reply::good())
-    }
-
-    /// A parameter list of `length` bytes. Fails if the initiator sent less.
-    pub(super) fn parameter_list(
-        &self,
-        context: &Context<'_>,
-        data_out: &[Bytes],
-        length: usize,
-    ) -> Result<Bytes, super::command::Failure> {
-        context.wants(length as u64);
-        if length > limits::PARAMETER_LIST_BYTES || total_length(data_out) < length {
-            return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH).into());
-        }
-        Ok(joined(data_out, length))
     }
 
     fn mode_pages_for(&self, cdb: &Cdb) -> Result<Vec<u8>, Sense> {
@@ -111,13 +89,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         };
         let (code, subpage) = (cdb.byte(2) & 0x3f, cdb.byte(3));
         let threshold = self.threshold_count();
-        let pages = self.mode_pages().borrow().sense(code, subpage, control, threshold);
+        let pages = self.mode_pages.borrow().sense(code, subpage, control, threshold);
         pages.ok_or(Sense::invalid_cdb_field(if subpage == 0 { 2 } else { 3 }))
     }
 
     /// DEVICE-SPECIFIC PARAMETER: WP and DPOFUA.
     fn device_specific(&self, nexus: NexusId) -> u8 {
-        0x10 | u8::from(self.mode_pages().borrow().write_protected() || self.is_read_only(nexus)) << 7
+        0x10 | u8::from(self.mode_pages.borrow().write_protected() || self.is_read_only(nexus)) << 7
     }
 }
 
@@ -134,6 +112,19 @@ fn long_descriptor(geometry: DeviceGeometry) -> Vec<u8> {
     descriptor.extend_from_slice(&[0; 4]);
     descriptor.extend_from_slice(&geometry.logical_block_bytes.to_be_bytes());
     descriptor
+}
+
+/// A parameter list of `length` bytes. Fails if the initiator sent less.
+pub(super) fn parameter_list(
+    context: &Context<'_>,
+    data_out: &[Bytes],
+    length: usize,
+) -> Result<Bytes, super::command::Failure> {
+    context.wants(length as u64);
+    if length > limits::PARAMETER_LIST_BYTES || total_length(data_out) < length {
+        return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH).into());
+    }
+    Ok(joined(data_out, length))
 }
 
 /// A block descriptor in MODE SELECT may only repeat the current values, because neither size can be changed this way.

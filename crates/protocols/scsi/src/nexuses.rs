@@ -83,7 +83,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         for earlier in self.twins_of(id) {
             self.set_twin(earlier, id);
             // Requests that the device already has are ordered before those of the new session.
-            drop(self.tasks().abort_nexus(earlier));
+            drop(self.tasks.abort_nexus(earlier));
         }
         if let Some(path) = self.forwarding() {
             path.attach(id, nexus, self.take_attentions(id));
@@ -154,13 +154,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if let Some(path) = self.forwarding().filter(|_| is_own) {
             path.detach(nexus);
         }
-        self.reservations().nexus_lost(nexus);
-        self.copy_results().borrow_mut().nexus_lost(nexus);
-        self.tokens().nexus_lost(nexus);
+        self.reservations.nexus_lost(nexus);
+        self.copy_results.borrow_mut().nexus_lost(nexus);
+        self.tokens.nexus_lost(nexus);
         if mutant::is(Mutant::NexusLossAbortsNothing) {
-            return self.tasks().abort_nexus(NexusId(u64::MAX));
+            return self.tasks.abort_nexus(NexusId(u64::MAX));
         }
-        self.tasks().abort_nexus(nexus)
+        self.tasks.abort_nexus(nexus)
     }
 
     pub(super) fn set_throttle(&self, nexus: NexusId, throttle: Throttle, volume: VolumeId) {
@@ -209,12 +209,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Whether the reservations allow `initiator` this kind of `access` through any of its ports.
     pub(super) fn initiator_has_access(&self, initiator: &InitiatorPort, access: Access) -> bool {
         let same = |other: &InitiatorPort| other.name == initiator.name;
-        if let Some(holder) = self.reservations().reserved_by()
+        if let Some(holder) = self.reservations.reserved_by()
             && !self.with_nexus(holder, |nexus| same(&nexus.initiator)).unwrap_or(false)
         {
             return false;
         }
-        let state = self.reservations().persistent();
+        let state = self.reservations.persistent();
         let stranger = Registrant { initiator: initiator.clone(), relative_target_port: 0 };
         state.permits(&stranger, access)
             || state

@@ -25,13 +25,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Checks that this unit supports the command. SET TARGET PORT GROUPS is supported only if hosts may move the unit.
     pub(super) fn supported<'a>(&self, operation: &'a Operation) -> Result<&'a Operation, Unknown> {
         let is_supported =
-            operation.kind != Kind::SetTargetPortGroups || self.services().access.is_moved_by_hosts();
+            operation.kind != Kind::SetTargetPortGroups || self.services.access.is_moved_by_hosts();
         if is_supported { Ok(operation) } else { Err(Unknown::OperationCode) }
     }
 
     /// All commands that this unit supports, in ascending order.
     pub(super) fn operations(&self) -> impl Iterator<Item = &'static Operation> + Clone {
-        Operation::all().iter().filter(|operation| self.supported(operation).is_ok())
+        OPERATIONS.iter().filter(|operation| self.supported(operation).is_ok())
     }
 }
 
@@ -48,11 +48,6 @@ impl Operation {
             }
         }
         Err(unknown)
-    }
-
-    /// All supported commands in ascending order.
-    pub fn all() -> &'static [Self] {
-        OPERATIONS
     }
 }
 
@@ -146,7 +141,7 @@ impl Kind {
 
 /// Sorted by operation code, then service action.
 #[rustfmt::skip] // one command a line
-static OPERATIONS: &[Operation] = {
+pub(crate) static OPERATIONS: &[Operation] = {
     use Access::{Always, Query, Read, Special, Write};
     use Kind as K;
     &[

@@ -73,9 +73,6 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
     /// Records the outcome of the transfer. After a failure, call [`Self::execute`].
     pub fn finish(&mut self, outcome: &Outcome) {
         self.plan.take().into_iter().for_each(|mut plan| plan.finish(outcome));
-        if outcome.is_ok() {
-            self.admitted.unit().statistics().count_read(self.bytes);
-        }
     }
 
     /// Reports the device's error, or reads again without a transfer. See [`Admitted::execute`].

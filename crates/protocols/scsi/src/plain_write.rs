@@ -61,9 +61,6 @@ impl<D: BlockDevice + 'static> PlainWrite<D> {
     pub fn respond(self, result: &Result<(), DeviceError>) -> Option<Response> {
         let context = Context::new(&self.admitted.task);
         context.wants(self.bytes as u64);
-        if result.is_ok() {
-            self.admitted.unit().statistics().count_write(self.bytes);
-        }
         self.admitted.respond(&context, result.clone().map(|()| Reply::good()).map_err(Failure::from))
     }
 }

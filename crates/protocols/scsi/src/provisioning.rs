@@ -9,6 +9,7 @@ use super::execution::Context;
 use super::limits;
 use super::logical_unit::LogicalUnit;
 use super::medium::{Extent, addressed, check_protect, length_field};
+use super::mode::parameter_list;
 use super::mutant::{self, Mutant};
 use super::sense::{AdditionalSense, Sense};
 use gemel_base::runtime::yield_now;
@@ -21,7 +22,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Err(Sense::invalid_cdb_bit(1, 0).into()); // ANCHOR
         }
         self.check_writable()?;
-        let list = self.parameter_list(context, &data_out, usize::from(cdb.u16(7)))?;
+        let list = parameter_list(context, &data_out, usize::from(cdb.u16(7)))?;
         if list.is_empty() {
             return Ok(Reply::good());
         }
@@ -33,7 +34,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             context.check_aborted()?;
             let is_short = mutant::is(Mutant::UnmapLeavesLast) && extent.count > 1;
             self.medium()?.unmap(extent.address, extent.count - u64::from(is_short)).await?;
-            self.statistics().count_unmap(extent.count * u64::from(self.block_bytes()));
         }
         Ok(Reply::good())
     }
@@ -88,7 +88,6 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             None => self.medium()?.unmap(extent.address, extent.count).await?,
             Some(pattern) => self.fill(context, extent, &pattern).await?,
         }
-        self.statistics().count_unmap(extent.count * u64::from(self.block_bytes()));
         Ok(Reply::good())
     }
 

@@ -7,12 +7,10 @@
 //! With IMMED, a host takes a unit that is ready again for erased. So a mark is saved before the command completes, and
 //! removed after the erasure. A unit that gets its device with that mark reports that the operation has failed.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::error::Error;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +24,7 @@ use super::logical_unit::LogicalUnit;
 use super::operation::Access;
 use super::reservation::SaveFailed;
 use super::sense::{AdditionalSense, Sense, SenseKey};
+use gemel_base::signal::Signal;
 use gemel_volume::device::{BlockDevice, DeviceError};
 
 /// Tracks whether a sanitize operation is in progress or has failed.
@@ -33,7 +32,7 @@ use gemel_volume::device::{BlockDevice, DeviceError};
 pub(super) struct Sanitizer {
     state: Cell<State>,
     is_cancelled: Cell<bool>,
-    waiting: RefCell<Vec<Waker>>,
+    changed: Signal,
     mark: OnceCell<Rc<Cell<bool>>>,
 }
 
@@ -96,38 +95,29 @@ impl Sanitizer {
 
     fn set(&self, state: State) {
         self.state.set(state);
-        for waker in self.waiting.take() {
-            waker.wake();
-        }
+        self.changed.notify();
     }
 
     /// Completes when no operation is in progress.
     pub(super) async fn ended(&self) {
-        poll_fn(|context| {
-            if matches!(self.state.get(), State::Running { .. }) {
-                self.waiting.borrow_mut().push(context.waker().clone());
-                return Poll::Pending;
-            }
-            Poll::Ready(())
-        })
-        .await;
+        self.changed.until(|| !matches!(self.state.get(), State::Running { .. })).await;
     }
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Sets the flag that the unit's reservation store saves with the reservations. Without one, no mark is saved.
     pub fn share_sanitize_mark(&self, mark: Rc<Cell<bool>>) {
-        self.sanitizer().mark.get_or_init(|| mark);
+        self.sanitizer.mark.get_or_init(|| mark);
     }
 
     /// Puts the saved mark in force. Call it when the device has been attached, before any command runs.
     pub fn restore_sanitize_mark(&self, is_unfinished: bool) {
-        if let Some(mark) = self.sanitizer().mark.get() {
+        if let Some(mark) = self.sanitizer.mark.get() {
             mark.set(is_unfinished);
         }
         if is_unfinished {
             tracing::warn!(volume = self.identity().volume, "sanitize was interrupted; hosts must repeat it");
-            self.sanitizer().set(State::Failed { exit_allowed: true });
+            self.sanitizer.set(State::Failed { exit_allowed: true });
         }
     }
 
@@ -148,17 +138,17 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             _ => return Err(Sense::invalid_cdb_bit(1, 4).into()),
         };
         self.check_writable()?;
-        self.sanitizer().is_cancelled.set(false);
-        self.sanitizer().set(State::Running { progress: 0 });
+        self.sanitizer.is_cancelled.set(false);
+        self.sanitizer.set(State::Running { progress: 0 });
         let (is_immediate, exit_allowed) = (cdb.bit(1, 7), cdb.bit(1, 5)); // IMMED, AUSE
         if is_immediate && let Err(error) = self.save_mark(true).await {
             self.end_sanitize(Err(error.into()), true);
             return Err(not_saved());
         }
         // Writes in flight must land before the erasure, not after it.
-        let drain = self.tasks().drain_conflicting(context.task());
+        let drain = self.tasks.drain_conflicting(context.task);
         let unit = self.shared();
-        self.services().runtime.spawn(Box::pin(async move {
+        self.services.runtime.spawn(Box::pin(async move {
             drain.wait().await;
             let result: Result<(), Box<dyn Error>> = match unit.erase(&erasure).await {
                 Ok(()) => unit.save_mark(false).await.map_err(Into::into),
@@ -168,21 +158,21 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }));
         if !is_immediate {
             // Without IMMED, wait for the end. Aborting the task ends the wait but not the operation.
-            let ended = pin!(self.sanitizer().ended());
-            let aborted = pin!(context.task().aborted());
+            let ended = pin!(self.sanitizer.ended());
+            let aborted = pin!(context.task.aborted());
             if let Either::Right(_) = select(ended, aborted).await {
                 return Err(Failure::Aborted);
             }
             context.check_aborted()?;
-            self.sanitizer().check(Access::Write)?;
+            self.sanitizer.check(Access::Write)?;
         }
         Ok(Reply::good())
     }
 
     fn end_sanitize(&self, result: Result<(), Box<dyn Error>>, exit_allowed: bool) {
-        self.sanitizer().set(match result {
+        self.sanitizer.set(match result {
             Ok(()) => State::Idle,
-            Err(error) if self.sanitizer().is_cancelled.get() => {
+            Err(error) if self.sanitizer.is_cancelled.get() => {
                 tracing::warn!(volume = self.identity().volume, %error, "sanitize interrupted because the volume moved");
                 State::Idle
             }
@@ -194,19 +184,19 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     async fn exit_failure_mode(&self) -> Outcome {
-        if self.sanitizer().state.get() == (State::Failed { exit_allowed: false }) {
+        if self.sanitizer.state.get() == (State::Failed { exit_allowed: false }) {
             return Err(Sense::invalid_cdb_bit(1, 4).into());
         }
         self.save_mark(false).await.map_err(|_| not_saved())?;
         // Another SANITIZE may have begun meanwhile.
-        if self.sanitizer().failure().is_some() {
-            self.sanitizer().set(State::Idle);
+        if self.sanitizer.failure().is_some() {
+            self.sanitizer.set(State::Idle);
         }
         Ok(Reply::good())
     }
 
     async fn save_mark(&self, is_unfinished: bool) -> Result<(), SaveFailed> {
-        let Some(mark) = self.sanitizer().mark.get().filter(|mark| is_unfinished || mark.get()) else {
+        let Some(mark) = self.sanitizer.mark.get().filter(|mark| is_unfinished || mark.get()) else {
             return Ok(());
         };
         // After a failure, the mark may or may not be stored.
@@ -247,7 +237,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// The device, unless the operation was cancelled.
     fn erasable(&self) -> Result<Rc<D>, DeviceError> {
-        self.device().filter(|_| !self.sanitizer().is_cancelled.get()).ok_or(DeviceError::NotServing)
+        self.device().filter(|_| !self.sanitizer.is_cancelled.get()).ok_or(DeviceError::NotServing)
     }
 
     /// Runs the operation, throttled so that other volumes get their share.
@@ -267,17 +257,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                     Erasure::Overwrite { passes } => {
                         let pattern = passes[pass as usize].clone();
                         self.erasable()?.write_same(at, count, pattern).await?;
-                        self.services()
-                            .runtime
-                            .sleep(overwrite_pause(self.block_bytes(), count, blocks))
-                            .await;
+                        self.services.runtime.sleep(overwrite_pause(self.block_bytes(), count, blocks)).await;
                     }
                 }
                 at += count;
                 let done = u128::from(pass) * u128::from(blocks) + u128::from(at);
                 let progress = done * 65536 / (u128::from(passes) * u128::from(blocks));
                 let progress = u16::try_from(progress).unwrap_or(u16::MAX);
-                self.sanitizer().state.set(State::Running { progress });
+                self.sanitizer.state.set(State::Running { progress });
             }
         }
         self.erasable()?.flush().await
@@ -312,7 +299,7 @@ const UNMAP_STEP_BYTES: u32 = 1 << 30;
 mod tests {
     use std::future::Future;
     use std::pin::pin;
-    use std::task::{Context, Waker};
+    use std::task::{Context, Poll, Waker};
 
     use super::*;
     use crate::command::{Command, Status};
@@ -384,7 +371,7 @@ mod tests {
         let mut context = Context::from_waker(Waker::noop());
         assert!(execution.as_mut().poll(&mut context).is_pending());
         bench.runtime.poll();
-        let drain = bench.unit.abort_task(bench.nexus, 3).unwrap();
+        let drain = bench.unit.tasks.abort_task(bench.nexus, 3).unwrap();
         assert_eq!(execution.as_mut().poll(&mut context), Poll::Ready(None));
         run(drain.wait());
         assert_eq!(sense_of(&bench.send(&[0; 6])), (2, 0x041b));

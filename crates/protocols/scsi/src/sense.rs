@@ -8,7 +8,6 @@
 #[repr(u8)]
 pub enum SenseKey {
     NoSense = 0x0,
-    RecoveredError = 0x1,
     NotReady = 0x2,
     MediumError = 0x3,
     HardwareError = 0x4,
@@ -26,64 +25,57 @@ pub struct AdditionalSense(pub u16);
 
 /// The additional sense codes in use, by the standard's names (SPC-4 annex F.2).
 impl AdditionalSense {
-    pub const NONE: Self = Self(0x0000);
+    pub(crate) const NONE: Self = Self(0x0000);
     pub const BECOMING_READY: Self = Self(0x0401);
-    pub const INITIALIZING_COMMAND_REQUIRED: Self = Self(0x0402);
     pub const NOT_READY: Self = Self(0x0400);
     pub const ASYMMETRIC_ACCESS_STATE_TRANSITION: Self = Self(0x040a);
     pub const TARGET_PORT_IN_STANDBY_STATE: Self = Self(0x040b);
     pub const TARGET_PORT_IN_UNAVAILABLE_STATE: Self = Self(0x040c);
-    pub const SANITIZE_IN_PROGRESS: Self = Self(0x041b);
-    pub const UNREACHABLE_COPY_TARGET: Self = Self(0x0804);
-    pub const THIRD_PARTY_DEVICE_FAILURE: Self = Self(0x0d01);
-    pub const COPY_TARGET_NOT_REACHABLE: Self = Self(0x0d02);
+    pub(crate) const SANITIZE_IN_PROGRESS: Self = Self(0x041b);
+    pub(crate) const THIRD_PARTY_DEVICE_FAILURE: Self = Self(0x0d01);
+    pub(crate) const COPY_TARGET_NOT_REACHABLE: Self = Self(0x0d02);
     pub const INVALID_FIELD_IN_INFORMATION_UNIT: Self = Self(0x0e03);
     pub const UNRECOVERED_READ_ERROR: Self = Self(0x1100);
-    pub const PARAMETER_LIST_LENGTH: Self = Self(0x1a00);
+    pub(crate) const PARAMETER_LIST_LENGTH: Self = Self(0x1a00);
     pub const MISCOMPARE_DURING_VERIFY: Self = Self(0x1d00);
-    pub const INVALID_OPERATION_CODE: Self = Self(0x2000);
+    pub(crate) const INVALID_OPERATION_CODE: Self = Self(0x2000);
     pub const LBA_OUT_OF_RANGE: Self = Self(0x2100);
-    pub const UNSUPPORTED_TOKEN_TYPE: Self = Self(0x2301);
-    pub const TOKEN_UNKNOWN: Self = Self(0x2304);
-    pub const TOKEN_REVOKED: Self = Self(0x2306);
-    pub const INVALID_FIELD_IN_CDB: Self = Self(0x2400);
+    pub(crate) const UNSUPPORTED_TOKEN_TYPE: Self = Self(0x2301);
+    pub(crate) const TOKEN_UNKNOWN: Self = Self(0x2304);
+    pub(crate) const TOKEN_REVOKED: Self = Self(0x2306);
+    pub(crate) const INVALID_FIELD_IN_CDB: Self = Self(0x2400);
     pub const LOGICAL_UNIT_NOT_SUPPORTED: Self = Self(0x2500);
-    pub const INVALID_FIELD_IN_PARAMETER_LIST: Self = Self(0x2600);
-    pub const PARAMETER_NOT_SUPPORTED: Self = Self(0x2601);
-    pub const PARAMETER_VALUE_INVALID: Self = Self(0x2602);
-    pub const INVALID_RELEASE_OF_PERSISTENT_RESERVATION: Self = Self(0x2604);
-    pub const TOO_MANY_TARGET_DESCRIPTORS: Self = Self(0x2606);
-    pub const UNSUPPORTED_TARGET_DESCRIPTOR: Self = Self(0x2607);
-    pub const TOO_MANY_SEGMENT_DESCRIPTORS: Self = Self(0x2608);
-    pub const UNSUPPORTED_SEGMENT_DESCRIPTOR: Self = Self(0x2609);
-    pub const UNEXPECTED_INEXACT_SEGMENT: Self = Self(0x260a);
-    pub const INLINE_DATA_LENGTH_EXCEEDED: Self = Self(0x260b);
+    pub(crate) const INVALID_FIELD_IN_PARAMETER_LIST: Self = Self(0x2600);
+    pub(crate) const INVALID_RELEASE_OF_PERSISTENT_RESERVATION: Self = Self(0x2604);
+    pub(crate) const TOO_MANY_TARGET_DESCRIPTORS: Self = Self(0x2606);
+    pub(crate) const UNSUPPORTED_TARGET_DESCRIPTOR: Self = Self(0x2607);
+    pub(crate) const TOO_MANY_SEGMENT_DESCRIPTORS: Self = Self(0x2608);
+    pub(crate) const UNSUPPORTED_SEGMENT_DESCRIPTOR: Self = Self(0x2609);
+    pub(crate) const UNEXPECTED_INEXACT_SEGMENT: Self = Self(0x260a);
+    pub(crate) const INLINE_DATA_LENGTH_EXCEEDED: Self = Self(0x260b);
     pub const WRITE_PROTECTED: Self = Self(0x2700);
     pub const SOFTWARE_WRITE_PROTECTED: Self = Self(0x2702);
     pub const SPACE_ALLOCATION_FAILED_WRITE_PROTECT: Self = Self(0x2707);
-    pub const POWER_ON_RESET: Self = Self(0x2900);
-    pub const BUS_DEVICE_RESET_FUNCTION_OCCURRED: Self = Self(0x2903);
-    pub const NEXUS_LOSS_OCCURRED: Self = Self(0x2907);
-    pub const MODE_PARAMETERS_CHANGED: Self = Self(0x2a01);
-    pub const MEDIUM_MAY_HAVE_CHANGED: Self = Self(0x2800);
+    pub(crate) const POWER_ON_RESET: Self = Self(0x2900);
+    pub(crate) const BUS_DEVICE_RESET_FUNCTION_OCCURRED: Self = Self(0x2903);
+    pub(crate) const NEXUS_LOSS_OCCURRED: Self = Self(0x2907);
+    pub(crate) const MODE_PARAMETERS_CHANGED: Self = Self(0x2a01);
+    pub(crate) const MEDIUM_MAY_HAVE_CHANGED: Self = Self(0x2800);
     pub const RESERVATIONS_PREEMPTED: Self = Self(0x2a03);
     pub const RESERVATIONS_RELEASED: Self = Self(0x2a04);
     pub const REGISTRATIONS_PREEMPTED: Self = Self(0x2a05);
-    pub const ASYMMETRIC_ACCESS_STATE_CHANGED: Self = Self(0x2a06);
-    pub const CAPACITY_DATA_HAS_CHANGED: Self = Self(0x2a09);
+    pub(crate) const ASYMMETRIC_ACCESS_STATE_CHANGED: Self = Self(0x2a06);
+    pub(crate) const CAPACITY_DATA_HAS_CHANGED: Self = Self(0x2a09);
     pub const COMMAND_SEQUENCE_ERROR: Self = Self(0x2c00);
-    pub const COMMANDS_CLEARED_BY_ANOTHER_INITIATOR: Self = Self(0x2f00);
-    pub const SANITIZE_COMMAND_FAILED: Self = Self(0x3103);
-    pub const THIN_PROVISIONING_SOFT_THRESHOLD_REACHED: Self = Self(0x3807);
-    pub const SAVING_PARAMETERS_NOT_SUPPORTED: Self = Self(0x3900);
-    pub const MEDIUM_NOT_PRESENT_TRAY_OPEN: Self = Self(0x3a02);
-    pub const INQUIRY_DATA_HAS_CHANGED: Self = Self(0x3f03);
-    pub const REPORTED_LUNS_DATA_HAS_CHANGED: Self = Self(0x3f0e);
-    pub const INTERNAL_TARGET_FAILURE: Self = Self(0x4400);
-    pub const INVALID_MESSAGE: Self = Self(0x4900);
-    pub const MEDIUM_REMOVAL_PREVENTED: Self = Self(0x5302);
-    pub const INSUFFICIENT_REGISTRATION_RESOURCES: Self = Self(0x5504);
-    pub const SET_TARGET_PORT_GROUPS_COMMAND_FAILED: Self = Self(0x670a);
+    pub(crate) const COMMANDS_CLEARED_BY_ANOTHER_INITIATOR: Self = Self(0x2f00);
+    pub(crate) const SANITIZE_COMMAND_FAILED: Self = Self(0x3103);
+    pub(crate) const THIN_PROVISIONING_SOFT_THRESHOLD_REACHED: Self = Self(0x3807);
+    pub(crate) const SAVING_PARAMETERS_NOT_SUPPORTED: Self = Self(0x3900);
+    pub(crate) const REPORTED_LUNS_DATA_HAS_CHANGED: Self = Self(0x3f0e);
+    pub(crate) const INTERNAL_TARGET_FAILURE: Self = Self(0x4400);
+    pub(crate) const INVALID_MESSAGE: Self = Self(0x4900);
+    pub(crate) const INSUFFICIENT_REGISTRATION_RESOURCES: Self = Self(0x5504);
+    pub(crate) const SET_TARGET_PORT_GROUPS_COMMAND_FAILED: Self = Self(0x670a);
 }
 
 /// Sense data, independent of its format.
@@ -110,21 +102,21 @@ impl Sense {
     }
 
     /// INVALID FIELD IN CDB, pointing at CDB byte `byte`.
-    pub const fn invalid_cdb_field(byte: u16) -> Self {
+    pub(crate) const fn invalid_cdb_field(byte: u16) -> Self {
         let mut sense = Self::illegal(AdditionalSense::INVALID_FIELD_IN_CDB);
         sense.specific = Some([0xc0, (byte >> 8) as u8, byte as u8]);
         sense
     }
 
     /// INVALID FIELD IN CDB, pointing at `bit` of CDB byte `byte`: the most significant bit of the field.
-    pub const fn invalid_cdb_bit(byte: u16, bit: u8) -> Self {
+    pub(crate) const fn invalid_cdb_bit(byte: u16, bit: u8) -> Self {
         let mut sense = Self::illegal(AdditionalSense::INVALID_FIELD_IN_CDB);
         sense.specific = Some([0xc8 | (bit & 7), (byte >> 8) as u8, byte as u8]);
         sense
     }
 
     /// INVALID FIELD IN PARAMETER LIST, pointing at byte `byte` of the list.
-    pub fn invalid_parameter(byte: usize) -> Self {
+    pub(crate) fn invalid_parameter(byte: usize) -> Self {
         Self::parameter(AdditionalSense::INVALID_FIELD_IN_PARAMETER_LIST, byte)
     }
 
@@ -138,14 +130,14 @@ impl Sense {
 
     /// Adds an INFORMATION field.
     #[must_use]
-    pub const fn with_information(mut self, information: u64) -> Self {
+    pub(crate) const fn with_information(mut self, information: u64) -> Self {
         self.information = Some(information);
         self
     }
 
     /// Adds a progress indication, in 65536ths.
     #[must_use]
-    pub const fn with_progress(mut self, progress: u16) -> Self {
+    pub(crate) const fn with_progress(mut self, progress: u16) -> Self {
         self.specific = Some([0x80, (progress >> 8) as u8, progress as u8]);
         self
     }

@@ -50,8 +50,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         assert!(self.forwarding().is_none(), "a forwarding unit must not get a device");
         self.adopt_reservations(PersistentState::try_from(saved)?);
         self.set_geometry(device.geometry());
-        *self.device_slot().borrow_mut() = Some(Rc::new(device));
-        self.asymmetric_access().wake();
+        *self.device.borrow_mut() = Some(Rc::new(device));
+        self.asymmetric_access.wake();
         Ok(())
     }
 
@@ -61,25 +61,25 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     #[must_use = "the device is in use until the future completes"]
     pub fn detach_device(&self) -> LocalBoxFuture<'static, ()> {
         let geometry = self.geometry();
-        if self.device_slot().take().is_none() {
+        if self.device.take().is_none() {
             return Box::pin(async {});
         }
-        self.keep_geometry(geometry);
-        let drain = self.tasks().withdraw(|nexus| self.is_forwarded(nexus));
-        self.sanitizer().cancel();
-        if let Some(holder) = self.reservations().reserved_by() {
-            self.reservations().reset();
+        self.geometry.set(geometry);
+        let drain = self.tasks.withdraw(|nexus| self.is_forwarded(nexus));
+        self.sanitizer.cancel();
+        if let Some(holder) = self.reservations.reserved_by() {
+            self.reservations.reset();
             // This unit attention tells a host that its RESERVE reservation is gone (SPC-2 section 5.5.1).
             self.attention(holder, AdditionalSense::POWER_ON_RESET);
         }
-        let pages = self.mode_pages().replace(ModePages::default());
+        let pages = self.mode_pages.replace(ModePages::default());
         if pages != ModePages::default() {
             self.attention_to_all(AdditionalSense::MODE_PARAMETERS_CHANGED);
         }
         let unit = self.shared();
         Box::pin(async move {
             drain.wait().await;
-            unit.sanitizer().ended().await;
+            unit.sanitizer.ended().await;
         })
     }
 
@@ -101,21 +101,21 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if self.geometry().block_count != geometry.block_count && self.forwarding().is_none() {
             self.capacity_changed();
         }
-        self.keep_geometry(geometry);
+        self.geometry.set(geometry);
     }
 
     pub fn has_device(&self) -> bool {
-        self.device_slot().borrow().is_some()
+        self.device.borrow().is_some()
     }
 
     /// Whether a SANITIZE is in progress, which detaching the device would stop.
     pub fn is_sanitizing(&self) -> bool {
-        self.sanitizer().in_progress().is_some()
+        self.sanitizer.in_progress().is_some()
     }
 
     /// The attached device, if any.
     pub fn device(&self) -> Option<Rc<D>> {
-        self.device_slot().borrow().clone()
+        self.device.borrow().clone()
     }
 
     /// The device, for one request of a command.
@@ -128,8 +128,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if mutant::is(Mutant::ReservationsForgotten) {
             return;
         }
-        let before = self.reservations().replace(after);
-        let lost = self.reservations().persistent().lost_since(&before);
+        let before = self.reservations.replace(after);
+        let lost = self.reservations.persistent().lost_since(&before);
         let notified = lost.into_iter().filter(|_| !mutant::is(Mutant::LossNotTold));
         for (registrant, code) in notified {
             for nexus in self.nexuses_of(&registrant) {

@@ -87,13 +87,8 @@ pub struct Admitted<D> {
 }
 
 impl<D: BlockDevice + 'static> Session<D> {
-    /// Starts a session.
-    pub fn new(nexus: Nexus, target: Option<Rc<str>>, inventory: Box<dyn Inventory<D>>) -> Self {
-        Self::with_throttle(nexus, target, inventory, Throttle::default())
-    }
-
     /// Starts a session whose transports hold commands back with `throttle`.
-    pub fn with_throttle(
+    pub fn new(
         nexus: Nexus,
         target: Option<Rc<str>>,
         inventory: Box<dyn Inventory<D>>,
@@ -123,7 +118,7 @@ impl<D: BlockDevice + 'static> Session<D> {
     pub fn luns_with_attention(&self, is_wanted: impl Fn(AdditionalSense) -> bool) -> Vec<u16> {
         let registrant = Registrant::from(&self.nexus);
         let is_registered = |lun| match self.inventory.find(lun) {
-            Presence::Online(_, unit) => unit.reservations().persistent().is_registered(&registrant),
+            Presence::Online(_, unit) => unit.reservations.persistent().is_registered(&registrant),
             _ => false,
         };
         let mut luns = self.inventory.luns();
@@ -169,7 +164,7 @@ impl<D: BlockDevice + 'static> Session<D> {
         if self.has_changed.get() && is_due() {
             self.has_changed.set(false);
             let sense = Sense::new(SenseKey::UnitAttention, AdditionalSense::REPORTED_LUNS_DATA_HAS_CHANGED);
-            return Err(report(sense, command, path.unit.mode_pages().borrow().descriptor_sense()));
+            return Err(report(sense, command, path.unit.mode_pages.borrow().descriptor_sense()));
         }
         let task = path.unit.admit(path.id, tag, attribute)?;
         Ok(Admitted { path, task })
@@ -249,7 +244,7 @@ impl<D: BlockDevice + 'static> Session<D> {
         let dropped = self.dropped.borrow();
         let meant =
             dropped.iter().filter_map(Weak::upgrade).filter(|path| volume.is_none_or(|id| id == path.volume));
-        let drains = join_all(meant.map(|path| path.unit.abort_task_set(path.id).wait()));
+        let drains = join_all(meant.map(|path| path.unit.tasks.abort_nexus(path.id).wait()));
         Box::pin(async move { join(ended, drains).await.0 })
     }
 

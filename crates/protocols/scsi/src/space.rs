@@ -64,13 +64,13 @@ pub(super) struct SpaceWatch {
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Checks the free space periodically, and notifies all hosts when it has become low.
     pub(super) fn watch_space(&self) {
-        let watch = self.space_watch();
+        let watch = &self.space_watch;
         let number = watch.commands.get();
         watch.commands.set(number.wrapping_add(1));
-        if !number.is_multiple_of(SPACE_CHECK_INTERVAL) || !self.mode_pages().borrow().warns_of_thresholds() {
+        if !number.is_multiple_of(SPACE_CHECK_INTERVAL) || !self.mode_pages.borrow().warns_of_thresholds() {
             return;
         }
-        let space = self.services().space.space();
+        let space = self.services.space.space();
         if space.is_short() && !watch.is_short.replace(true) {
             self.attention_to_all(AdditionalSense::THIN_PROVISIONING_SOFT_THRESHOLD_REACHED);
         } else if space.is_ample() {
@@ -80,18 +80,18 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// The space that its volume uses.
     pub fn used_bytes(&self) -> u64 {
-        self.services().space.space().volume_used_bytes
+        self.services.space.space().volume_used_bytes
     }
 
     /// The threshold count for the mode page.
     pub(super) fn threshold_count(&self) -> u32 {
-        let space = self.services().space.space();
+        let space = self.services.space.space();
         threshold_sets(space.threshold_bytes(space.tightest()))
     }
 
     /// The Logical Block Provisioning log page (SBC-3 section 6.3.4).
     pub(super) fn provisioning_log_page(&self) -> Vec<u8> {
-        let space = self.services().space.space();
+        let space = self.services.space.space();
         let mut page = vec![0x0c, 0, 0, 24];
         for (code, bytes, scope) in [
             (AVAILABLE_RESOURCE, space.tightest().free_bytes, SHARED),

@@ -36,7 +36,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let _worker = self.suspension.is_wanted.get().then(|| self.suspension.workers.clone())?;
         self.end_copies().wait().await;
-        self.tasks().drain_medium().wait().await;
+        self.tasks.drain_medium().wait().await;
         Some(work.await)
     }
 
@@ -53,7 +53,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             if task.is_aborted() || !self.has_device() || self.check_not_suspended(operation.access).is_ok() {
                 return;
             }
-            self.services().runtime.sleep(POLL).await;
+            self.services.runtime.sleep(POLL).await;
         }
     }
 }

@@ -4,20 +4,6 @@ use super::command::{Command, Failure, Outcome, Response};
 use super::inquiry;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 
-/// Where a command goes, by its LUN field (SAM-5 section 4.6).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
-    /// The target's logical unit.
-    LogicalUnit,
-    /// No such logical unit: respond with [`answer_missing`].
-    Missing,
-}
-
-/// The route in a target whose only logical unit is LUN 0.
-pub fn route(lun: [u8; 8]) -> Route {
-    if lun_of(lun) == Some(0) { Route::LogicalUnit } else { Route::Missing }
-}
-
 /// The number in a single-level LUN field, in peripheral or flat space addressing (SAM-5 section 4.7). Initiators that do
 /// not take the field from REPORT LUNS put the high bits of a number above 255 into the bus identifier.
 pub fn lun_of(field: [u8; 8]) -> Option<u16> {
@@ -36,7 +22,7 @@ pub fn answer_missing(command: &Command) -> Response {
     let unsupported = Sense::illegal(AdditionalSense::LOGICAL_UNIT_NOT_SUPPORTED);
     let outcome: Outcome = match command.cdb.opcode() {
         0x12 => inquiry::missing(&command.cdb),
-        0xa0 => inquiry::report_luns(&command.cdb),
+        0xa0 => inquiry::list_luns(&command.cdb, &[0]),
         0x03 => Ok(super::command::Reply::parameters(
             Sense::new(SenseKey::IllegalRequest, AdditionalSense::LOGICAL_UNIT_NOT_SUPPORTED)
                 .encode(command.cdb.bit(1, 0)),

@@ -9,6 +9,7 @@ use super::command::{Failure, Outcome, Reply};
 use super::execution::Context;
 use super::identity::TargetPort;
 use super::logical_unit::LogicalUnit;
+use super::mode::parameter_list;
 use super::operation::Access;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use gemel_volume::device::BlockDevice;
@@ -38,9 +39,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// A target port group descriptor, of the group of `ports`.
     fn append_group(&self, data: &mut Vec<u8>, ports: &[TargetPort]) {
         let portal_group = ports[0].portal_group;
-        let known = self.asymmetric_access().group(portal_group);
+        let known = self.asymmetric_access.group(portal_group);
         let state = self.access_state(portal_group);
-        let supported = if self.services().access.is_movable() { MOVABLE_STATES } else { ONLY_STATE };
+        let supported = if self.services.access.is_movable() { MOVABLE_STATES } else { ONLY_STATE };
         let preferred = u8::from(known.access.preferred) << 7;
         let [high, low] = portal_group.to_be_bytes();
         let count = u8::try_from(ports.len()).unwrap_or(u8::MAX);
@@ -60,13 +61,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     ) -> Outcome {
         self.check_reservations(context, Access::Write)?;
         let length = usize::try_from(cdb.u32(6)).unwrap_or(usize::MAX);
-        let list = self.parameter_list(context, &data_out, length)?;
+        let list = parameter_list(context, &data_out, length)?;
         if list.is_empty() {
             return Ok(Reply::good()); // an empty list requests no change and is not an error
         }
         let Some(portal_group) = self.wanted_group(&list)? else { return Ok(Reply::good()) };
-        let change = self.asymmetric_access().begin_explicit();
-        let activated = self.services().access.activate(portal_group).await;
+        let change = self.asymmetric_access.begin_explicit();
+        let activated = self.services.access.activate(portal_group).await;
         drop(change);
         activated.map_err(|error| {
             tracing::info!(volume = self.identity().volume, portal_group, %error, "move requested by a host failed");

@@ -93,20 +93,14 @@ impl TaskSet {
     }
 
     /// ABORT TASK. Returns `None` if there is no such task.
-    pub fn abort_task(&self, nexus: NexusId, tag: u64) -> Option<Drain> {
+    pub(crate) fn abort_task(&self, nexus: NexusId, tag: u64) -> Option<Drain> {
         let found = self.abort_where(Abort::Silent, |task| task.nexus == nexus && task.tag == tag);
         (!found.is_empty()).then_some(found)
     }
 
     /// ABORT TASK SET, and the loss of a nexus: all of its tasks.
-    pub fn abort_nexus(&self, nexus: NexusId) -> Drain {
+    pub(crate) fn abort_nexus(&self, nexus: NexusId) -> Drain {
         self.abort_where(Abort::Silent, |task| task.nexus == nexus)
-    }
-
-    /// Whether `nexus` has a task in the set, with this tag if one is given: QUERY TASK (SET).
-    pub fn query(&self, nexus: NexusId, tag: Option<u64>) -> bool {
-        let tasks = self.shared.tasks.borrow();
-        tasks.iter().any(|task| task.nexus == nexus && tag.is_none_or(|tag| task.tag == tag))
     }
 
     /// A reset: aborts all tasks, and refuses new ones with BUSY until the drain is over.
@@ -119,7 +113,7 @@ impl TaskSet {
 
     /// CLEAR TASK SET: aborts all tasks. Those of nexuses other than `requester` end with TASK ABORTED, as the control
     /// mode page's TAS bit specifies. Also returns those nexuses.
-    pub fn abort_all(&self, requester: Option<NexusId>) -> (Drain, Vec<NexusId>) {
+    pub(crate) fn abort_all(&self, requester: Option<NexusId>) -> (Drain, Vec<NexusId>) {
         let drain = self.abort_where(Abort::Reported, |task| Some(task.nexus) != requester);
         let mut others: Vec<_> = drain.tasks.iter().map(|task| task.nexus).collect();
         others.sort_unstable();
@@ -168,14 +162,9 @@ impl TaskSet {
         Drain { tasks: tasks.cloned().collect(), set: self.shared.clone(), is_reset: false }
     }
 
-    /// Number of tasks in the set.
-    pub fn len(&self) -> usize {
-        self.shared.tasks.borrow().len()
-    }
-
     /// Whether no task is in the set.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.shared.tasks.borrow().is_empty()
     }
 
     fn abort_where(&self, how: Abort, matches: impl Fn(&TaskState) -> bool) -> Drain {
@@ -427,10 +416,6 @@ pub struct Drain {
 impl Drain {
     /// Completes when none of the tasks can have any further effect.
     pub async fn wait(self) {
-        self.ended().await;
-    }
-
-    async fn ended(&self) {
         poll_fn(|context| {
             let have_ended = self.tasks.iter().all(|task| task.phase.get() != Phase::Executing);
             if have_ended || mutant::is(Mutant::AbortNotAwaited) {

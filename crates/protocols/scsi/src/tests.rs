@@ -5,7 +5,6 @@ use rand::{Rng, RngExt, SeedableRng};
 
 use super::command::{Command, Status};
 use super::identity::Identity;
-use super::operation::Operation;
 use super::sense::AdditionalSense;
 use super::target;
 use super::task_set::TaskAttribute;
@@ -26,7 +25,7 @@ fn allocation_field(opcode: u8) -> Option<(usize, usize)> {
 #[test]
 fn no_answer_is_longer_than_its_allocation_length() {
     let bench = Bench::new();
-    for entry in Operation::all() {
+    for entry in crate::operation::OPERATIONS {
         let Some((at, size)) = allocation_field(entry.opcode) else { continue };
         let mut cdb = vec![0; entry.usage.len()];
         cdb[0] = entry.opcode;
@@ -61,7 +60,8 @@ fn no_bytes_panic() {
         let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
         let bench = Bench::with_geometry(if seed % 2 == 0 { 512 } else { 4096 }, 3000);
         for _ in 0..6000 {
-            let entry = &Operation::all()[random.random_range(0..Operation::all().len())];
+            let entry =
+                &crate::operation::OPERATIONS[random.random_range(0..crate::operation::OPERATIONS.len())];
             let mut cdb = [0; 16];
             random.fill_bytes(&mut cdb);
             // Mostly plausible commands; a few of anything.
@@ -226,10 +226,10 @@ fn verify_compares_what_is_stored() {
 #[test]
 fn a_missing_unit_answers_what_it_has_to() {
     let lun = |bytes: [u8; 2]| [bytes[0], bytes[1], 0, 0, 0, 0, 0, 0];
-    assert_eq!(target::route(lun([0, 0])), target::Route::LogicalUnit);
-    assert_eq!(target::route(lun([0x40, 0])), target::Route::LogicalUnit);
+    assert_eq!(target::lun_of(lun([0, 0])), Some(0));
+    assert_eq!(target::lun_of(lun([0x40, 0])), Some(0));
     for missing in [[0, 1], [0x40, 1], [0xc1, 1], [1, 0]] {
-        assert_eq!(target::route(lun(missing)), target::Route::Missing);
+        assert_ne!(target::lun_of(lun(missing)), Some(0));
     }
     let answer = |cdb: &[u8]| target::answer_missing(&Command::new(cdb, 255));
     assert_eq!(good(&answer(&[0x12, 0, 0, 0, 36, 0]))[0], 0x7f);

@@ -98,7 +98,7 @@ mod tests {
             (operation.access == Access::Write && !harmless.contains(&operation.kind))
                 || [Kind::Reserve, Kind::PersistentReserveOut, Kind::Sanitize].contains(&operation.kind)
         };
-        for operation in Operation::all().iter().filter(is_change) {
+        for operation in crate::operation::OPERATIONS.iter().filter(is_change) {
             let mut cdb = vec![0; operation.usage.len()];
             (cdb[0], cdb[1]) = (operation.opcode, operation.service_action.unwrap_or(0) as u8);
             assert_eq!(sense_of(&bench.send_from(reader, &cdb, &[])), (7, 0x2700), "{operation:?}");

@@ -159,7 +159,7 @@ impl Array {
         self.shared.stall_limit.get()
     }
 
-    /// Sets how long writes wait for an unresponsive disk before it is failed. The default is [`STALL_LIMIT`].
+    /// Sets how long writes wait for an unresponsive disk before it is failed. The default is `STALL_LIMIT`.
     pub fn set_stall_limit(&self, limit: Duration) {
         self.shared.stall_limit.set(limit);
     }
@@ -322,8 +322,7 @@ impl Array {
         if !self.can_run_without(slot) {
             return Err(ArrayError::Offline);
         }
-        self.membership().disk_failed(slot, Cause::Failed, reason.into());
-        self.shared.membership.settled().await
+        self.fail_regardless(slot, reason).await
     }
 
     /// Whether the disk is in use, and the others have all of the pool's data.
@@ -347,5 +346,5 @@ impl Array {
 
 /// How long writes wait for an unresponsive disk before it is failed. Longer than a hard disk's error recovery (7 s or
 /// more), and shorter than the 30 s after which hosts abort a command.
-pub const STALL_LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(20);
 const WATCHDOG_PERIOD: Duration = Duration::from_millis(250);

@@ -58,7 +58,6 @@ impl Array {
     }
 
     /// The slots and paths of the disks that are kept as fallbacks.
-    #[must_use]
     pub fn former_disks(&self) -> Vec<(Slot, String)> {
         let former = self.membership().former.borrow();
         former.iter().map(|(slot, disk)| (*slot, disk.properties().path.clone())).collect()

@@ -42,12 +42,9 @@ impl Array {
     /// # Errors
     /// [`OpenError::DiskCount`], [`OpenError::TooSmall`].
     pub fn plan(disks: &[Rc<dyn Disk>], options: &FormatOptions) -> Result<Geometry, OpenError> {
-        if disks.is_empty() || disks.len() > MAX_DISKS {
-            return Err(OpenError::DiskCount(disks.len()));
-        }
-        let Some(smallest) = disks.iter().min_by_key(|disk| disk.properties().size_bytes) else {
-            return Err(OpenError::DiskCount(0));
-        };
+        let smallest = disks.iter().min_by_key(|disk| disk.properties().size_bytes);
+        let smallest =
+            smallest.filter(|_| disks.len() <= MAX_DISKS).ok_or(OpenError::DiskCount(disks.len()))?;
         let bytes = smallest.properties().size_bytes.saturating_sub(options.unused_bytes);
         let segment_bytes =
             options.segment_bytes.unwrap_or(Geometry::default_segment_bytes(disks.len(), bytes));

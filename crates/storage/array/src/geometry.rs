@@ -6,7 +6,7 @@ use gemel_base::units::BLOCK_SIZE;
 pub const MAX_DISKS: usize = 24;
 
 /// Maximum number of disks in its fast tier.
-pub const MAX_FAST_DISKS: usize = 8;
+pub(crate) const MAX_FAST_DISKS: usize = 8;
 
 /// Maximum number of disks in both tiers.
 pub const MAX_SLOTS: usize = MAX_DISKS + MAX_FAST_DISKS;
@@ -162,7 +162,6 @@ impl StripeLayout {
     }
 
     /// The slot that holds Q; `None` without double parity.
-    #[must_use]
     pub fn q_slot(&self) -> Option<Slot> {
         self.is_double.then(|| self.members.nth((self.parity_position + 1) % self.members.width()))
     }
@@ -192,13 +191,11 @@ impl StripeLayout {
     }
 
     /// The slot that holds the parity P; `None` for a single member.
-    #[must_use]
     pub fn parity_slot(&self) -> Option<Slot> {
         (self.members.width() > 1).then(|| self.members.nth(self.parity_position))
     }
 
     /// The slot of data column `column`.
-    #[must_use]
     pub fn data_slot(&self, column: usize) -> Slot {
         assert!(column < self.data_columns());
         let position = self.parity_position + 1 + usize::from(self.is_double) + column;
@@ -305,7 +302,6 @@ impl Location {
     }
 
     /// The location's disk.
-    #[must_use]
     pub fn slot(self) -> Slot {
         Slot((self.0 >> 24) as u8 & SLOT_MASK)
     }

@@ -39,14 +39,6 @@ impl Array {
         true
     }
 
-    /// Waits until the disk in `slot` has nothing else to do, but no longer than `limit`.
-    pub async fn yield_to_hosts(&self, slot: Slot, limit: Duration) {
-        let began = self.runtime().now();
-        while !self.membership().watch(slot).is_idle() && self.runtime().now().since(began) < limit {
-            self.runtime().sleep(IDLE_POLL).await;
-        }
-    }
-
     /// Whether reads bypass the disk in `slot`, because it is far behind the others.
     pub fn is_bypassed(&self, slot: Slot) -> bool {
         self.membership().watch(slot).is_lagging.get()
@@ -56,4 +48,3 @@ impl Array {
 /// No hard disk reads a distant block faster than this.
 const MIN_SEEK: Duration = Duration::from_micros(1500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const IDLE_POLL: Duration = Duration::from_millis(2);

@@ -60,17 +60,8 @@ impl Array {
     /// Makes durable all writes that completed before this call. Completes only when every disk has either flushed or
     /// been durably excluded.
     pub async fn flush(&self) -> Result<(), ArrayError> {
-        self.flush_disks(true).await
-    }
-
-    /// Like [`Array::flush`], but leaves out the disks that have had no write since their last flush.
-    pub async fn flush_written(&self) -> Result<(), ArrayError> {
-        self.flush_disks(false).await
-    }
-
-    async fn flush_disks(&self, has_all: bool) -> Result<(), ArrayError> {
         let mut flushes = super::operations::Operations::new(self);
-        flushes.flush(has_all, self.runtime().now());
+        flushes.flush(true, self.runtime().now());
         flushes.complete().await
     }
 
@@ -222,11 +213,6 @@ impl Array {
         if self.live().contains(slot) && !may_lack && !self.is_fallback_for(slot, segment) {
             self.membership().watch(slot).read_errors.note(segment, row..row + 1);
         }
-    }
-
-    /// Counts a read error whose location is unknown.
-    pub fn note_read_error(&self, slot: Slot) {
-        self.membership().watch(slot).read_errors.add();
     }
 
     /// Discards a segment on all disks of its tier.

@@ -30,7 +30,7 @@ impl Tier {
 pub struct Layout {
     /// The slots of the fast tier.
     pub fast: MemberSet,
-    /// The segments of the fast tier, in ascending order. At most [`MAX_FAST_RANGES`] ranges.
+    /// The segments of the fast tier, in ascending order. At most `MAX_FAST_RANGES` ranges.
     pub fast_segments: Vec<Range<u32>>,
     /// The first slot of each group of disks that was added.
     pub added_from: MemberSet,
@@ -41,7 +41,7 @@ pub struct Layout {
 }
 
 /// Maximum number of ranges in [`Layout::fast_segments`].
-pub const MAX_FAST_RANGES: usize = 32;
+pub(crate) const MAX_FAST_RANGES: usize = 32;
 
 impl Layout {
     /// The tier of a segment.

@@ -417,17 +417,11 @@ impl Membership {
             self.former.borrow_mut().push((slot, disk));
         }
         if tolerated {
-            (self.events)(Event {
-                severity: Severity::Warning,
-                kind: "disk-failed",
-                message: message!(
-                    "array-disk-failed",
-                    slot = slot.0,
-                    path,
-                    reason,
-                    next = self.next_failure()
-                ),
-            });
+            self.emit(
+                Severity::Warning,
+                "disk-failed",
+                message!("array-disk-failed", slot = slot.0, path, reason, next = self.next_failure()),
+            );
         } else {
             self.go_offline(&message!("array-last-disk-failed", slot = slot.0, path, reason));
         }
@@ -438,11 +432,7 @@ impl Membership {
     /// Stops all I/O until the pool is opened again. This marks no disk as failed.
     pub(super) fn go_offline(&self, reason: &Message) {
         if !self.offline.replace(true) {
-            (self.events)(Event {
-                severity: Severity::Critical,
-                kind: "pool-offline",
-                message: message!("array-went-offline", reason),
-            });
+            self.emit(Severity::Critical, "pool-offline", message!("array-went-offline", reason));
             self.changed.notify();
         }
     }
@@ -457,17 +447,17 @@ impl Membership {
         let waiting = &self.space_waits[slot.index()];
         waiting.set(waiting.get() + 1);
         if waiting.get() == 1 {
-            (self.events)(Event {
-                severity: Severity::Critical,
-                kind: "disk-no-space",
-                message: message!("array-file-system-full", slot = slot.0, path = self.path(slot)),
-            });
+            self.emit(
+                Severity::Critical,
+                "disk-no-space",
+                message!("array-file-system-full", slot = slot.0, path = self.path(slot)),
+            );
         }
         SpaceWait { membership: self, slot }
     }
 
-    pub(super) fn events(&self) -> &EventSink {
-        &self.events
+    pub(super) fn emit(&self, severity: Severity, kind: &'static str, message: Message) {
+        (self.events)(Event { severity, kind, message });
     }
 
     pub(super) fn path(&self, slot: Slot) -> String {
@@ -487,11 +477,11 @@ impl Drop for SpaceWait<'_> {
         waiting.set(waiting.get() - 1);
         if waiting.get() == 0 {
             let path = self.membership.path(self.slot);
-            (self.membership.events)(Event {
-                severity: Severity::Info,
-                kind: "disk-space-back",
-                message: message!("array-writes-unblocked", slot = self.slot.0, path),
-            });
+            self.membership.emit(
+                Severity::Info,
+                "disk-space-back",
+                message!("array-writes-unblocked", slot = self.slot.0, path),
+            );
         }
     }
 }

@@ -19,11 +19,6 @@ impl ReadErrors {
         self.count.get()
     }
 
-    /// Counts an error whose location is unknown.
-    pub(super) fn add(&self) {
-        self.count.update(|count| count + 1);
-    }
-
     /// Notes that one of `rows` is bad. A long read fails before the read of its bad row does, so an error within a known
     /// range only narrows that.
     pub(super) fn note(&self, segment: SegmentIndex, rows: Range<u32>) {
@@ -34,7 +29,7 @@ impl ReadErrors {
                 counted.remove(&(segment, known.start));
             }
             Some(_) => return,
-            None => self.add(),
+            None => self.count.update(|count| count + 1),
         }
         if counted.len() < MAX_RANGES {
             counted.insert((segment, rows.start), rows.end);

@@ -18,7 +18,6 @@ use super::superblock::PoolRecord;
 impl Array {
     /// Opens the pool that `record` describes, with the disk that `disk_in` gives for each slot. Nothing may be written
     /// or committed to the result. A disk that `record` does not list as a member counts as outdated.
-    #[must_use]
     pub fn open_read_only(
         mut record: PoolRecord,
         disk_in: impl Fn(Slot) -> Option<Rc<dyn Disk>>,

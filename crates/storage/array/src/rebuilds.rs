@@ -157,7 +157,7 @@ impl Array {
     }
 
     /// Writes part of a segment's column to a disk that is being rebuilt. Returns whether that disk is still in use.
-    pub async fn write_rebuilt(
+    pub(crate) async fn write_rebuilt(
         &self,
         (slot, disk): (Slot, Uuid),
         segment: SegmentIndex,

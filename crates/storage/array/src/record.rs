@@ -145,7 +145,7 @@ impl PoolRecord {
     }
 
     /// The successor, unless it has failed.
-    pub fn active_successor(&self) -> Option<Successor> {
+    pub(crate) fn active_successor(&self) -> Option<Successor> {
         self.successor.filter(|successor| successor.failure.is_none())
     }
 

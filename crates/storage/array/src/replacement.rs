@@ -17,7 +17,7 @@ use futures::future::{Either, select};
 
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::event::{Event, Severity};
+use gemel_base::event::Severity;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
@@ -26,7 +26,7 @@ use super::disks::Array;
 use super::election::{OpenError, read_superblock, refuse_unless_blank};
 use super::geometry::{MemberSet, Slot};
 use super::layout::Tier;
-use super::membership::{Membership, OpenDisk};
+use super::membership::OpenDisk;
 use super::superblock::{Cause, PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
 
 /// The unproven segments of the disks that are being rebuilt, and the spares.
@@ -116,7 +116,6 @@ impl Array {
     }
 
     /// The empty slots whose disks were only disconnected or timed out, and which of the two happened.
-    #[must_use]
     pub fn awaited_slots(&self) -> Vec<(Slot, Cause)> {
         let record = self.membership().record();
         let awaited = record.exclusions().filter(|exclusion| exclusion.cause != Cause::Failed);
@@ -254,25 +253,6 @@ impl Array {
         spares.iter().find(|spare| spare.disk.properties().path == path).map(|spare| spare.tier)
     }
 
-    /// Tests that a spare is writable, with the same write that a joining disk gets first.
-    ///
-    /// # Errors
-    /// The disk's error, if there is such a spare.
-    pub async fn try_spare(&self, path: &str) -> Result<(), DiskError> {
-        // Take it off the list during the test: if it joined in the meantime, this write would destroy a superblock.
-        let spares = || self.replacement().spares.borrow_mut();
-        let place = spares().iter().position(|spare| spare.disk.properties().path == path);
-        let Some(spare) = place.map(|place| spares().remove(place)) else { return Ok(()) };
-        let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
-        let mut tried = spare.disk.write(copy_offset(1), vec![blank]).await;
-        if tried.is_ok() {
-            tried = spare.disk.flush().await;
-        }
-        spares().push(spare);
-        self.changed().notify();
-        tried
-    }
-
     /// Reads the last block of each spare, and removes those that fail or hang.
     pub async fn check_spares(&self) {
         let spares = self.replacement().spares.borrow().clone();
@@ -326,12 +306,6 @@ impl Array {
             ),
         }
         true
-    }
-}
-
-impl Membership {
-    pub(super) fn emit(&self, severity: Severity, kind: &'static str, message: Message) {
-        (self.events())(Event { severity, kind, message });
     }
 }
 

@@ -109,7 +109,6 @@ impl Array {
     }
 
     /// The disks that have been unresponsive for several seconds, and for how long.
-    #[must_use]
     pub fn stalled_disks(&self) -> Vec<(Slot, Duration)> {
         let now = self.runtime().now();
         let silences =

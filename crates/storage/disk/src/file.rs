@@ -15,15 +15,14 @@
 //! Discards are ignored for a file in a group, so that it stays fully written. The administrator must not defragment or
 //! reflink a disk's file while it is in use.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_message::{Message, ToMessage, message};
 
 /// How space is allocated for a new file-backed disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,28 +34,18 @@ pub enum Allocation {
 }
 
 /// Creates a new file-backed disk of `size_bytes`, a multiple of 4096. Nothing is left behind after an error.
-///
-/// # Errors
-/// [`CreateError`].
-pub fn create(path: &Path, size_bytes: u64, allocation: Allocation) -> Result<(), CreateError> {
+pub fn create(path: &Path, size_bytes: u64, allocation: Allocation) -> io::Result<()> {
     assert!(size_bytes.is_multiple_of(BLOCK_SIZE as u64) && size_bytes > 0, "a disk is whole blocks");
-    let context = |source| CreateError::System { path: path.to_owned(), source };
-    let file =
-        OpenOptions::new().read(true).write(true).create_new(true).open(path).map_err(|error| match error
-            .kind()
-        {
-            io::ErrorKind::AlreadyExists => CreateError::Exists { path: path.to_owned() },
-            _ => context(error),
-        })?;
+    let file = File::create_new(path)?;
     let filled = match allocation {
-        Allocation::Sparse => file.set_len(size_bytes).map_err(context),
-        Allocation::Preallocated => preallocate(&file, path, size_bytes),
+        Allocation::Sparse => file.set_len(size_bytes),
+        Allocation::Preallocated => preallocate(&file, size_bytes),
     };
     let synced = filled.and_then(|()| {
-        file.sync_all().map_err(context)?;
+        file.sync_all()?;
         // The directory entry must be durable as well.
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new("."))).and_then(|parent| parent.sync_all()).map_err(context)
+        File::open(directory.unwrap_or(Path::new("."))).and_then(|parent| parent.sync_all())
     });
     if synced.is_err() {
         // The first error is the one to report.
@@ -70,45 +59,8 @@ pub fn create(path: &Path, size_bytes: u64, allocation: Allocation) -> Result<()
 /// # Errors
 /// If the file system cannot be queried.
 pub fn available_bytes(directory: &Path) -> io::Result<u64> {
-    file_system_space(&File::open(directory)?)
-}
-
-/// Why a file-backed disk could not be created.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", self.to_message())]
-pub enum CreateError {
-    /// The path already exists.
-    Exists {
-        /// Name of the file.
-        path: PathBuf,
-    },
-    /// The file system has too little free space.
-    NotEnoughSpace {
-        /// Name of the file.
-        path: PathBuf,
-        /// Bytes requested.
-        needed_bytes: u64,
-        available_bytes: u64,
-    },
-    /// A system call failed.
-    System {
-        /// Name of the file.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-}
-
-impl ToMessage for CreateError {
-    fn to_message(&self) -> Message {
-        match self {
-            Self::Exists { path } => message!("disk-file-exists", path = path.display()),
-            Self::NotEnoughSpace { path, needed_bytes, available_bytes } => {
-                message!("disk-file-no-space", path = path.display(), needed_bytes, available_bytes)
-            }
-            Self::System { path, source } => message!("disk-file-not-created", path = path.display(), source),
-        }
-    }
+    let space = rustix::fs::statvfs(directory)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
 /// The flush group of a file of `size_bytes`, if it has one (see the module documentation).
@@ -121,54 +73,24 @@ pub(super) fn flush_group(file: &File, size_bytes: u64) -> io::Result<Option<u64
     Ok(if written { Some(file.metadata()?.dev()) } else { None })
 }
 
-fn preallocate(file: &File, path: &Path, size_bytes: u64) -> Result<(), CreateError> {
-    let context = |source| CreateError::System { path: path.to_owned(), source };
-    let available_bytes = file_system_space(file).map_err(context)?;
-    let no_space =
-        || CreateError::NotEnoughSpace { path: path.to_owned(), needed_bytes: size_bytes, available_bytes };
-    if available_bytes < size_bytes {
-        return Err(no_space());
+fn preallocate(file: &File, size_bytes: u64) -> io::Result<()> {
+    let space = rustix::fs::fstatvfs(file)?;
+    if space.f_bavail.saturating_mul(space.f_frsize) < size_bytes {
+        return Err(io::ErrorKind::StorageFull.into());
     }
-    // Allocate one large extent if the file system supports it. Otherwise the writes below allocate the space.
-    reserve(file, size_bytes).map_err(|error| match error.raw_os_error() {
-        Some(libc::ENOSPC | libc::EDQUOT) => no_space(),
-        _ => context(error),
-    })?;
+    // Reserving first keeps the extents large. Not every file system can.
+    match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, size_bytes) {
+        Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {}
+        Err(error) => return Err(error.into()),
+    }
     let zeros = AlignedBuf::zeroed(FILL_BYTES);
     let mut offset = 0;
     while offset < size_bytes {
         let length = usize::try_from(size_bytes - offset).unwrap_or(FILL_BYTES).min(FILL_BYTES);
-        file.write_all_at(&zeros[..length], offset).map_err(|error| match error.raw_os_error() {
-            Some(libc::ENOSPC | libc::EDQUOT) => no_space(),
-            _ => context(error),
-        })?;
+        file.write_all_at(&zeros[..length], offset)?;
         offset += length as u64;
     }
     Ok(())
-}
-
-fn reserve(file: &File, size_bytes: u64) -> io::Result<()> {
-    let length = i64::try_from(size_bytes).map_err(|_| io::Error::from_raw_os_error(libc::EFBIG))?;
-    // SAFETY: no memory is passed.
-    if unsafe { libc::fallocate64(file.as_raw_fd(), 0, 0, length) } == 0 {
-        return Ok(());
-    }
-    let error = io::Error::last_os_error();
-    match error.raw_os_error() {
-        Some(libc::EOPNOTSUPP | libc::ENOSYS) => Ok(()),
-        _ => Err(error),
-    }
-}
-
-fn file_system_space(file: &File) -> io::Result<u64> {
-    let mut space = std::mem::MaybeUninit::<libc::statvfs64>::uninit();
-    // SAFETY: the call fills one statvfs, for which there is room.
-    if unsafe { libc::fstatvfs64(file.as_raw_fd(), space.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call succeeded and has filled it.
-    let space = unsafe { space.assume_init() };
-    Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
 /// Whether the file system is known to flush its whole device when any file is synced.

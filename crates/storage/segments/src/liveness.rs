@@ -111,7 +111,7 @@ impl Liveness {
 
     /// Records that `rows` consecutive locations have each gained or lost a reference.
     #[inline]
-    pub fn toggle(&mut self, first: Location, rows: u32) {
+    pub(crate) fn toggle(&mut self, first: Location, rows: u32) {
         if let Some(tracked) = self.bitmaps.get_mut(&first.segment()) {
             tracked.bitmap.toggle(first, rows);
         }

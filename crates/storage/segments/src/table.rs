@@ -143,8 +143,7 @@ impl SegmentTable {
     }
 
     /// Restores a table from a checkpoint, with the next generation to assign. References are not counted before
-    /// [`SegmentTable::recount`].
-    #[must_use]
+    /// [`SegmentTable::go_on_counting`].
     pub fn restore(segments: Vec<Segment>, next_generation: u64) -> Self {
         let uses = SegmentGenerations::default();
         let in_use = |(_, segment): &(u32, &Segment)| segment.state != SegmentState::Free;
@@ -260,27 +259,6 @@ impl SegmentTable {
         self.counting = true;
     }
 
-    /// Ends a replay in which references were counted.
-    pub fn end_replay(&mut self) {
-        self.find_free();
-    }
-
-    /// Ends replay: counts all references, builds the free list, and maintains both from now on. Returns a referenced
-    /// location whose segment is not in use, if there is one; the map is then corrupt.
-    #[must_use]
-    pub fn recount(&mut self, references: impl Iterator<Item = Location>) -> Option<Location> {
-        self.counting = true;
-        (0..self.count as u32).for_each(|index| self.forget_references(SegmentIndex(index)));
-        for place in references {
-            if !matches!(self.get(place.segment()).state, SegmentState::Open | SegmentState::Sealed) {
-                return Some(place);
-            }
-            self.gained(place);
-        }
-        self.find_free();
-        None
-    }
-
     /// Records that no segment holds a batch after `last_number`.
     pub fn end_at(&mut self, last_number: u64) {
         let later = Vec::from_iter(
@@ -320,7 +298,8 @@ impl SegmentTable {
         self.update_savings(segment, |_| 0);
     }
 
-    fn find_free(&mut self) {
+    /// Rebuilds the free lists, as at the end of a replay.
+    pub fn find_free(&mut self) {
         self.free = Tier::ALL.map(|tier| {
             let is_free = |(_, segment): &(SegmentIndex, &Segment)| segment.state == SegmentState::Free;
             let used = self.of(tier).filter(|entry| !is_free(entry));
@@ -473,11 +452,6 @@ impl SegmentTable {
         self.tables[self.layout.tier_of(segment) as usize] += 1;
     }
 
-    /// The number of segments of the capacity tier that hold SSTables.
-    pub fn table_count(&self) -> usize {
-        self.tables_of(Tier::Capacity)
-    }
-
     /// Frees a segment and puts it on the free list.
     pub fn release(&mut self, segment: SegmentIndex) {
         self.end_use(segment);
@@ -485,7 +459,7 @@ impl SegmentTable {
     }
 
     /// Frees a segment. It is not allocated again before [`Self::may_be_taken`] is called.
-    pub fn end_use(&mut self, segment: SegmentIndex) {
+    pub(crate) fn end_use(&mut self, segment: SegmentIndex) {
         let info = self.get_mut(segment);
         let is_unused = (info.live_blocks == 0 || info.is_emptied) && info.readers == 0;
         assert!(is_unused, "segment {segment:?} is still in use");
@@ -500,7 +474,7 @@ impl SegmentTable {
     }
 
     /// Puts a freed segment on the free list, once no operation on it is pending.
-    pub fn may_be_taken(&mut self, segment: SegmentIndex) {
+    pub(crate) fn may_be_taken(&mut self, segment: SegmentIndex) {
         self.free[self.layout.tier_of(segment) as usize].segments.insert(segment);
     }
 }

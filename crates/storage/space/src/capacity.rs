@@ -36,12 +36,12 @@ impl PoolShape {
     }
 
     /// Whether it keeps only the smaller reserve.
-    pub fn is_very_large(&self) -> bool {
+    pub(crate) fn is_very_large(&self) -> bool {
         self.nominal_bytes.unwrap_or_else(|| self.raw_blocks() * BLOCK_SIZE as u64) >= VERY_LARGE_BYTES
     }
 
     /// The blocks of all segments, excluding parity.
-    pub fn raw_blocks(&self) -> u64 {
+    pub(crate) fn raw_blocks(&self) -> u64 {
         u64::from(self.segments) * self.segment_blocks(self.slots)
     }
 

@@ -182,18 +182,6 @@ pub trait SnapshotStore: BlockStore {
         from: BlockAddress,
         limit: usize,
     ) -> Result<Changes, StoreError>;
-    /// `Crc32::of` each block in a range, at a snapshot or in the current state. Holes may be omitted. Equal CRCs
-    /// do not prove that the data is equal.
-    ///
-    /// # Errors
-    /// As [`SnapshotStore::read_at`].
-    async fn checksums(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError>;
     /// Fails with a medium error if changes to `blocks` after `since` were discarded with part of the map. Lists of changes omit
     /// those, which only the replica's report to a resync may accept.
     fn check_changes(&self, volume: VolumeId, since: Version, blocks: Range<u64>) -> Result<(), StoreError>;
@@ -202,11 +190,6 @@ pub trait SnapshotStore: BlockStore {
 /// A store that can take a lost block back from the other node.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
 pub trait Restore: BlockStore {
-    /// The newest snapshot of a volume, in which a block can be restored without new space.
-    ///
-    /// # Errors
-    /// When there is no such volume.
-    fn newest_snapshot(&self, volume: VolumeId) -> Result<Option<Version>, StoreError>;
     /// Repairs a lost block in the view at a snapshot. The data keeps its version, so every view that includes this
     /// version is repaired and nothing else changes. Data that does not match the block's checksum is rejected. If the
     /// checksum is no longer known, the caller must supply the data of an identical replica. Returns whether the block

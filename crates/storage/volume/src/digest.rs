@@ -12,17 +12,15 @@
 //!   SplitMix64. It cannot tell apart pages that end in their own CRC-32. It is only for the files, clients and remotes
 //!   of releases that have no hash.
 
-use std::ops::{AddAssign, Range, SubAssign};
+use std::ops::{AddAssign, SubAssign};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::digest::{Context, SHA256};
 
-use super::{SnapshotError, Volume};
 use gemel_base::checksum::Crc32;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::SnapshotStore;
+use gemel_base::units::BLOCK_SIZE;
 
 /// The digest of some blocks, or the difference of two digests. The default is that of zeros.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,26 +124,10 @@ impl SubAssign for Digest {
     }
 }
 
-impl<S: SnapshotStore + 'static> Volume<S> {
-    /// The CRC sum of some blocks, at a snapshot or now.
-    ///
-    /// # Errors
-    /// See [`SnapshotError`].
-    pub async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, SnapshotError> {
-        let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
-        let checksums = self.shared.services.store.checksums(self.shared.id, at, first, count).await?;
-        Ok(sum(checksums.into_iter().map(|(address, checksum)| (address.0, checksum))))
-    }
-}
-
 /// The CRC sum of whole blocks starting at block `first`.
 pub fn of_data(first: u64, data: &[u8]) -> u64 {
-    sum((first..).zip(data.chunks(BLOCK_SIZE).map(Crc32::of)))
-}
-
-fn sum(blocks: impl Iterator<Item = (u64, Crc32)>) -> u64 {
     static ZEROS: LazyLock<Crc32> = LazyLock::new(|| Crc32::of(&[0; BLOCK_SIZE]));
+    let blocks = (first..).zip(data.chunks(BLOCK_SIZE).map(Crc32::of));
     let data = blocks.filter(|(_, checksum)| *checksum != *ZEROS);
     data.fold(0, |sum, (block, checksum)| sum.wrapping_add(mix(mix(block) ^ u64::from(checksum.0))))
 }

@@ -3,10 +3,10 @@
 //! Guarantees: after [`Gate::close`] completes, no operation is in flight and none is admitted. While a [`Freeze`]
 //! exists, no operation gets past [`Gate::thawed`], so nothing is acknowledged; new operations still start.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 
-use futures::channel::oneshot;
+use gemel_base::signal::Signal;
 
 /// Admits and tracks the operations of one volume.
 #[derive(Debug, Default)]
@@ -15,9 +15,9 @@ pub(super) struct Gate {
     is_closed: Cell<bool>,
     freezes: Cell<usize>,
     /// Woken when the last operation in flight ends.
-    draining: RefCell<Vec<oneshot::Sender<()>>>,
+    draining: Signal,
     /// Woken when the last freeze ends.
-    held: RefCell<Vec<oneshot::Sender<()>>>,
+    held: Signal,
 }
 
 impl Gate {
@@ -40,9 +40,7 @@ impl Gate {
     /// Stops admitting operations and waits until none is in flight. A freeze delays this.
     pub(super) async fn close(&self) {
         self.is_closed.set(true);
-        while self.in_flight.get() > 0 {
-            wait_in(&self.draining).await;
-        }
+        self.draining.until(|| self.in_flight.get() == 0).await;
     }
 
     /// Delays completions until the returned value is dropped.
@@ -58,7 +56,7 @@ impl Gate {
     /// Waits until there is no freeze.
     pub(super) async fn thawed(&self) {
         while self.freezes.get() > 0 {
-            wait_in(&self.held).await;
+            self.held.wait().await;
         }
     }
 }
@@ -74,7 +72,7 @@ impl Drop for Operation {
         let left = self.gate.in_flight.get() - 1;
         self.gate.in_flight.set(left);
         if left == 0 {
-            wake_all(&self.gate.draining);
+            self.gate.draining.notify();
         }
     }
 }
@@ -92,23 +90,8 @@ impl Drop for Freeze {
         let left = self.gate.freezes.get() - 1;
         self.gate.freezes.set(left);
         if left == 0 {
-            wake_all(&self.gate.held);
+            self.gate.held.notify();
         }
-    }
-}
-
-async fn wait_in(waiters: &RefCell<Vec<oneshot::Sender<()>>>) {
-    let (sender, receiver) = oneshot::channel();
-    waiters.borrow_mut().push(sender);
-    // The sender is never dropped unused, and the caller rechecks its condition anyway.
-    let _ = receiver.await;
-}
-
-fn wake_all(waiters: &RefCell<Vec<oneshot::Sender<()>>>) {
-    let waiting = waiters.take();
-    for waiter in waiting {
-        // The waiter may have been dropped.
-        let _ = waiter.send(());
     }
 }
 

@@ -58,7 +58,7 @@ pub use self::recovery_points::{
     PruneRule, RecoveryPoint, ambiguous_recovery_point, newer_half_since, recovery_point_at,
     recovery_point_interval_seconds,
 };
-pub use self::resize::{ResizeError, Shrinking};
+pub use self::resize::ResizeError;
 pub use self::rollback::Rollback;
 pub use self::rollback_cursor::RollbackStatus;
 
@@ -214,12 +214,6 @@ pub struct VolumeServices<S> {
     pub runtime: RuntimeHandle,
     /// Memory for merged and unaligned blocks.
     pub pool: BufferPool,
-}
-
-impl<S> fmt::Debug for VolumeServices<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("VolumeServices").finish_non_exhaustive()
-    }
 }
 
 /// State of an open volume.

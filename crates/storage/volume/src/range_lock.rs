@@ -40,11 +40,6 @@ impl RangeLock {
         Acquire { claim: Some(RangeGuard { lock: self.clone(), slot }) }
     }
 
-    /// Number of claims, held and waiting.
-    pub fn claim_count(&self) -> usize {
-        self.claims.borrow().count
-    }
-
     fn release(&self, slot: usize) {
         // Wakers run outside the borrow, because a waker may call back into this lock.
         let granted = self.claims.borrow_mut().remove(slot);
@@ -91,7 +86,6 @@ impl Drop for RangeGuard {
 struct Claims {
     slots: Vec<Option<Claim>>,
     vacant: Vec<usize>,
-    count: usize,
     exclusive_count: usize,
     waiting_count: usize,
     next_ticket: u64,
@@ -120,7 +114,6 @@ impl Claims {
         let mut claim = Claim { blocks, mode, ticket: self.next_ticket, held: false, waker: None };
         self.next_ticket += 1;
         claim.held = self.is_grantable(&claim);
-        self.count += 1;
         self.exclusive_count += usize::from(mode == LockMode::Exclusive);
         self.waiting_count += usize::from(!claim.held);
         if let Some(slot) = self.vacant.pop() {
@@ -157,7 +150,6 @@ impl Claims {
     fn remove(&mut self, slot: usize) -> Vec<Waker> {
         let Some(removed) = self.slots[slot].take() else { panic!("claim {slot} does not exist") };
         self.vacant.push(slot);
-        self.count -= 1;
         self.exclusive_count -= usize::from(removed.mode == LockMode::Exclusive);
         self.waiting_count -= usize::from(!removed.held);
         let mut granted = Vec::new();
@@ -209,7 +201,7 @@ mod tests {
         drop(second);
         assert!(poll(&mut third).is_some());
         drop(third);
-        assert_eq!(lock.claim_count(), 0);
+        assert_eq!(lock.claims.borrow().slots.iter().flatten().count(), 0);
     }
 
     #[test]
@@ -242,7 +234,7 @@ mod tests {
         assert!(poll(&mut granted).is_none());
         drop((held, next));
         drop(granted);
-        assert_eq!(lock.claim_count(), 0);
+        assert_eq!(lock.claims.borrow().slots.iter().flatten().count(), 0);
         assert_eq!(lock.claims.borrow().waiting_count, 0);
         assert_eq!(lock.claims.borrow().exclusive_count, 0);
     }

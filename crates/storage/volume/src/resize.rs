@@ -19,15 +19,6 @@ use gemel_base::units::{BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, SnapshotStore, StoreError};
 
-/// Whether a resize may discard data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shrinking {
-    /// A size below the current one is an error.
-    Refuse,
-    /// Data beyond the new size is lost.
-    DiscardBeyond,
-}
-
 /// Why a volume was not resized.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.to_message())]
@@ -36,13 +27,6 @@ pub enum ResizeError {
     NotWholeBlocks {
         /// Requested size.
         size_bytes: u64,
-    },
-    /// The volume would shrink, which was not allowed.
-    WouldShrink {
-        /// Current size.
-        from_bytes: u64,
-        /// Requested size.
-        to_bytes: u64,
     },
     /// Not returned any more: a volume can be resized during a rollback.
     RollingBack,
@@ -54,9 +38,6 @@ impl ToMessage for ResizeError {
     fn to_message(&self) -> Message {
         match self {
             Self::NotWholeBlocks { size_bytes } => message!("resize-not-whole-blocks", size_bytes),
-            Self::WouldShrink { from_bytes, to_bytes } => {
-                message!("resize-would-shrink", from_bytes, to_bytes)
-            }
             Self::RollingBack => message!("volume-busy-rolling-back"),
             Self::Device(error) => message!("resize-incomplete", error),
         }
@@ -68,7 +49,7 @@ impl<S: BlockStore + 'static> Volume<S> {
     ///
     /// # Errors
     /// See [`ResizeError`]; a volume that could not grow has its old size.
-    pub async fn resize(&self, size_bytes: u64, shrinking: Shrinking) -> Result<(), ResizeError> {
+    pub async fn resize(&self, size_bytes: u64) -> Result<(), ResizeError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(DeviceError::Gone)?;
         if size_bytes == 0 || !size_bytes.is_multiple_of(BLOCK_BYTES) {
@@ -77,9 +58,6 @@ impl<S: BlockStore + 'static> Volume<S> {
         let _lock = shared.resizing.acquire(0..1, LockMode::Exclusive).await;
         let from_bytes = shared.size_bytes.get();
         if size_bytes < from_bytes {
-            if shrinking == Shrinking::Refuse {
-                return Err(ResizeError::WouldShrink { from_bytes, to_bytes: size_bytes });
-            }
             // New I/O beyond the end is rejected from here on. The lock below waits for I/O in flight.
             shared.size_bytes.set(size_bytes);
         }

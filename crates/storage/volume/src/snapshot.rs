@@ -20,8 +20,6 @@ use gemel_store_api::{
     set_aside_of, set_aside_record,
 };
 
-pub use SnapshotKind::Moment as RecoveryPointKind;
-
 /// The metadata of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRecord {
@@ -117,7 +115,7 @@ impl SnapshotRecord {
             SnapshotKind::Rollback { to } => {
                 return rollback_record(to, &Self { kind: SnapshotKind::Manual, ..self.clone() }.encode());
             }
-            RecoveryPointKind { kept_since_unix_ms } => {
+            SnapshotKind::Moment { kept_since_unix_ms } => {
                 return recovery_point_record(RecoveryPointTimes {
                     taken_unix_ms: self.taken_unix_ms,
                     kept_since_unix_ms,
@@ -151,7 +149,7 @@ impl SnapshotRecord {
                 name: format!("moment-{taken_unix_ms}"),
                 taken_unix_ms,
                 protected_until_unix_ms: None,
-                kind: RecoveryPointKind { kept_since_unix_ms },
+                kind: SnapshotKind::Moment { kept_since_unix_ms },
                 group: None,
             });
         }
@@ -308,7 +306,7 @@ mod tests {
             RecoveryPointTimes { taken_unix_ms: 1_795_000_000_123, kept_since_unix_ms: 1_794_000_000_000 };
         let bytes = recovery_point_record(times);
         let point = SnapshotRecord::decode(&bytes).unwrap();
-        let kind = RecoveryPointKind { kept_since_unix_ms: times.kept_since_unix_ms };
+        let kind = SnapshotKind::Moment { kept_since_unix_ms: times.kept_since_unix_ms };
         assert_eq!((point.kind, point.taken_unix_ms), (kind, times.taken_unix_ms));
         assert_eq!(point.encode(), bytes);
         assert!(SnapshotRecord::is_name(&point.name) && SnapshotRecord::is_hidden(&bytes));

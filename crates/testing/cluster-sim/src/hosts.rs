@@ -422,7 +422,14 @@ impl Host {
             let _ = sender.send(Rc::new(Session {
                 incarnation: at,
                 units: controller.as_ref().map_or_else(
-                    || Rc::new(session::Session::new(nexus, target, Box::new(luns.clone()))),
+                    || {
+                        Rc::new(session::Session::new(
+                            nexus,
+                            target,
+                            Box::new(luns.clone()),
+                            Default::default(),
+                        ))
+                    },
                     nvme::Controller::session,
                 ),
                 controller,

@@ -118,7 +118,7 @@ impl Node<Device> for Subsystem {
     }
 
     fn attach(&self, _: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<Device>>> {
-        Some(Rc::new(Session::new(nexus, Some(subsystem.into()), self.0.take()?)))
+        Some(Rc::new(Session::new(nexus, Some(subsystem.into()), self.0.take()?, Default::default())))
     }
 
     fn records(&self, _: &str) -> Vec<Record> {

@@ -30,7 +30,7 @@ use gemel_pair::ServedStore;
 use gemel_store::Store;
 use gemel_store_api::{ChangeLog, SnapshotStore};
 use gemel_testkit::linearizability::{Action, Event};
-use gemel_volume::snapshot::{RecoveryPointKind, SnapshotKind, SnapshotRecord};
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 use gemel_volume::{SnapshotError, Volume};
 
 /// All snapshots that were ever requested.
@@ -379,7 +379,7 @@ impl Cluster {
         let is_taken = |record: &SnapshotRecord| all.iter().any(|known| known.name == record.name);
         // A recovery point may exist although it was never acknowledged.
         let kept = |record: &SnapshotRecord| {
-            matches!(record.kind, SnapshotKind::BeforeResync | RecoveryPointKind { .. })
+            matches!(record.kind, SnapshotKind::BeforeResync | SnapshotKind::Moment { .. })
         };
         if listed.iter().any(|(_, record)| !is_taken(record) && !kept(record)) {
             self.fail(format!("{volume:?} has snapshots that were never taken: {listed:?}"));

@@ -110,7 +110,7 @@ impl World {
             budget: budget.clone(),
             portal: Portal { address: "127.0.0.1:3260".to_owned(), group_tag: 1 },
             random: LoginRandom::from_bytes([7; LoginRandom::LENGTH]),
-            wake: Rc::new(|| {}),
+            waker: std::task::Waker::noop().clone(),
         };
         Self {
             connection: Connection::new(context, Instant(0)),

@@ -148,7 +148,7 @@ impl<D: BlockDevice + 'static> Node<D> for MemoryNode<D> {
     fn attach(&self, _: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<D>>> {
         let (luns, throttle) = (Luns(self.luns.0.clone()), self.throttles.session());
         throttle.set_luns(&Vec::from_iter(luns.luns().into_iter().map(|lun| (lun, VolumeId(lun.into())))));
-        Some(Rc::new(Session::with_throttle(nexus, Some(subsystem.into()), Box::new(luns), throttle)))
+        Some(Rc::new(Session::new(nexus, Some(subsystem.into()), Box::new(luns), throttle)))
     }
 
     fn records(&self, _: &str) -> Vec<Record> {

@@ -177,14 +177,6 @@ impl MemoryMap {
         self.older.iter()
     }
 
-    /// The version of the block's entry that follows `version`.
-    pub fn next_version(&self, volume: VolumeId, address: BlockAddress, version: Version) -> Option<Version> {
-        let mut older = self.older.range(volume, address, 1).map(|(_, entry)| entry.version);
-        let newest =
-            self.get(volume, address).map(|newest| newest.version).filter(|newest| *newest > version);
-        older.find(|next| *next > version).or(newest)
-    }
-
     /// Purges the holes of a page that `may_forget` allows and that hide nothing.
     fn forget_holes(&mut self, key: PageKey, may_forget: impl Fn(VolumeId, Version) -> bool) {
         let first = BlockAddress(key.1 * PAGE_BLOCKS as u64);

@@ -8,7 +8,7 @@ use crate::writer::{Contents, Writer};
 use gemel_array::Tier;
 use gemel_store::StoreOptions;
 use gemel_store::map::lsm::TreeOptions;
-use gemel_volume::snapshot::{RecoveryPointKind, SnapshotKind};
+use gemel_volume::snapshot::SnapshotKind;
 
 /// The disks of a pool that crashed, and what it holds.
 pub struct Sample {
@@ -86,7 +86,7 @@ impl Shape {
         }
         pool.snapshot(1, "second", SnapshotKind::Manual);
         (0..6).for_each(|address| pool.write(1, [address * 7]));
-        pool.snapshot(1, "point", RecoveryPointKind { kept_since_unix_ms: 0 });
+        pool.snapshot(1, "point", SnapshotKind::Moment { kept_since_unix_ms: 0 });
         pool.unmap(2, 0..3);
         pool.share(1, 2, 10..20);
         if compresses {

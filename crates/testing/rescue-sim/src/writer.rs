@@ -22,7 +22,7 @@ use gemel_store_api::{BlockStore, BlockWrite};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::SimulatedMedium;
-use gemel_volume::snapshot::{RecoveryPointKind, SnapshotKind, SnapshotRecord};
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// The size of every labelled volume.
 pub const VOLUME_BYTES: u64 = 16 << 20;
@@ -133,7 +133,7 @@ impl Writer {
         };
         let (from, to) = match kind {
             SnapshotKind::Rollback { .. } => (snapshot, format!("v{volume}")),
-            RecoveryPointKind { .. } => {
+            SnapshotKind::Moment { .. } => {
                 (format!("v{volume}"), format!("v{volume}@{}", gemel_rpc::time::show_seconds(taken_unix_ms)))
             }
             _ => (format!("v{volume}"), snapshot),

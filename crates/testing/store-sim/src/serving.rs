@@ -63,7 +63,8 @@ impl PoolUnderTest {
         }
         self.check_failures(executor, store, &errors_before).await?;
         let reads_by_itself = store.statistics().table_blocks.get() > 0
-            || store.map_usage().is_some_and(|map| map.tables > 1 || map.block_reads > 0)
+            || store.map_usage().tables > 1
+            || store.map_usage().block_reads > 0
             || store.statistics().read_segments.get() > 0;
         if self.plan.theme == Theme::WritesOnly && !reads_by_itself {
             let reads = self.disk_reads() - reads_before;

@@ -21,7 +21,6 @@ use bytes::Bytes;
 use self::appends::Entry;
 use self::sharing::FoundBlocks;
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -351,18 +350,6 @@ impl SnapshotStore for MemoryStore {
             self.shared.snapshots.borrow().get(&volume).and_then(|all| Some(overlay_of(all.get(&at)?)?.1));
         changes.runs.iter_mut().for_each(|run| run.is_mapped |= Some(run.version) <= mark);
         Ok(changes)
-    }
-
-    async fn checksums(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
-        let pieces = self.shared.read(volume, at, address, count).await?;
-        let checksums = pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE)).map(Crc32::of);
-        Ok((address.0..).map(BlockAddress).zip(checksums).collect())
     }
 
     /// Its map is never damaged.

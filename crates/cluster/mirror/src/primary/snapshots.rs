@@ -9,7 +9,6 @@ use super::stream::{PrimaryVolume, ReplicaLink, Stream};
 use super::{Mirror, Requirement};
 use crate::message::{StreamId, ToReplica};
 use crate::views::views_of;
-use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, Changes, LocalStore, Restore, SnapshotEntry, SnapshotStore, StoreError,
@@ -49,17 +48,6 @@ impl<S: SnapshotStore + Restore + 'static> SnapshotStore for Mirror<S> {
         let data = read?;
         self.shared.until_settled_through(at).await?;
         Ok(data)
-    }
-
-    async fn checksums(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
-        self.shared.check_open()?;
-        self.shared.local.checksums(volume, at, address, count).await
     }
 
     async fn allocation_at(

@@ -21,7 +21,7 @@ use gemel_node::engine::{
     AccessRules, ChapRule, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request,
 };
 use gemel_node::internal_requests::{ChapSource, PoolOutlook};
-use gemel_node::volume_access::{VolumeAccess, volume_access};
+use gemel_node::volume_access::volume_access;
 
 /// The link to the data plane.
 pub struct DataPlane {
@@ -86,14 +86,8 @@ impl DataPlane {
     /// The access rules with which the data plane starts.
     pub fn access_rules(&self) -> AccessRules {
         let state = self.core.state();
-        let mut rules = AccessRules { chap: self.secrets.chap_rules(&state), ..AccessRules::default() };
-        for record in state.volumes() {
-            let VolumeAccess { allowed, write_access, pinned } = volume_access(&state, record);
-            rules.allowed.push((record.id, allowed));
-            rules.write_access.extend(write_access.map(|rules| (record.id, rules)));
-            rules.pinned.extend(pinned.map(|version| (record.id, version)));
-        }
-        rules
+        let volumes = state.volumes().map(|record| (record.id, volume_access(&state, record))).collect();
+        AccessRules { volumes, chap: self.secrets.chap_rules(&state) }
     }
 
     /// Asks the data plane for its current report, in which deleted volumes do not count.

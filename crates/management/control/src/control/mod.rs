@@ -143,7 +143,7 @@ impl Control {
             }
         };
         let quiesced = Remembered::load(records.path(), "quiesced.json");
-        let commands = SnapshotCommands::remembering(
+        let commands = SnapshotCommands::new(
             config.snapshots.clone(),
             config.node.to_string(),
             events.clone(),

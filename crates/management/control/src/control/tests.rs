@@ -163,8 +163,12 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
                     drop(reply.send(Ok(())));
                 }
                 Request::ExpandPool(.., reply) => {
-                    let plan = ExpansionPlan { capacity_bytes: (1000, 2000), ..ExpansionPlan::default() };
-                    drop(reply.send(Ok((plan, (1, 1)))));
+                    let plan = ExpansionPlan {
+                        capacity_bytes: (1000, 2000),
+                        parity: (1, 1),
+                        ..ExpansionPlan::default()
+                    };
+                    drop(reply.send(Ok(plan)));
                 }
                 _ => {}
             }

@@ -11,7 +11,7 @@ use gemel_node::volume_access::VolumeAccess;
 use gemel_scsi::write_access::WriteAccess;
 
 /// Matches every iSCSI initiator in an access list.
-pub const EVERYONE: &str = "*";
+pub(crate) const EVERYONE: &str = "*";
 
 /// The current rules, indexed for logins.
 #[derive(Default)]
@@ -21,13 +21,11 @@ pub struct Access {
     chap: RefCell<HashMap<String, Vec<ChapRule>>>,
     write_access: RefCell<HashMap<VolumeId, WriteAccess>>,
     pinned: RefCell<HashMap<VolumeId, Version>>,
-    require_chap: Cell<bool>,
+    pub(crate) require_chap: bool,
     /// Whether this node is out of contact with its cluster, which may have changed rules and volumes.
     pub(crate) may_be_outdated: Cell<bool>,
-    /// Whether the first rules have arrived.
-    pub(crate) has_rules: Cell<bool>,
     /// By name.
-    targets: RefCell<BTreeMap<String, Arc<SharedTarget>>>,
+    pub(crate) targets: RefCell<BTreeMap<String, Arc<SharedTarget>>>,
 }
 
 /// The target or the subsystem of a host or group, as this node presents it.
@@ -48,27 +46,11 @@ impl SharedTarget {
 }
 
 impl Access {
-    /// Rules that deny all access.
-    pub fn new(require_chap: bool) -> Self {
-        Self { require_chap: Cell::new(require_chap), ..Self::default() }
-    }
-
-    /// Replaces the rules. Returns the volumes to which an initiator may have lost some access.
-    pub fn replace(&self, rules: AccessRules) -> Vec<VolumeId> {
-        let mut volumes: HashMap<_, _> =
-            self.allowed.borrow().keys().map(|id| (*id, VolumeAccess::default())).collect();
-        for (id, allowed) in rules.allowed {
-            volumes.entry(id).or_default().allowed = allowed;
-        }
-        for (id, write_access) in rules.write_access {
-            volumes.entry(id).or_default().write_access = Some(write_access);
-        }
-        for (id, pinned) in rules.pinned {
-            volumes.entry(id).or_default().pinned = Some(pinned);
-        }
-        self.set_chap(rules.chap);
-        self.has_rules.set(true);
-        volumes.into_iter().filter_map(|(id, access)| self.set(id, access).then_some(id)).collect()
+    pub fn new(require_chap: bool, rules: AccessRules) -> Self {
+        let access = Self { require_chap, ..Self::default() };
+        access.set_chap(rules.chap);
+        rules.volumes.into_iter().for_each(|(id, rules)| _ = access.set(id, rules));
+        access
     }
 
     /// Replaces the rules of one volume. Returns whether an initiator may have lost some access.
@@ -97,30 +79,25 @@ impl Access {
         self.chap.replace(chap);
     }
 
-    /// The shared targets, by name.
-    pub(crate) fn targets(&self) -> &RefCell<BTreeMap<String, Arc<SharedTarget>>> {
-        &self.targets
-    }
-
     /// The shared target with this name, if `initiator` may log in to it.
     pub(crate) fn target_for(&self, initiator: &str, name: &str) -> Option<Arc<SharedTarget>> {
         self.targets.borrow().get(name).filter(|target| target.members.contains(initiator)).cloned()
     }
 
     /// Whether an initiator may use a volume. The name must be in lower case.
-    pub fn may_use(&self, initiator: &str, volume: VolumeId) -> bool {
+    pub(crate) fn may_use(&self, initiator: &str, volume: VolumeId) -> bool {
         let allowed = self.allowed.borrow();
         let names = allowed.get(&volume);
         names.is_some_and(|names| names.contains(initiator) || names.contains(EVERYONE) && !is_nqn(initiator))
     }
 
     /// Who may write to a volume; empty if all of its initiators may.
-    pub fn write_access(&self, volume: VolumeId) -> WriteAccess {
+    pub(crate) fn write_access(&self, volume: VolumeId) -> WriteAccess {
         self.write_access.borrow().get(&volume).cloned().unwrap_or_default()
     }
 
     /// The snapshot that hosts read instead of a volume's current contents.
-    pub fn pinned(&self, volume: VolumeId) -> Option<Version> {
+    pub(crate) fn pinned(&self, volume: VolumeId) -> Option<Version> {
         self.pinned.borrow().get(&volume).copied()
     }
 
@@ -140,11 +117,6 @@ impl Access {
             .filter_map(|rule| rule.secrets.clone())
             .collect()
     }
-
-    /// Whether initiators without CHAP credentials are refused.
-    pub fn requires_chap(&self) -> bool {
-        self.require_chap.get()
-    }
 }
 
 #[cfg(test)]
@@ -153,17 +125,19 @@ mod tests {
 
     #[test]
     fn nobody_may_use_a_volume_until_allowed() {
-        let access = Access::new(false);
+        let access = Access::new(false, Default::default());
         let (one, two) = (VolumeId(1), VolumeId(2));
         assert!(!access.may_use("iqn.a", one));
-        let allowed = vec![(one, vec!["IQN.a".to_owned()]), (two, vec![EVERYONE.to_owned()])];
-        assert_eq!(access.replace(AccessRules { allowed: allowed.clone(), ..AccessRules::default() }), []);
-        assert_eq!(access.replace(AccessRules { allowed, ..AccessRules::default() }), []);
+        let allow = |volume, name: &str| {
+            access.set(volume, VolumeAccess { allowed: vec![name.to_owned()], ..VolumeAccess::default() })
+        };
+        for _ in 0..2 {
+            assert!(!allow(one, "IQN.a") && !allow(two, EVERYONE));
+        }
         assert!(access.may_use("iqn.a", one) && !access.may_use("iqn.b", one));
         assert!(access.may_use("iqn.b", two));
-        let allowed = vec![(one, vec!["iqn.a".to_owned()]), (two, vec!["iqn.a".to_owned()])];
-        assert_eq!(access.replace(AccessRules { allowed, ..AccessRules::default() }), [two]);
-        access.replace(AccessRules::default());
+        assert!(!allow(one, "iqn.a") && allow(two, "iqn.a"));
+        assert!(access.set(one, VolumeAccess::default()) && access.set(two, VolumeAccess::default()));
         assert!(!access.may_use("iqn.a", one) && !access.may_use("iqn.b", two));
     }
 }

@@ -78,12 +78,11 @@ impl AccessFollower {
             change.narrowed.extend(self.access.set(id, access).then_some(id));
         }
         self.follow_targets(comparable, state, &mut change);
-        self.access.has_rules.set(true);
         change
     }
 
     fn follow_targets(&self, before: Option<&ControlState>, state: &ControlState, change: &mut AccessChange) {
-        let mut former = self.access.targets().take();
+        let mut former = self.access.targets.take();
         let mut targets = BTreeMap::new();
         for ((owner, stored), is_nvme) in
             state.shared_targets().flat_map(|shared| [(shared, false), (shared, true)])
@@ -107,7 +106,7 @@ impl AccessFollower {
             targets.insert(name, target);
         }
         former.iter().for_each(|(name, gone)| change.note(name, Some(gone), &SharedTarget::default()));
-        self.access.targets().replace(targets);
+        self.access.targets.replace(targets);
     }
 
     fn target(&self, state: &ControlState, owner: &AllowedInitiator, is_nvme: bool) -> SharedTarget {
@@ -160,7 +159,7 @@ mod tests {
 
     #[test]
     fn only_what_changed_is_reported() {
-        let access = Rc::new(Access::new(false));
+        let access = Rc::new(Access::new(false, Default::default()));
         let (follower, mut state) =
             (AccessFollower::new("a".parse().unwrap(), access.clone()), ControlState::new());
         follower.set_chap_source(Arc::new(|state| {

@@ -86,8 +86,7 @@ impl ClusterContext for NodeContext {
     }
 
     fn promised(&self, volume: VolumeId) -> u32 {
-        // If the state directory is unreadable, assume the highest promise. Saving a new one fails too.
-        self.records.promise(volume.0).unwrap_or(u32::MAX)
+        self.records.promise(volume.0)
     }
 
     fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {

@@ -222,12 +222,8 @@ impl Discovery {
     }
 
     /// Readmits the disk at `path` to the pool, if it is the one that left and needs only the writes that it missed.
-    pub(super) async fn readmit(&self, store: &Store, path: &Path) -> bool {
-        self.try_readmit(store, path).await == Some(true)
-    }
-
-    /// The same, but `None` if the disk cannot be opened or read now.
-    async fn try_readmit(&self, store: &Store, path: &Path) -> Option<bool> {
+    /// `None` if the disk cannot be opened or read now.
+    pub(super) async fn readmit(&self, store: &Store, path: &Path) -> Option<bool> {
         let awaited = store.array().awaited_slots();
         if awaited.is_empty() {
             return Some(false);
@@ -288,7 +284,7 @@ impl Discovery {
                     Some(Some((since, delay))) if since.elapsed() >= delay => MAX_RETRY_DELAY.min(2 * delay),
                     Some(_) => continue,
                 };
-                let retry = self.try_readmit(&store, path).await.is_none().then(|| (Instant::now(), delay));
+                let retry = self.readmit(&store, path).await.is_none().then(|| (Instant::now(), delay));
                 tried.insert(path.clone(), Attempt { device, retry });
             }
             tokio::time::sleep(POLL_INTERVAL).await;

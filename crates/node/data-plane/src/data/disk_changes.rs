@@ -13,13 +13,13 @@ use super::discovery::{let_go_of, open_failed};
 use super::disk_pool::{DiskPool, note_disks};
 use super::encryption::Refusal;
 use super::new_pool;
-use super::pool::PoolError;
 use gemel_array::superblock::Uuid;
 use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot, Tier, pool_of};
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_disk::{Disk, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::DiskChange;
+use gemel_node::engine::EngineError;
 use gemel_store::Store;
 
 /// A disk that an administrator has offered. Nothing was written to it.
@@ -34,7 +34,7 @@ pub(super) struct Offered {
 }
 
 impl DiskPool {
-    pub(super) async fn do_change(&self, change: DiskChange) -> Result<(), PoolError> {
+    pub(super) async fn do_change(&self, change: DiskChange) -> Result<(), EngineError> {
         match change {
             DiskChange::Fail { disk, force } => self.fail(&disk, force).await,
             DiskChange::Retire { disk, reason, is_read } => self.retire(&disk, reason, is_read).await,
@@ -45,19 +45,19 @@ impl DiskPool {
             DiskChange::AddSpare(path) => self.add_spare(path).await,
             DiskChange::RemoveSpare(path) => self.remove_spare(&path).await,
             DiskChange::SetPriority(priority) => {
-                self.store.set_rebuild_priority(priority.into());
+                self.store.set_rebuild_priority(priority);
                 self.registry
                     .change(|pages| pages.rebuild_priority = priority)
                     .await
-                    .map_err(PoolError::Failed)
+                    .map_err(EngineError::Failed)
             }
-            DiskChange::StartScrub => self.scrubber.start().await.map_err(PoolError::Failed),
-            DiskChange::StopScrub => self.scrubber.stop().await.map_err(PoolError::Failed),
+            DiskChange::StartScrub => self.scrubber.start().await.map_err(EngineError::Failed),
+            DiskChange::StopScrub => self.scrubber.stop().await.map_err(EngineError::Failed),
         }
     }
 
     /// Refuses what [`Self::change_disks`] would, as far as that is known without writing.
-    pub(super) async fn check_disks(&self, change: &DiskChange) -> Result<(), PoolError> {
+    pub(super) async fn check_disks(&self, change: &DiskChange) -> Result<(), EngineError> {
         let array = self.store.array();
         match change {
             DiskChange::Fail { disk, force: false }
@@ -98,7 +98,7 @@ impl DiskPool {
         path: &Path,
         tier: Option<Tier>,
         force: bool,
-    ) -> Result<(bool, Option<Slot>), PoolError> {
+    ) -> Result<(bool, Option<Slot>), EngineError> {
         let array = self.store.array();
         let left = array.status().into_iter().filter(|disk| !array.live().contains(disk.slot));
         let held =
@@ -122,7 +122,7 @@ impl DiskPool {
 
     /// Refuses to overwrite a disk that has held the slot `own`, and may have data that the pool lacks. It keeps that data only if
     /// `slot` is its own, and empty.
-    fn refuse_needed(&self, path: &Path, own: Option<Slot>, slot: Option<Slot>) -> Result<(), PoolError> {
+    fn refuse_needed(&self, path: &Path, own: Option<Slot>, slot: Option<Slot>) -> Result<(), EngineError> {
         let keeps_data =
             |former_slot: Slot| slot == Some(former_slot) && !self.store.array().live().contains(former_slot);
         if own.is_some_and(|former_slot| self.may_need_former(former_slot) && !keeps_data(former_slot)) {
@@ -139,7 +139,7 @@ impl DiskPool {
         if is_whole { !self.damage.report().is_empty() } else { self.has_damage() }
     }
 
-    fn check_replaceable(&self, slot: Slot) -> Result<(), PoolError> {
+    fn check_replaceable(&self, slot: Slot) -> Result<(), EngineError> {
         let array = self.store.array();
         if let Some(other) = array.successor_status().filter(|_| array.is_replacing()) {
             return Err(message!("disk-replacement-in-progress", slot = other.slot.0).into());
@@ -150,7 +150,7 @@ impl DiskPool {
         Ok(())
     }
 
-    fn check_spare(&self, path: &Path) -> Result<(), PoolError> {
+    fn check_spare(&self, path: &Path) -> Result<(), EngineError> {
         let array = self.store.array();
         let is_kept = array.spares().iter().any(|spare| Path::new(&spare.path) == path);
         let mut members =
@@ -160,7 +160,7 @@ impl DiskPool {
         }
         match is_kept || self.registry.pages().spares.iter().any(|spare| spare == path) {
             true => Ok(()),
-            false => Err(PoolError::NoSuchDisk(path.display().to_string())),
+            false => Err(EngineError::NoSuchDisk(path.display().to_string())),
         }
     }
 
@@ -169,7 +169,7 @@ impl DiskPool {
         self.store.array().status().into_iter().filter(is_empty).map(|status| status.slot).collect()
     }
 
-    fn find(&self, disk: &str) -> Result<DiskStatus, PoolError> {
+    fn find(&self, disk: &str) -> Result<DiskStatus, EngineError> {
         let is_it = |status: &DiskStatus| {
             status.uuid.to_string() == disk
                 || status.slot.0.to_string() == disk
@@ -177,11 +177,11 @@ impl DiskPool {
         };
         let array = self.store.array();
         let found = array.status().into_iter().chain(array.successor_status()).find(is_it);
-        found.ok_or_else(|| PoolError::NoSuchDisk(disk.to_owned()))
+        found.ok_or_else(|| EngineError::NoSuchDisk(disk.to_owned()))
     }
 
     /// Ends the replacement whose new disk is `disk`. This never fails a member.
-    async fn cancel_replacement(&self, disk: &str) -> Result<(), PoolError> {
+    async fn cancel_replacement(&self, disk: &str) -> Result<(), EngineError> {
         let cancelled = self.store.array().cancel_replacement(self.find(disk)?.uuid).await;
         match cancelled.map_err(|error| error.to_message())? {
             true => Ok(()),
@@ -189,7 +189,7 @@ impl DiskPool {
         }
     }
 
-    async fn fail(&self, disk: &str, force: bool) -> Result<(), PoolError> {
+    async fn fail(&self, disk: &str, force: bool) -> Result<(), EngineError> {
         let status = self.find(disk)?;
         let array = self.store.array();
         if array.successor_status().is_some_and(|successor| successor.uuid == status.uuid) {
@@ -212,7 +212,7 @@ impl DiskPool {
     }
 
     /// Has a spare replace a failing disk. If that `is_read`, it stays a member until the spare is complete.
-    async fn retire(&self, disk: &str, reason: Message, is_read: bool) -> Result<(), PoolError> {
+    async fn retire(&self, disk: &str, reason: Message, is_read: bool) -> Result<(), EngineError> {
         let (array, slot) = (self.store.array(), self.find(disk)?.slot);
         let is_retired = match is_read {
             true => array.replace_with_spare(slot, None).await.map_err(|error| error.to_message())?,
@@ -222,7 +222,7 @@ impl DiskPool {
         if is_retired { Ok(()) } else { Err(message!("disk-still-needed", disk).into()) }
     }
 
-    async fn replace(&self, disk: Option<&str>, path: PathBuf, force: bool) -> Result<(), PoolError> {
+    async fn replace(&self, disk: Option<&str>, path: PathBuf, force: bool) -> Result<(), EngineError> {
         let array = self.store.array();
         let slot = disk.map(|disk| self.find(disk)).transpose()?.map(|status| status.slot);
         let is_known = self.configured.contains(&path) || self.registry.pages().disks.contains(&path);
@@ -232,14 +232,14 @@ impl DiskPool {
                 self.replace_online(slot, &path, force).await?
             }
             // The path may hold the original disk again, or a different one.
-            _ if is_known && self.discovery.readmit(&self.store, &path).await => {}
+            _ if is_known && self.discovery.readmit(&self.store, &path).await == Some(true) => {}
             _ => self.add(slot, &path, force).await?,
         }
         // This makes the old path optional: it may be used for something else by the next start.
         self.registry
             .change(|pages| note_disks(array, &self.configured, pages))
             .await
-            .map_err(PoolError::Failed)
+            .map_err(EngineError::Failed)
     }
 
     /// The spare that `path` leads to.
@@ -251,7 +251,7 @@ impl DiskPool {
     }
 
     /// Has a spare of either tier take `slot`, or any empty one.
-    async fn replace_with_spare(&self, slot: Option<Slot>, spare: String) -> Result<(), PoolError> {
+    async fn replace_with_spare(&self, slot: Option<Slot>, spare: String) -> Result<(), EngineError> {
         let array = self.store.array();
         let slot = slot.or(self.empty_slots().first().copied()).ok_or_else(no_slot)?;
         if array.live().contains(slot) {
@@ -259,10 +259,10 @@ impl DiskPool {
         }
         let begun = array.replace_with_spare(slot, Some(&spare)).await;
         let has_begun = begun.map_err(|error| self.refusal_of(Path::new(&spare), error))?;
-        if has_begun { Ok(()) } else { Err(PoolError::NoSuchDisk(spare)) }
+        if has_begun { Ok(()) } else { Err(EngineError::NoSuchDisk(spare)) }
     }
 
-    fn refusal_of(&self, new: &Path, error: ReplaceError) -> PoolError {
+    fn refusal_of(&self, new: &Path, error: ReplaceError) -> EngineError {
         match error {
             ReplaceError::Disk(error) => {
                 message!("disk-replacement-not-writable", new = new.display(), error).into()
@@ -272,7 +272,7 @@ impl DiskPool {
     }
 
     /// Begins to replace a working disk with the new disk at `path`.
-    async fn replace_online(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
+    async fn replace_online(&self, slot: Slot, path: &Path, force: bool) -> Result<(), EngineError> {
         let array = self.store.array();
         self.check_replaceable(slot)?;
         let offered = self.open_offered(path, force).await?;
@@ -282,7 +282,7 @@ impl DiskPool {
     }
 
     /// Adds a disk to `slot`, or to any empty one. A disk that was in the pool prefers its own, where it still has data.
-    async fn add(&self, slot: Option<Slot>, path: &Path, force: bool) -> Result<(), PoolError> {
+    async fn add(&self, slot: Option<Slot>, path: &Path, force: bool) -> Result<(), EngineError> {
         let (array, empty) = (self.store.array(), self.empty_slots());
         let offered = self.open_offered(path, force).await;
         let former = offered.as_ref().ok().and_then(|offered| offered.former.clone());
@@ -333,7 +333,7 @@ impl DiskPool {
 
     /// Adds the disk at `path` to an empty slot. The path stays in the registry unless the disk is rejected, because
     /// the contents of a rejected disk would prevent the node from starting.
-    async fn join(&self, slot: Slot, path: &Path, offered: Offered, force: bool) -> Result<(), PoolError> {
+    async fn join(&self, slot: Slot, path: &Path, offered: Offered, force: bool) -> Result<(), EngineError> {
         let (disk, uuid) = (self.open_disk(offered, slot, force).await?, new_uuid()?);
         let is_encrypted = disk.properties().is_encrypted;
         let is_in = |paths: &[PathBuf]| paths.iter().any(|known| known == path);
@@ -344,7 +344,7 @@ impl DiskPool {
             pages.optional.retain(|optional| optional != path);
             pages.disks.extend((!is_known).then(|| path.to_owned()));
         });
-        written.await.map_err(PoolError::Failed)?;
+        written.await?;
         let Err(error) = self.store.array().replace(slot, disk, uuid, force).await else { return Ok(()) };
         // A disk that failed while joining has this pool's superblock, and the other disks may list it as a member.
         if !matches!(error, ReplaceError::Array) {
@@ -352,13 +352,13 @@ impl DiskPool {
                 pages.disks.retain(|disk| is_known || disk != path);
                 pages.spares.extend(was_spare.then(|| path.to_owned()));
             });
-            forgotten.await.map_err(PoolError::Failed)?;
+            forgotten.await?;
         }
         Err(with_hint(&error, is_encrypted))
     }
 
     /// Adds a spare for the tier that it suits.
-    async fn add_spare(&self, path: PathBuf) -> Result<(), PoolError> {
+    async fn add_spare(&self, path: PathBuf) -> Result<(), EngineError> {
         let disk = self.open_spare(&path).await?;
         let tier = tier_for_spare(&self.store, &disk).await;
         let is_encrypted = disk.properties().is_encrypted;
@@ -367,17 +367,17 @@ impl DiskPool {
             pages.spares.retain(|spare| *spare != path);
             pages.spares.push(path.clone());
         });
-        written.await.map_err(PoolError::Failed)?;
+        written.await?;
         let added = self.store.array().add_spare_for(tier, disk, new_uuid()?, false).await;
         if added.is_err() {
             let forgotten = self.registry.change(|pages| pages.spares.retain(|spare| *spare != path)).await;
-            forgotten.map_err(PoolError::Failed)?;
+            forgotten?;
         }
         added.map_err(|error| with_hint(&error, is_encrypted))
     }
 
     /// Opens a disk that is to be a spare, without writing to it.
-    pub(super) async fn open_spare(&self, path: &Path) -> Result<Rc<dyn Disk>, PoolError> {
+    pub(super) async fn open_spare(&self, path: &Path) -> Result<Rc<dyn Disk>, EngineError> {
         let offered = self.open_offered(path, false).await?;
         // It would take its own slot at once if that is empty.
         let own = offered.former.as_ref().map(|(former_slot, _)| *former_slot);
@@ -389,17 +389,22 @@ impl DiskPool {
         self.ready_to_join(offered, own, false).await
     }
 
-    async fn remove_spare(&self, path: &Path) -> Result<(), PoolError> {
+    async fn remove_spare(&self, path: &Path) -> Result<(), EngineError> {
         self.check_spare(path)?;
         self.store.array().remove_spare(&path.display().to_string());
         self.registry
             .change(|pages| pages.spares.retain(|spare| spare != path))
             .await
-            .map_err(PoolError::Failed)
+            .map_err(EngineError::Failed)
     }
 
     /// Prepares a disk for a slot, and wipes the signatures of other software if it fits.
-    async fn open_disk(&self, offered: Offered, slot: Slot, force: bool) -> Result<Rc<dyn Disk>, PoolError> {
+    async fn open_disk(
+        &self,
+        offered: Offered,
+        slot: Slot,
+        force: bool,
+    ) -> Result<Rc<dyn Disk>, EngineError> {
         let (array, has_contents) = (self.store.array(), offered.has_contents);
         let disk = self.ready_to_join(offered, Some(slot), force).await?;
         if has_contents {
@@ -411,7 +416,7 @@ impl DiskPool {
     }
 
     /// Opens a disk that is to join the pool, without writing to it.
-    pub(super) async fn open_offered(&self, path: &Path, force: bool) -> Result<Offered, PoolError> {
+    pub(super) async fn open_offered(&self, path: &Path, force: bool) -> Result<Offered, EngineError> {
         let array = self.store.array();
         let_go_of(array, path).await;
         let (plain, unlocked, has_contents) = self.examine(path, force).await?;
@@ -423,7 +428,7 @@ impl DiskPool {
     }
 
     /// Refuses another path to a working member or a spare. The claim on a disk covers only one of its paths.
-    async fn refuse_second_name(&self, path: &Path) -> Result<(), PoolError> {
+    async fn refuse_second_name(&self, path: &Path) -> Result<(), EngineError> {
         let (array, empty) = (self.store.array(), self.empty_slots());
         let members = array.status().into_iter().filter(|disk| !empty.contains(&disk.slot));
         let used = members.chain(array.successor_status()).filter_map(|disk| disk.path);
@@ -442,7 +447,7 @@ impl DiskPool {
         &self,
         path: &Path,
         force: bool,
-    ) -> Result<(Rc<dyn Disk>, Option<Rc<dyn Disk>>, bool), PoolError> {
+    ) -> Result<(Rc<dyn Disk>, Option<Rc<dyn Disk>>, bool), EngineError> {
         let plain = self.discovery.driven(blocking::open(path).await.map_err(|error| open_failed(&error))?);
         self.refuse_second_name(path).await?;
         if blocking::is_read_only(path).await {
@@ -477,7 +482,7 @@ impl DiskPool {
         Offered { plain, former, .. }: Offered,
         slot: Option<Slot>,
         force: bool,
-    ) -> Result<Rc<dyn Disk>, PoolError> {
+    ) -> Result<Rc<dyn Disk>, EngineError> {
         let array = self.store.array();
         let own = former.as_ref().map(|(former_slot, _)| *former_slot).filter(|_| !force);
         self.refuse_needed(Path::new(&plain.properties().path), own, slot)?;
@@ -494,7 +499,7 @@ impl DiskPool {
     }
 }
 
-fn no_slot() -> PoolError {
+fn no_slot() -> EngineError {
     message!("pool-no-empty-slot").into()
 }
 
@@ -512,7 +517,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Explains why a disk was rejected. In a pool that was created unencrypted, a disk of equal size may be too small once
 /// it is encrypted.
-pub(super) fn with_hint(error: &ReplaceError, is_encrypted: bool) -> PoolError {
+pub(super) fn with_hint(error: &ReplaceError, is_encrypted: bool) -> EngineError {
     match error {
         ReplaceError::TooSmall { path, bytes, needed } if is_encrypted => {
             let bytes = bytes + DATA_START;
@@ -522,7 +527,7 @@ pub(super) fn with_hint(error: &ReplaceError, is_encrypted: bool) -> PoolError {
     }
 }
 
-pub(super) fn new_uuid() -> Result<Uuid, PoolError> {
+pub(super) fn new_uuid() -> Result<Uuid, EngineError> {
     let mut uuid = [0; 16];
     getrandom::fill(&mut uuid).map_err(|error| message!("pool-no-random-bytes", error))?;
     Ok(Uuid(uuid))

@@ -21,7 +21,6 @@ use super::driver::Kick;
 use super::encryption::Encryption;
 pub use super::new_pool::format;
 use super::ownership::{self, Verified};
-use super::pool::PoolError;
 use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
 use crate::memory;
@@ -36,6 +35,7 @@ use gemel_disk::{Disk, Engine};
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
 use gemel_node::config::Config;
+use gemel_node::engine::EngineError;
 use gemel_node::event_log::EventReporter;
 use gemel_peer::key_files;
 use gemel_peer::sealing::block_secret;
@@ -82,7 +82,7 @@ impl From<Message> for PoolOpenError {
 impl DiskPool {
     /// Opens and recovers the pool on the configured disks, if it is the one that `state` and the disk registry expect.
     /// Missing disks are reported, and the pool opens degraded if parity allows.
-    pub async fn open_for(
+    pub(crate) async fn open_for(
         state: &ControlState,
         (engine, kick): (&Engine, &Kick),
         node: &Config,
@@ -152,7 +152,7 @@ impl DiskPool {
             "the pool is open"
         );
         set_block_key(&store, node).await?;
-        store.set_rebuild_priority(known.rebuild_priority.into());
+        store.set_rebuild_priority(known.rebuild_priority);
         let available_bytes = memory::available_bytes();
         store.set_cache_bytes(memory::cache_bytes(node, available_bytes).min(available_bytes));
         for spare in spares {
@@ -180,7 +180,7 @@ impl DiskPool {
         let pool = Self {
             discovery,
             events: events.clone(),
-            configured: [&config.disks[..], &config.fast_disks].concat(),
+            configured: config.all_disks(),
             scrubber: Scrubber::new(store.clone(), registry.clone(), events.clone(), interval),
             damage: DamageWatch::load(store.clone(), registry.clone(), &node.state_dir).await,
             registry,
@@ -213,11 +213,11 @@ impl DiskPool {
         verified: Verified,
         config: &Config,
         state: &ControlState,
-    ) -> Result<(), PoolError> {
+    ) -> Result<(), EngineError> {
         let owned = self.store.array().set_owner(&verified.owner).await;
-        owned.map_err(|error| PoolError::from(error.to_message()))?;
+        owned.map_err(|error| error.to_message())?;
         let paired = self.store.array().set_paired(config.pair.is_some()).await;
-        paired.map_err(|error| PoolError::from(error.to_message()))?;
+        paired.map_err(|error| error.to_message())?;
         let Some(reason) = verified.staleness else { return Ok(()) };
         // A disk that was taken back lacks the writes since it left.
         if let Err(error) = self.scrubber.start().await {

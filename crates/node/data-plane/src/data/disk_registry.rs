@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use gemel_message::{Message, argument, message};
 use gemel_node::config::PoolConfig;
-use gemel_node::disks::{Priority, ScrubProgress};
+use gemel_node::disks::ScrubProgress;
 use gemel_peer::authority::write_secret;
+use gemel_store_api::pool::RebuildPriority;
 
 /// The disk registry of a node.
 pub struct DiskRegistry {
@@ -39,7 +40,7 @@ pub struct RegistryContents {
     pub spares: Vec<PathBuf>,
     /// The last path of each pool disk by its UUID, to identify a missing disk.
     pub last_paths: BTreeMap<String, PathBuf>,
-    pub rebuild_priority: Priority,
+    pub rebuild_priority: RebuildPriority,
     pub scrub: ScrubProgress,
     /// When the last scrub was stopped, if it was.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,7 +66,7 @@ pub struct PoolSeen {
 
 impl RegistryContents {
     /// Records these paths as pool members. A spare that has joined the pool is no longer a spare.
-    pub fn note_members(&mut self, members: impl Iterator<Item = PathBuf>, configured: &[PathBuf]) {
+    pub(crate) fn note_members(&mut self, members: impl Iterator<Item = PathBuf>, configured: &[PathBuf]) {
         for path in members {
             self.spares.retain(|spare| *spare != path);
             self.optional.retain(|optional| *optional != path);
@@ -77,7 +78,7 @@ impl RegistryContents {
 
     /// Records the paths of the pool's disks. Missing disks keep their last path, and former members are removed. Their
     /// paths become optional, unless another member or a spare has them now. So do added paths at which no member is any more.
-    pub fn note_paths(&mut self, disks: Vec<(String, Option<PathBuf>)>) {
+    pub(crate) fn note_paths(&mut self, disks: Vec<(String, Option<PathBuf>)>) {
         let mut before = std::mem::take(&mut self.last_paths);
         // A disk that is still a member may only be missing, or have several names.
         let has_left = |(id, _): &(&String, &PathBuf)| disks.iter().all(|(member, _)| member != *id);
@@ -165,14 +166,14 @@ impl DiskRegistry {
 
     /// Deletes the registry in a state directory.
     #[expect(clippy::disallowed_methods, reason = "no host is served yet")]
-    pub fn begin_anew(state_dir: &Path) -> Result<(), Message> {
+    pub(crate) fn begin_anew(state_dir: &Path) -> Result<(), Message> {
         let path = state_dir.join(NAME);
         gemel_service::files::remove(&path)
             .map_err(|error| message!("disk-registry-remove-failed", path = path.display(), error))
     }
 
     /// Allows the next start of the node with this state directory to use an older copy of its pool.
-    pub fn accept_older_pool(state_dir: &Path) -> Result<(), Message> {
+    pub(crate) fn accept_older_pool(state_dir: &Path) -> Result<(), Message> {
         let registry = Self::open(state_dir)?;
         let mut stored = registry.stored.into_inner();
         stored.accepts_older_pool = true;
@@ -218,7 +219,7 @@ mod tests {
         let registry = DiskRegistry::open(place.path()).unwrap();
         assert_eq!(registry.pages(), RegistryContents::default());
         registry.change(|pages| pages.spares.push("/dev/spare".into())).await.unwrap();
-        registry.change(|pages| pages.rebuild_priority = Priority::High).await.unwrap();
+        registry.change(|pages| pages.rebuild_priority = RebuildPriority::High).await.unwrap();
         let again = DiskRegistry::open(place.path()).unwrap();
         assert_eq!(again.pages(), registry.pages());
         std::fs::write(place.path().join(NAME), "{").unwrap();

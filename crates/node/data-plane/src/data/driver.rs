@@ -35,7 +35,7 @@ struct Shared {
 
 impl Kick {
     /// Signals that there is something to submit or to poll for.
-    pub fn kick(&self) {
+    pub(crate) fn kick(&self) {
         if !self.shared.kicked.replace(true)
             && let Some(waker) = self.shared.waker.borrow_mut().take()
         {
@@ -44,7 +44,7 @@ impl Kick {
     }
 
     /// The time that the driver has spent busy-polling while the thread had nothing else to do.
-    pub fn polled(&self) -> Duration {
+    pub(crate) fn polled(&self) -> Duration {
         self.shared.polled.get()
     }
 

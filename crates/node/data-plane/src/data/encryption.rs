@@ -116,7 +116,7 @@ impl Encryption {
     /// Opens a disk that will join `pool`, or a new pool if that is `None`. Unless `force` is set, the disk must be
     /// blank or a former member of that pool. If there is a pool key, the disk is encrypted from its first write, with
     /// a new data key.
-    pub async fn open_new(
+    pub(crate) async fn open_new(
         &self,
         disk: Rc<dyn Disk>,
         pool: Option<Uuid>,
@@ -169,7 +169,7 @@ impl Encryption {
     }
 
     /// Prepares a spare for `pool`, with encryption if there is a key.
-    pub async fn renewed(&self, disk: Rc<dyn Disk>, pool: Uuid) -> Result<Rc<dyn Disk>, Refusal> {
+    pub(crate) async fn renewed(&self, disk: Rc<dyn Disk>, pool: Uuid) -> Result<Rc<dyn Disk>, Refusal> {
         match disk.properties().is_encrypted {
             true => Ok(disk),
             false => self.open_new(disk, Some(pool), false).await,

@@ -33,7 +33,7 @@ impl DataThread {
             }
             GroupRequest::Open(specs, reply) => self.spawn_request(reply, async move {
                 let ids = specs.iter().map(|spec| spec.id).collect();
-                let opened = thread.volumes.open_all(specs).await;
+                let opened = thread.volumes.open(specs).await;
                 thread.follower.follow_again(&ids);
                 opened
             }),

@@ -18,7 +18,7 @@ use gemel_message::message;
 use gemel_node::event_log::EventReporter;
 
 /// Runs while the pool is online.
-pub async fn heal_from_peer(pool: Rc<DiskPool>, mirrored: Rc<Mirrored>, events: EventReporter) {
+pub(crate) async fn heal_from_peer(pool: Rc<DiskPool>, mirrored: Rc<Mirrored>, events: EventReporter) {
     let mut known: BTreeMap<VolumeId, (u64, u64)> = BTreeMap::new();
     // The blocks to request now; those that could not be fetched, because the other node was down or lacked them too;
     // and when to retry those.

@@ -11,8 +11,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::state::job::JobKind;
 use gemel_message::ToMessage;
 use gemel_message::message;
-use gemel_node::engine::EngineError;
-use gemel_node::engine::{Reply, Request};
+use gemel_node::engine::{EngineError, Reply, Request};
 
 impl DataThread {
     /// Returns a request that has to wait its turn instead.
@@ -67,8 +66,9 @@ impl DataThread {
             }
             Request::Outlook(reply) => answer(reply, Ok(self.pool.outlook())),
             Request::Recount(reply) => {
-                let pool = self.pool.clone();
-                self.spawn_request(reply, async move { Ok(pool.recount().await?) });
+                self.spawn_on(reply, async move |thread| {
+                    Ok(thread.pool.store().merge_map().await.map_err(|error| error.to_message())?)
+                });
             }
             Request::Overcount(reply) => {
                 self.spawn_on(reply, async move |thread| Ok(thread.pool.store().overcount_bytes().await))
@@ -137,7 +137,7 @@ impl DataThread {
         self.volumes.until_not_mirrored(id).await?;
         self.server.end_sessions_of(id).await;
         self.volumes.close(id).await;
-        self.volumes.delete(id).await?;
+        self.pool.delete_volume(id).await?;
         self.pool.store().release_id(id).await.map_err(|error| EngineError::Failed(error.to_message()))
     }
 
@@ -146,8 +146,7 @@ impl DataThread {
         if self.device(id).is_ok() && mirrored.node().report(id).is_none() {
             // A local volume has no copy to be repaired from.
             let pool = self.pool.clone();
-            return self
-                .spawn_request(reply, async move { Ok(pool.unblock_merges(id).await.map(|()| false)?) });
+            return self.spawn_request(reply, async move { pool.unblock_merges(id).await.map(|()| false) });
         }
         let is_leaving = mirrored.node().hand_over(id, message!("handover-for-map-repair"));
         // Failback would return the volume before the next request.

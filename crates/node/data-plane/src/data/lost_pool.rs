@@ -130,7 +130,7 @@ impl<'a> PoolRecreator<'a> {
     ///
     /// # Errors
     /// The reason why nothing was changed.
-    pub async fn renew(&self, pool: &str) -> Result<(), Message> {
+    pub(crate) async fn renew(&self, pool: &str) -> Result<(), Message> {
         let (disks, pages) = self.own_disks()?;
         for disk in self.unlocked(&disks).await? {
             if pool_of(&disk).await.is_none_or(|found| found.to_string() != pool) {
@@ -281,7 +281,7 @@ impl<'a> PoolRecreator<'a> {
     /// The paths for the successor of a lost pool: the configured ones that were not replaced, and the added ones that
     /// exist. If these are too few, the replaced ones that exist again are used too.
     fn places(&self, known: &RegistryContents) -> Vec<PathBuf> {
-        let configured = [&self.config.pool.disks[..], &self.config.pool.fast_disks].concat();
+        let configured = self.config.pool.all_disks();
         let mut places: Vec<PathBuf> = Vec::new();
         for path in known.expected(&self.config.pool) {
             let is_new = path.exists()
@@ -299,7 +299,7 @@ impl<'a> PoolRecreator<'a> {
     /// The registry contents for a new pool on `paths`.
     fn pages_for(&self, paths: &[PathBuf]) -> RegistryContents {
         let (config, known) = (&self.config.pool, self.registry.pages());
-        let configured = [&config.disks[..], &config.fast_disks].concat();
+        let configured = config.all_disks();
         let those = |all: &[PathBuf], is_wanted: &dyn Fn(&PathBuf) -> bool| {
             all.iter().filter(|path| is_wanted(path)).cloned().collect()
         };

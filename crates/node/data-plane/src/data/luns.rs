@@ -202,7 +202,7 @@ impl Hosts<Store> for HostAccess {
         self.luns.update_states_as(volume, false);
         let detached = unit.detach_device();
         self.luns.service.stop(volume);
-        self.luns.front.serves_no_more(volume);
+        self.luns.front.begin(volume);
         detached
     }
 

@@ -24,12 +24,10 @@ use super::disk_pool::DiskPool;
 use super::follower::Follower;
 use super::luns::{ExportedLun, ExportedLuns, HostAccess, reservations};
 use super::peer_space;
-use super::pool::PoolError;
 use super::promises::PromiseSaver;
 use super::replica_records::{ReplicaRecords, recorded_coverage};
 use super::volumes::Volumes;
 use gemel_base::buffer::BufferPool;
-use gemel_base::histogram::Histogram;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
@@ -41,10 +39,11 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, argument, message};
 use gemel_mirror::Coverage;
 use gemel_mirror_stream::{MirrorConnections, MirrorSetup};
-use gemel_node::engine::VolumeSpec;
+use gemel_node::engine::EngineError;
 use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
+use gemel_node::volume_spec::volume_spec;
 use gemel_pair::{LostReplicas, Node, NodeServices, Timeouts};
 use gemel_peer::hello::LocalIdentity;
 use gemel_peer::quorum::PeerStatus;
@@ -56,9 +55,6 @@ use gemel_service::listen::listen_on_links;
 use gemel_store::Store;
 use gemel_volume::device::DeviceGeometry;
 
-/// Derives how a volume is served from its record.
-pub type SpecOfVolume = Box<dyn Fn(&ControlState, &VolumeRecord) -> VolumeSpec + Send>;
-
 /// The startup parameters of a node in a pair.
 pub struct PairSetup {
     pub own: NodeName,
@@ -69,8 +65,6 @@ pub struct PairSetup {
     pub records: Arc<StateDirectory>,
     /// The clock against which snapshot protection is checked.
     pub clock: Arc<SteadyClock>,
-    /// Derives the data plane's description of a volume.
-    pub spec: SpecOfVolume,
     /// Whether hosts may move volumes.
     pub explicit_alua: bool,
     pub patience: Timeouts,
@@ -89,7 +83,6 @@ pub struct Mirrored {
     buffers: BufferPool,
     records: Arc<StateDirectory>,
     quorum: QuorumHandle,
-    spec: SpecOfVolume,
     explicit_alua: bool,
     timeouts: Timeouts,
     /// The index of the last control state that the replicas have received.
@@ -123,7 +116,7 @@ impl Mirrored {
         buffers: BufferPool,
         events: EventReporter,
     ) -> Rc<Self> {
-        let PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience: timeouts } = setup;
+        let PairSetup { own, peer, quorum, records, clock, explicit_alua, patience: timeouts } = setup;
         let pool = volumes.pool().clone();
         volumes.access().may_be_outdated.set(true);
         volumes.is_in_pair.set(true);
@@ -182,7 +175,6 @@ impl Mirrored {
             buffers,
             records,
             quorum,
-            spec,
             explicit_alua,
             timeouts,
             seen_index,
@@ -234,7 +226,7 @@ impl Mirrored {
     }
 
     /// Stops forwarding at shutdown, so that no command waits for the other node.
-    pub fn stop_forwarding(&self) {
+    pub(crate) fn stop_forwarding(&self) {
         self.floating.take();
         self.luns.front.close();
     }
@@ -242,11 +234,6 @@ impl Mirrored {
     /// The node's replicas.
     pub fn node(&self) -> &Node<Store> {
         &self.node
-    }
-
-    /// Nanoseconds from sending a mirrored write to the replica's acknowledgement, over all volumes.
-    pub fn mirror_latency(&self) -> Histogram {
-        self.node.mirror_latency()
     }
 
     /// Whether the volume is mirrored.
@@ -423,7 +410,7 @@ impl Mirrored {
         record: &Arc<VolumeRecord>,
         is_exported: bool,
     ) -> Result<(), Message> {
-        if record.must_unlink_first(is_exported) && self.pool.is_linked(record.id) {
+        if record.must_unlink_first(is_exported) && self.pool.store().origin(record.id).is_some() {
             self.pool.unlink_clone(record.id).await.map_err(|error| error.to_message())?;
         }
         self.check_source_link(state, record, is_exported).await?;
@@ -436,7 +423,7 @@ impl Mirrored {
         state: &ControlState,
         record: &Arc<VolumeRecord>,
     ) -> Result<(), Message> {
-        let spec = (self.spec)(state, record);
+        let spec = volume_spec(state, record);
         if let Err(error) = self.pool.check_label(record.id, &spec.label) {
             self.node.exclude(record.id);
             return Err(error.to_message());
@@ -447,7 +434,7 @@ impl Mirrored {
         // volume predates the state directory, because this machine has then replaced another. (A new member's first
         // state is a snapshot that includes it, never an old log entry.)
         let is_older = self.older_volumes.get().is_none_or(|older| record.id.0 <= older);
-        let is_promised = self.records.promise(record.id.0).map_or(true, |promised| promised > 0);
+        let is_promised = self.records.promise(record.id.0) > 0;
         // A clone created while its origin was out of sync on this node starts out of sync.
         let is_member = record.in_sync.contains(&self.own);
         let is_unserved =
@@ -459,7 +446,7 @@ impl Mirrored {
         let is_forced = record.began_by == Some(Transition::Force);
         let created = match self.origin(state, record) {
             Ok(origin) => self.pool.create_replica(record.id, &coverage.encode(), origin).await,
-            Err(why) => Err(PoolError::from(why)),
+            Err(why) => Err(EngineError::from(why)),
         };
         let is_whole = recorded_coverage(&self.pool, record.id) == Coverage::Whole;
         if !is_whole && is_member && !is_forced && self.lost.add(record.id) {

@@ -10,15 +10,15 @@ mod cluster_context;
 mod damage_watch;
 mod departures;
 mod discovery;
-pub mod disk_changes;
-pub mod disk_pool;
-pub mod disk_registry;
+pub(crate) mod disk_changes;
+pub(crate) mod disk_pool;
+pub(crate) mod disk_registry;
 mod driven_disk;
 pub mod driver;
 mod encryption;
 mod follower;
 mod groups;
-pub mod healing;
+pub(crate) mod healing;
 mod images;
 mod internal_requests;
 mod labels;
@@ -29,14 +29,13 @@ pub mod mirrored;
 mod new_pool;
 mod ownership;
 mod peer_space;
-pub mod pool;
 pub mod pool_check;
 mod promises;
 mod recreated_tiers;
 mod replica_records;
 pub mod reservations;
 pub mod runtime;
-pub mod scrubber;
+pub(crate) mod scrubber;
 mod snapshot_space;
 mod snapshots;
 mod thread_times;
@@ -133,8 +132,7 @@ async fn run(setup: Setup, started: Started) {
 }
 
 async fn open_and_serve(setup: Setup, started: Started) {
-    let world =
-        World { runtime: TokioRuntime::start().handle(), buffers: BufferPool::new(KEPT_BUFFER_BYTES) };
+    let world = World { runtime: TokioRuntime::start(), buffers: BufferPool::new(KEPT_BUFFER_BYTES) };
     let starting = async {
         let (pool, engine) = open_disks(&setup, &world).await?;
         DataThread::start(setup, world, Rc::new(pool), engine).await
@@ -263,8 +261,7 @@ impl DataThread {
             let opened = control.ask(|reply| ControlRequest::PoolOpened(pool.inventory(), reply)).await;
             specs = opened.map_err(|error| message!("start-cannot-open-volumes", error))?;
         }
-        let access = Rc::new(Access::new(config.iscsi.require_chap));
-        access.replace(rules);
+        let access = Rc::new(Access::new(config.iscsi.require_chap, rules));
         let soft_threshold_percent = config.pool.soft_threshold_percent.get();
         let volumes = Volumes::new(
             pool.clone(),
@@ -375,7 +372,7 @@ impl DataThread {
                 }
                 Request::UnlinkClone(id, reply) => {
                     let pool = self.pool.clone();
-                    self.spawn_request(reply, async move { Ok(pool.unlink_clone(id).await?) });
+                    self.spawn_request(reply, async move { pool.unlink_clone(id).await });
                 }
                 Request::SetLabels(labels, reply) => {
                     let pool = self.pool.clone();
@@ -514,7 +511,7 @@ impl DataThread {
             match request {
                 Request::OpenVolume(spec, reply) => {
                     let id = spec.id;
-                    let opened = self.volumes.open(spec).await;
+                    let opened = self.volumes.open(vec![spec]).await;
                     self.follower.follow_again(&[id].into());
                     answer(reply, opened);
                 }
@@ -525,7 +522,7 @@ impl DataThread {
                 Request::DeleteVolume(id, reply) => {
                     self.server.end_sessions_of(id).await;
                     self.volumes.close(id).await;
-                    answer(reply, self.volumes.delete(id).await);
+                    answer(reply, self.pool.delete_volume(id).await);
                 }
                 Request::ForcePrimary(id, reply) => {
                     let forced = match &self.mirrored {
@@ -535,19 +532,17 @@ impl DataThread {
                     answer(reply, forced.map_err(|error| EngineError::Failed(argument!(error))));
                 }
                 Request::ChangeDisks(change, reply) => {
-                    answer(reply, self.pool.change_disks(change).await.map_err(EngineError::from));
+                    answer(reply, self.pool.change_disks(change).await);
                 }
                 Request::CheckDisks(change, reply) => {
-                    answer(reply, self.pool.check_disks(&change).await.map_err(EngineError::from));
+                    answer(reply, self.pool.check_disks(&change).await);
                 }
                 Request::ExpandPool(request, parity, reply) => {
-                    answer(reply, self.pool.expand(request, parity).await.map_err(EngineError::from));
+                    answer(reply, self.pool.expand(request, parity).await);
                 }
-                Request::CancelShrink(reply) => {
-                    answer(reply, self.pool.cancel_shrink().await.map_err(EngineError::from))
-                }
+                Request::CancelShrink(reply) => answer(reply, self.pool.cancel_shrink().await),
                 Request::ShrinkPool(slots, is_dry_run, reply) => {
-                    answer(reply, self.pool.shrink(&slots, is_dry_run).await.map_err(EngineError::from));
+                    answer(reply, self.pool.shrink(&slots, is_dry_run).await);
                 }
                 // `serve` handles the others itself.
                 _ => {}
@@ -569,13 +564,14 @@ impl DataThread {
         for volume in self.volumes.all() {
             self.volumes.close(volume.id).await;
         }
-        Ok(self.pool.close().await?)
+        self.pool.close().await;
+        Ok(())
     }
 
     fn report(&self, only: Option<VolumeId>) -> EngineReport {
         let mut report = EngineReport {
             engine: self.engine,
-            volumes: self.volumes.report_of(only),
+            volumes: self.volumes.report(only),
             pool: self.pool.report(),
             performance: self.pool.performance(),
             ..EngineReport::default()
@@ -583,7 +579,7 @@ impl DataThread {
         report.performance.threads = self.thread_times.busy(self.pool.polled());
         if let Some(mirrored) = &self.mirrored {
             report.volumes.iter_mut().for_each(|volume| volume.part = mirrored.node().report(volume.id));
-            report.performance.mirror_latency = mirrored.mirror_latency();
+            report.performance.mirror_latency = mirrored.node().mirror_latency();
         }
         report.mirror = self.connections.as_ref().map(|connections| connections.status().to_peer);
         self.server.report(&mut report);

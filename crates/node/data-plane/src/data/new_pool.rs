@@ -31,7 +31,7 @@ pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), M
     let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
     let encryption = encryption.map_err(|error| error.to_message())?;
     let (mut opened, mut unusable, mut used) = (Vec::new(), Vec::new(), Vec::<Message>::new());
-    let paths = [&config.disks[..], &config.fast_disks].concat();
+    let paths = config.all_disks();
     for (index, path) in paths.iter().enumerate() {
         if let Some(other) = paths[..index].iter().find(|other| gemel_source::is_same_disk(other, path)) {
             unusable.push(message!("format-disk-twice", path = path.display(), other = other.display()));

@@ -46,7 +46,7 @@ pub async fn run(
     let (known, encryption) =
         (registry.pages(), Encryption::load(config.pool.key_file.as_deref(), buffers.clone())?);
     let disks = find_disks(config, &known, &encryption, warnings).await?;
-    let (runtime, events) = (TokioRuntime::start().handle(), gemel_base::event::discard());
+    let (runtime, events) = (TokioRuntime::start(), gemel_base::event::discard());
     let (array, found) = match Array::open_accepting(
         (disks.clone(), known.accepts_older_pool),
         runtime,
@@ -108,7 +108,7 @@ pub fn would_start(config: &Config, state: &ControlState) -> bool {
                 writable.push(disk);
             }
         }
-        let (runtime, events) = (TokioRuntime::start().handle(), gemel_base::event::discard());
+        let (runtime, events) = (TokioRuntime::start(), gemel_base::event::discard());
         let (array, _) = Array::open(writable, runtime, buffers, events).await?;
         ownership::compare(&array, &registry, config, state)?;
         Ok(())

@@ -14,10 +14,10 @@ use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFaile
 
 /// Saves the reservations of one volume.
 pub struct ReservationSaver {
-    volume: VolumeId,
-    epoch: Rc<Cell<u32>>,
-    control: ControlHandle,
-    sanitize_mark: Rc<Cell<bool>>,
+    pub(super) volume: VolumeId,
+    pub(super) epoch: Rc<Cell<u32>>,
+    pub(super) control: ControlHandle,
+    pub(super) sanitize_mark: Rc<Cell<bool>>,
 }
 
 #[derive(Serialize)]
@@ -26,18 +26,6 @@ struct Stored {
     state: PersistedReservations,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_sanitize_unfinished: bool,
-}
-
-impl ReservationSaver {
-    /// A saver for `volume`. The caller keeps `epoch` current.
-    pub fn new(volume: VolumeId, epoch: Rc<Cell<u32>>, control: ControlHandle) -> Self {
-        Self { volume, epoch, control, sanitize_mark: Rc::default() }
-    }
-
-    /// The same saver, which also saves this mark.
-    pub(super) fn with_sanitize_mark(self, sanitize_mark: Rc<Cell<bool>>) -> Self {
-        Self { sanitize_mark, ..self }
-    }
 }
 
 impl ReservationStore for ReservationSaver {

@@ -14,13 +14,8 @@ pub struct TokioRuntime {
 
 impl TokioRuntime {
     /// A runtime whose clock starts now, with the calling thread's I/O threads.
-    pub fn start() -> Rc<Self> {
+    pub fn start() -> RuntimeHandle {
         Rc::new(Self { start: crate::clock::now(), threads: IoThreads::current() })
-    }
-
-    /// A handle for the lower layers.
-    pub fn handle(self: &Rc<Self>) -> RuntimeHandle {
-        self.clone()
     }
 }
 

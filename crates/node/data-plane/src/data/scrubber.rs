@@ -2,7 +2,6 @@
 //!
 //! The store verifies each segment and sets the pace. The pair repairs the blocks that parity cannot.
 
-use std::borrow::Borrow;
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,7 +22,7 @@ use gemel_store::{ScrubReport, Store};
 /// Scrubs a pool.
 pub struct Scrubber {
     store: Store,
-    registry: Rc<dyn Borrow<DiskRegistry>>,
+    registry: Rc<DiskRegistry>,
     events: EventReporter,
     /// The interval between scheduled scrubs; `None` disables them.
     interval: Option<Duration>,
@@ -39,7 +38,7 @@ impl Scrubber {
     /// A scrubber that resumes at the position in the disk registry.
     pub fn new(
         store: Store,
-        registry: Rc<dyn Borrow<DiskRegistry>>,
+        registry: Rc<DiskRegistry>,
         events: EventReporter,
         interval: Option<Duration>,
     ) -> Rc<Self> {
@@ -53,10 +52,6 @@ impl Scrubber {
             unpaid_bytes: Cell::default(),
             encryption: OnceCell::new(),
         })
-    }
-
-    fn registry(&self) -> &DiskRegistry {
-        (*self.registry).borrow()
     }
 
     /// Starts a scrub, unless one is running.
@@ -75,7 +70,7 @@ impl Scrubber {
                 };
             }
         };
-        self.registry().change(begin).await?;
+        self.registry.change(begin).await?;
         self.wake.notify_one();
         Ok(())
     }
@@ -87,14 +82,14 @@ impl Scrubber {
                 stored.scrub_stopped_unix_ms = Some(now_ms());
             }
         };
-        self.registry().change(stop).await
+        self.registry.change(stop).await
     }
 
     /// Runs scrubs when they are due, while the pool is online.
     pub async fn run(self: Rc<Self>) {
         self.drop_read_only_spares().await;
         while !self.store.is_offline() {
-            let worked = if self.registry().pages().scrub.is_running {
+            let worked = if self.registry.pages().scrub.is_running {
                 self.scrub_some().await
             } else {
                 self.wait_until_due().await
@@ -108,20 +103,20 @@ impl Scrubber {
     }
 
     async fn wait_until_due(&self) -> Result<(), Message> {
-        let scrub = self.registry().pages().scrub;
+        let scrub = self.registry.pages().scrub;
         let Some(interval) = self.interval else {
             self.wake.notified().await;
             return Ok(());
         };
         // A scrub that was stopped may have outlasted the interval.
         let since = self
-            .registry()
+            .registry
             .pages()
             .scrub_stopped_unix_ms
             .or(scrub.started_unix_ms)
             .or(scrub.first_seen_unix_ms);
         let Some(since) = since else {
-            return self.registry().change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
+            return self.registry.change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
         };
         let passed = Duration::from_millis(now_ms().saturating_sub(since));
         // A time in the future is from a clock that was wrong, and says nothing.
@@ -136,16 +131,16 @@ impl Scrubber {
 
     /// Scrubs until it is time to save the progress.
     async fn scrub_some(&self) -> Result<(), Message> {
-        let ScrubProgress { next_segment: mut next, started_unix_ms, .. } = self.registry().pages().scrub;
+        let ScrubProgress { next_segment: mut next, started_unix_ms, .. } = self.registry.pages().scrub;
         let count = self.store.array().geometry().segment_count;
         let (mut report, began, is_last) =
             (ScrubReport::default(), tokio::time::Instant::now(), next >= count);
         // A scrub may take days, and a restart may come at any time.
         if next == 0 && !self.pace.get().is_paused || is_last {
             let encryption = self.encryption.get().map(Rc::as_ref);
-            report = labels::scrub(self.store.array(), self.registry(), encryption).await?;
+            report = labels::scrub(self.store.array(), &self.registry, encryption).await?;
         }
-        while next < count && began.elapsed() < SAVE_AFTER && self.registry().pages().scrub.is_running {
+        while next < count && began.elapsed() < SAVE_AFTER && self.registry.pages().scrub.is_running {
             let pace = self.pace.get();
             if pace.is_paused
                 || pace.bytes_per_second > 0 && self.unpaid_bytes.get() >= pace.bytes_per_second / 10
@@ -161,7 +156,7 @@ impl Scrubber {
             report.add(found);
             next += 1;
         }
-        self.registry()
+        self.registry
             .change(|pages| {
                 let scrub = &mut pages.scrub;
                 if scrub.started_unix_ms != started_unix_ms {
@@ -196,7 +191,7 @@ impl Scrubber {
                 scrub.finished_unix_ms = Some(now_ms());
             }
         };
-        self.registry().change(end).await?;
+        self.registry.change(end).await?;
         if has_ended {
             self.report_finished();
         }
@@ -229,7 +224,7 @@ impl Scrubber {
     }
 
     fn report_finished(&self) {
-        let scrub = self.registry().pages().scrub;
+        let scrub = self.registry.pages().scrub;
         let message = message!(
             "pool-scrub-finished",
             checked = scrub.checked_blocks,
@@ -295,12 +290,12 @@ mod tests {
             let old =
                 ScrubProgress { is_running: true, started_unix_ms: Some(1), ..ScrubProgress::default() };
             let first = restart();
-            first.registry().change(|pages| pages.scrub = old).await.unwrap();
+            first.registry.change(|pages| pages.scrub = old).await.unwrap();
             first.stop().await.unwrap();
             for scrubber in [first, restart()] {
                 scrubber.wake.notify_one();
                 scrubber.wait_until_due().await.unwrap();
-                assert!(!scrubber.registry().pages().scrub.is_running);
+                assert!(!scrubber.registry.pages().scrub.is_running);
             }
         });
     }

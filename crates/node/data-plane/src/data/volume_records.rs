@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::pool::PoolError;
 use gemel_base::codec::Writer;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::state::ClusterUuid;
@@ -19,6 +18,7 @@ use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, Volume
 use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::ToMessage;
 use gemel_mirror::Coverage;
+use gemel_node::engine::EngineError;
 use gemel_store::Store;
 use gemel_store_api::StoreError;
 
@@ -58,21 +58,13 @@ impl VolumeRecords {
         self.store.volume_record(volume).map(|(bytes, _)| Record::decode(&bytes))
     }
 
-    /// Changes a record durably.
+    /// Changes a record and its settings durably.
     pub(super) async fn change(
         &self,
         volume: VolumeId,
-        change: impl FnOnce(&mut Record),
-    ) -> Result<(), PoolError> {
-        self.change_with_settings(volume, |record, _| change(record)).await
-    }
-
-    async fn change_with_settings(
-        &self,
-        volume: VolumeId,
         change: impl FnOnce(&mut Record, &mut VolumeSettings),
-    ) -> Result<(), PoolError> {
-        let failed = |error: StoreError| PoolError::from(error.to_message());
+    ) -> Result<(), EngineError> {
+        let failed = |error: StoreError| EngineError::from(error.to_message());
         let (bytes, before) = self.newest(volume).ok_or_else(|| failed(StoreError::NoSuchVolume(volume)))?;
         let (mut record, mut settings) = (Record::decode(&bytes), settings_in(&bytes));
         change(&mut record, &mut settings);
@@ -100,7 +92,7 @@ impl VolumeRecords {
         volume: VolumeId,
         label: VolumeLabel,
         settings: Option<VolumeSettings>,
-    ) -> Result<(), PoolError> {
+    ) -> Result<(), EngineError> {
         let is_replaced =
             |known: &VolumeLabel| known.is_same_volume(&label) && known.revision <= label.revision;
         let is_due = |(bytes, _): (Bytes, Version)| {
@@ -111,7 +103,7 @@ impl VolumeRecords {
         if !self.store.volume_record(volume).into_iter().chain(self.newest(volume)).any(is_due) {
             return Ok(());
         }
-        self.change_with_settings(volume, |record, stored| {
+        self.change(volume, |record, stored| {
             if record.label.as_ref().is_none_or(is_replaced) {
                 record.label = Some(label.clone());
                 settings.into_iter().for_each(|new| *stored = new);

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use self::conversion::{Mode, Serving};
 use super::access::Access;
 use super::disk_pool::DiskPool;
-use super::pool::PoolError;
 use super::reservations::{ReservationSaver, has_sanitize_mark};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
@@ -28,15 +27,13 @@ use gemel_scsi::chunk_semaphore::ChunkSemaphore;
 use gemel_scsi::copy::CopyResolver;
 use gemel_scsi::identity::{Identity, InitiatorPort, TargetPort};
 use gemel_scsi::logical_unit::{LogicalUnit, Services};
-use gemel_scsi::rate_limit::RateLimits;
 use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
 use gemel_scsi::space::{PoolSpace, Space};
 use gemel_store::Store;
-use gemel_store_api::space::SpaceRule;
 use gemel_throttle::Throttles;
 use gemel_volume::device::DeviceGeometry;
 use gemel_volume::snapshot::SnapshotRecord;
-use gemel_volume::{Shrinking, Volume, VolumeParameters, VolumeServices};
+use gemel_volume::{Volume, VolumeParameters, VolumeServices};
 
 /// A logical unit as the daemon serves it.
 pub type Unit = LogicalUnit<Volume<ServedStore<Store>>>;
@@ -46,12 +43,9 @@ pub struct ServedVolume {
     /// Its number.
     pub id: VolumeId,
     /// Its name when it was opened. [`Self::name`] returns the current one.
-    pub name: String,
-    new_name: RefCell<Option<String>>,
-    /// iSCSI name of its target when it was opened.
-    pub target: String,
+    name: RefCell<String>,
     /// A deleted volume gives up its target name to a new volume.
-    current_target: RefCell<String>,
+    target: RefCell<String>,
     /// Its logical unit, LUN 0 of the target.
     pub unit: Rc<Unit>,
     serving: Rc<Serving>,
@@ -60,12 +54,12 @@ pub struct ServedVolume {
 impl ServedVolume {
     /// Its current name.
     pub fn name(&self) -> String {
-        self.new_name.borrow().as_ref().unwrap_or(&self.name).clone()
+        self.name.borrow().clone()
     }
 
     /// The current iSCSI name of its target.
     pub(crate) fn target(&self) -> String {
-        self.current_target.borrow().clone()
+        self.target.borrow().clone()
     }
 }
 
@@ -117,7 +111,7 @@ impl Volumes {
     }
 
     /// Opens existing volumes. A volume that cannot be opened is reported and stays offline; the others are served.
-    pub async fn open_known(
+    pub(crate) async fn open_known(
         self: &Rc<Self>,
         specs: Vec<VolumeSpec>,
         events: &EventReporter,
@@ -141,13 +135,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// Opens a volume and serves it.
-    pub async fn open(self: &Rc<Self>, spec: VolumeSpec) -> Result<(), EngineError> {
-        self.open_all(vec![spec]).await
-    }
-
-    /// The same for several volumes.
-    pub(super) async fn open_all(self: &Rc<Self>, specs: Vec<VolumeSpec>) -> Result<(), EngineError> {
+    /// Opens volumes and serves them.
+    pub(super) async fn open(self: &Rc<Self>, specs: Vec<VolumeSpec>) -> Result<(), EngineError> {
         let mut opened = Vec::new();
         for spec in specs {
             self.until_not_mirrored(spec.id).await?;
@@ -161,7 +150,7 @@ impl Volumes {
     }
 
     /// Returns the first sequence number for the volume's writes.
-    async fn open_in_pool(&self, spec: &VolumeSpec) -> Result<u64, PoolError> {
+    async fn open_in_pool(&self, spec: &VolumeSpec) -> Result<u64, EngineError> {
         self.pool.check_label(spec.id, &spec.label)?;
         let first_sequence = self.pool.open_volume(spec.id, spec.is_new, spec.origin).await?;
         self.pool.set_label(spec.id, spec.label.clone()).await?;
@@ -175,7 +164,7 @@ impl Volumes {
     ) -> Result<Vec<(VolumeSpec, u32, u64)>, EngineError> {
         let first_sequences: Vec<_> = volumes.iter().map(|(spec, first)| (spec.id, *first)).collect();
         let begin = |reply| ControlRequest::BeginEpochs(first_sequences, reply);
-        let epochs = self.control.ask(begin).await.map_err(EngineError::Failed)?;
+        let epochs = self.control.ask(begin).await?;
         let volumes = volumes.into_iter().zip(epochs);
         Ok(volumes.map(|((spec, first_sequence), epoch)| (spec, epoch, first_sequence)).collect())
     }
@@ -264,23 +253,16 @@ impl Volumes {
     }
 
     fn saver(&self, volume: VolumeId, serving: &Serving) -> ReservationSaver {
-        ReservationSaver::new(volume, serving.epoch.clone(), self.control.clone())
-            .with_sanitize_mark(serving.sanitize_mark.clone())
+        let (epoch, sanitize_mark) = (serving.epoch.clone(), serving.sanitize_mark.clone());
+        ReservationSaver { volume, epoch, control: self.control.clone(), sanitize_mark }
     }
 
     fn add(&self, spec: VolumeSpec, unit: Rc<Unit>, serving: Rc<Serving>) {
         unit.share_sanitize_mark(serving.sanitize_mark.clone());
         self.apply_access(spec.id, &unit);
         unit.set_suspended(self.rollback_target(spec.id).is_some());
-        let served = ServedVolume {
-            id: spec.id,
-            name: spec.name.clone(),
-            new_name: RefCell::default(),
-            current_target: RefCell::default(),
-            target: spec.target.clone(),
-            unit,
-            serving,
-        };
+        let served =
+            ServedVolume { id: spec.id, name: RefCell::default(), target: RefCell::default(), unit, serving };
         self.served.borrow_mut().insert(served.id, Rc::new(served));
         self.configure(&spec);
     }
@@ -290,40 +272,16 @@ impl Volumes {
         &self.pool
     }
 
-    /// Sets a volume's rate limits, quota and reservation.
-    pub fn limit(&self, id: VolumeId, limits: RateLimits, space: SpaceRule) -> Result<(), EngineError> {
-        let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
-        self.set_rate_limits(&served, limits);
-        self.pool.store().set_space_rule(id, space);
-        Ok(())
-    }
-
-    fn set_rate_limits(&self, served: &ServedVolume, limits: RateLimits) {
-        served.unit.rate_limiter().set(limits);
-        self.throttles.set(served.id, limits.operations_per_second, limits.bytes_per_second);
-    }
-
-    /// Changes a volume's name in messages and reports.
-    pub fn rename(&self, id: VolumeId, name: String) {
-        if let Some(served) = self.get(id) {
-            served.new_name.replace(Some(name));
-        }
-    }
-
     /// Gives a volume in service the settings in `spec`.
     pub(super) fn configure(&self, spec: &VolumeSpec) {
         let Some(served) = self.get(spec.id) else { return };
-        served.new_name.replace(Some(spec.name.clone()));
-        served.current_target.replace(spec.target.clone());
+        served.name.replace(spec.name.clone());
+        served.target.replace(spec.target.clone());
         served.unit.set_target_name(spec.target.clone());
-        self.set_rate_limits(&served, spec.limits);
+        served.unit.rate_limiter().set(spec.limits);
+        self.throttles.set(spec.id, spec.limits.operations_per_second, spec.limits.bytes_per_second);
         self.pool.store().set_space_rule(spec.id, spec.space);
         self.pool.store().set_tier_policy(spec.id, spec.tier);
-    }
-
-    /// Tells the logical units which initiators may write and what they read, after the access rules have changed.
-    pub fn apply_write_access(&self) {
-        self.served.borrow().values().for_each(|served| self.apply_access(served.id, &served.unit));
     }
 
     pub(crate) fn apply_access(&self, id: VolumeId, unit: &Unit) {
@@ -363,15 +321,8 @@ impl Volumes {
         }
     }
 
-    /// Aborts offloaded copies to or from a volume, because the initiator that requested them may have lost access.
-    pub async fn end_copies(&self, id: VolumeId) {
-        if let Some(served) = self.get(id) {
-            served.unit.end_copies().wait().await;
-        }
-    }
-
     /// Ensures that the added space reads as zeros, whichever node opens the volume with the larger size.
-    pub async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
+    pub(crate) async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
         let device = self.get(id).and_then(|served| served.unit.device());
         let device = device.ok_or(EngineError::NoSuchVolume(id))?;
         device.prepare_growth(size_bytes).await.map_err(|error| EngineError::Failed(error.to_message()))
@@ -381,7 +332,7 @@ impl Volumes {
     pub async fn resize(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
         let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         let device = served.unit.device().ok_or(EngineError::NoSuchVolume(id))?;
-        let result = device.resize(size_bytes, Shrinking::DiscardBeyond).await;
+        let result = device.resize(size_bytes).await;
         served.unit.capacity_changed();
         result.map_err(|error| EngineError::Failed(error.to_message()))
     }
@@ -393,11 +344,6 @@ impl Volumes {
         if let Some(device) = served.and_then(|served| served.unit.device()) {
             device.close().await;
         }
-    }
-
-    /// Frees the space of a volume that is not served any more.
-    pub async fn delete(&self, id: VolumeId) -> Result<(), EngineError> {
-        Ok(self.pool.delete_volume(id).await?)
     }
 
     /// Frees the space of a volume that was deleted before the last stop.
@@ -412,21 +358,16 @@ impl Volumes {
     }
 
     /// The volume of a target. A purged volume may still be open when its successor of the same name is.
-    pub fn of_target(&self, target: &str) -> Option<Rc<ServedVolume>> {
-        self.served.borrow().values().rfind(|served| *served.current_target.borrow() == target).cloned()
+    pub(crate) fn of_target(&self, target: &str) -> Option<Rc<ServedVolume>> {
+        self.served.borrow().values().rfind(|served| *served.target.borrow() == target).cloned()
     }
 
     pub fn all(&self) -> Vec<Rc<ServedVolume>> {
         self.served.borrow().values().cloned().collect()
     }
 
-    /// The status of each volume, without session counts.
-    pub fn report(&self) -> Vec<VolumeReport> {
-        self.report_of(None)
-    }
-
-    /// The same, or `only` one volume's.
-    pub(super) fn report_of(&self, only: Option<VolumeId>) -> Vec<VolumeReport> {
+    /// The status of each volume, or of `only` one, without session counts.
+    pub(super) fn report(&self, only: Option<VolumeId>) -> Vec<VolumeReport> {
         let report = |served: &Rc<ServedVolume>| {
             let device = served.unit.device();
             let summary = self.pool.store().snapshot_summary(served.id);
@@ -525,15 +466,6 @@ impl PoolSpace for VolumeSpace {
             rooms: self.pool.store().rooms(self.volume),
             volume_used_bytes: self.pool.store().volume_used_bytes(self.volume),
             threshold_percent: 100 - self.soft_threshold_percent,
-        }
-    }
-}
-
-impl From<PoolError> for EngineError {
-    fn from(error: PoolError) -> Self {
-        match error {
-            PoolError::NoSuchDisk(disk) => Self::NoSuchDisk(disk),
-            PoolError::Failed(reason) => Self::Failed(reason),
         }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! A host cannot be told that its session has ended once the address is gone, so the sessions must be ended first.
 //!
-//! The caller ends the sessions and decides when to hold the addresses ([`is_chosen`] and the lease). Portals on a
+//! The caller ends the sessions and decides when to hold the addresses (`is_chosen` and the lease). Portals on a
 //! wildcard address also listen on them.
 
 mod announce;
@@ -25,7 +25,7 @@ use gemel_node::floating;
 
 /// Whether `own` should hold the floating addresses: it is primary for the most mirrored volumes, or first by name in a
 /// tie. Both nodes get the same result from the same state.
-pub fn is_chosen(state: &ControlState, own: &NodeName) -> bool {
+pub(crate) fn is_chosen(state: &ControlState, own: &NodeName) -> bool {
     floating::holder(state, |record| &record.primary) == Some(own)
 }
 
@@ -79,7 +79,7 @@ impl FloatingAddresses {
     }
 
     /// Releases the addresses, whether or not they are held.
-    pub fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         self.renewed = None;
         let interface = Interface::named(&self.config.interface);
         let result = interface.and_then(|interface| {

@@ -100,7 +100,7 @@ impl PoolKeys {
     }
 
     /// Replaces a key file. If `path` is a symbolic link, replaces its target.
-    pub fn save(&self, path: &Path) -> Result<(), KeyFileError> {
+    pub(crate) fn save(&self, path: &Path) -> Result<(), KeyFileError> {
         let target = match std::fs::canonicalize(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(path.to_owned()),
             found => found.map_err(|source| KeyFileError::File { path: path.to_owned(), source }),
@@ -117,7 +117,7 @@ impl PoolKeys {
     }
 
     /// Whether there are old keys.
-    pub fn has_former(&self) -> bool {
+    pub(crate) fn has_former(&self) -> bool {
         !self.former.is_empty()
     }
 
@@ -128,7 +128,7 @@ impl PoolKeys {
     }
 
     /// Only the current key.
-    pub fn without_former(&self) -> Self {
+    pub(crate) fn without_former(&self) -> Self {
         Self { present: self.present.clone(), former: Vec::new() }
     }
 

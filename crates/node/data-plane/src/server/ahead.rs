@@ -55,7 +55,7 @@ impl WorkAhead {
     }
 
     /// Answers [`Ahead::NeedsSearcher`].
-    pub fn set_searcher(&mut self, unit: u64, new: Box<UnitSearcher>) {
+    pub(crate) fn set_searcher(&mut self, unit: u64, new: Box<UnitSearcher>) {
         if let Some(unit) = self.units.get_mut(&unit) {
             unit.reads_left += READS_PER_TABLE * new.searcher.tables();
             unit.searcher = Some(new);

@@ -62,12 +62,12 @@ pub async fn execute<D: BlockDevice + 'static>(
 }
 
 /// The LUN of a command that rate limits count.
-pub fn counted_lun(lun: [u8; 8], cdb: &[u8]) -> Option<u16> {
+pub(crate) fn counted_lun(lun: [u8; 8], cdb: &[u8]) -> Option<u16> {
     target::lun_of(lun).filter(|_| rate_limit::counts(&Cdb::new(cdb)))
 }
 
 /// The result of a successful read.
-pub fn result_of_read(data_in: Vec<Bytes>) -> ScsiResult {
+pub(crate) fn result_of_read(data_in: Vec<Bytes>) -> ScsiResult {
     let transfer_length = data_in.iter().map(|piece| piece.len() as u64).sum();
     ScsiResult { status: Status::Good as u8, sense: Vec::new(), data_in, transfer_length }
 }

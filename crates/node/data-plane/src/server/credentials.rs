@@ -13,7 +13,7 @@ impl Server {
     pub(super) fn validity(&self, connection: ConnectionId, initiator: &str) -> Validity {
         let access = &self.targets.access;
         let Some(rule) = access.chap(initiator) else {
-            return if access.requires_chap() { Validity::Refused } else { Validity::Current };
+            return if access.require_chap { Validity::Refused } else { Validity::Current };
         };
         let Some(present) = rule.secrets else { return Validity::Refused };
         let accepted = [present].into_iter().chain(access.former_chap(initiator));

@@ -30,7 +30,7 @@ impl Hosts {
         Self { floating, ..Self::default() }
     }
 
-    pub fn is_floating(&self, portal: SocketAddr) -> bool {
+    pub(crate) fn is_floating(&self, portal: SocketAddr) -> bool {
         self.floating.contains(&portal.ip())
     }
 
@@ -41,7 +41,7 @@ impl Hosts {
     }
 
     /// The address of a session's host.
-    pub fn peer_of(&self, connection: ConnectionId) -> Option<SocketAddr> {
+    pub(crate) fn peer_of(&self, connection: ConnectionId) -> Option<SocketAddr> {
         self.sessions.borrow().get(&connection).map(|(session, _)| session.peer)
     }
 
@@ -54,7 +54,7 @@ impl Hosts {
     }
 
     /// Records that a login at `portal` was sent to the other node.
-    pub fn note_redirection(&self, login: HostVolume, portal: SocketAddr) {
+    pub(crate) fn note_redirection(&self, login: HostVolume, portal: SocketAddr) {
         let mut redirected = self.redirected.borrow_mut();
         if self.is_floating(portal) && redirected.len() < MAX_UNREPORTED {
             redirected.insert(login);
@@ -73,7 +73,7 @@ impl Hosts {
         }
     }
 
-    pub fn take_load(&self) -> LoadReport {
+    pub(crate) fn take_load(&self) -> LoadReport {
         let mut load = self.ended.take();
         self.sessions.borrow().values().for_each(|(session, meter)| meter.move_into(&mut load, session));
         load

@@ -39,7 +39,7 @@ impl Lingering {
     }
 
     /// Waits until no socket lingers.
-    pub async fn all_closed(&self) {
+    pub(crate) async fn all_closed(&self) {
         while self.count.get() > 0 {
             self.ended.notified().await;
         }

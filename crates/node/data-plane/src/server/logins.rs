@@ -35,12 +35,12 @@ impl Logins {
     }
 
     /// The number of connections from `address` that were taken for granted queues.
-    pub fn expected_from(&self, address: IpAddr) -> usize {
+    pub(crate) fn expected_from(&self, address: IpAddr) -> usize {
         self.expected.borrow().count_of(address)
     }
 
     /// Waits until a new connection would displace none, unless those in progress lead to no session.
-    pub async fn wait_for_room(&self) {
+    pub(crate) async fn wait_for_room(&self) {
         while self.unknown.borrow().count() >= self.capacity && Instant::now() >= self.flooded_until.get() {
             let began = Instant::now();
             let _ = tokio::time::timeout(MAX_WAIT.saturating_sub(self.waited.get()), self.ended.wait()).await;
@@ -70,7 +70,7 @@ impl Logins {
     }
 
     /// Notes that a host has passed the access list and authentication.
-    pub fn note_session(&self) {
+    pub(crate) fn note_session(&self) {
         self.waited.take();
     }
 

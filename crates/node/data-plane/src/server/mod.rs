@@ -271,7 +271,7 @@ impl Server {
         let Accepted { id, stream, peer, local, mailbox, .. } = accepted;
         let mut random = [0; LoginRandom::LENGTH];
         fill_random(&mut random);
-        let context = ConnectionContext {
+        let context = |waker| ConnectionContext {
             settings: self.settings.clone(),
             policy: policy.clone(),
             pool: self.buffers.clone(),
@@ -279,13 +279,11 @@ impl Server {
             portal: Portal { address: local.to_string(), group_tag: self.group_tag },
             random: LoginRandom::from_bytes(random),
             // The transport sets a waker that works across threads.
-            wake: Rc::new(|| ()),
+            waker,
         };
         let transport =
             Transport::new(stream, self.buffers.clone(), self.counters.traffic.clone(), |now, waker| {
-                let mut machine = Connection::new(context, now);
-                machine.set_waker(waker);
-                machine
+                Connection::new(context(waker), now)
             });
         let transport = Placement::new(transport, self.workers.clone(), policy);
         gemel_threads::spawn_local(connection::run(self.clone(), id, (peer, local), transport, mailbox));
@@ -302,7 +300,7 @@ impl Server {
 
     /// Ends the sessions at addresses that this node is about to release, and rejects new ones there until the next
     /// call. Once an address is gone, hosts cannot even be told that their session has ended.
-    pub fn refuse_at(&self, addresses: &[IpAddr]) {
+    pub(crate) fn refuse_at(&self, addresses: &[IpAddr]) {
         *self.leaving.borrow_mut() = addresses.to_vec();
         self.send_to_those(Message::Drop(CloseReason::Dropped), |local| addresses.contains(&local));
     }
@@ -313,9 +311,9 @@ impl Server {
         for listener in self.listeners.take() {
             listener.abort();
         }
-        self.send_to_all(Message::AskForLogout);
+        self.send_to_those(Message::AskForLogout, |_| true);
         if tokio::time::timeout(timeout, self.all_ended()).await.is_err() {
-            self.send_to_all(Message::Drop(CloseReason::Dropped));
+            self.send_to_those(Message::Drop(CloseReason::Dropped), |_| true);
             self.all_ended().await;
         }
         self.lingering.all_closed().await;
@@ -348,7 +346,7 @@ impl Server {
             }
         }
         for (name, count) in shared {
-            let target = self.targets.access.targets().borrow().get(name).cloned();
+            let target = self.targets.access.targets.borrow().get(name).cloned();
             target.iter().flat_map(|target| &target.luns).for_each(|(_, volume)| add(*volume, count));
         }
     }
@@ -362,7 +360,7 @@ impl Server {
     }
 
     /// The hosts' reads and writes since the last call.
-    pub fn take_load(&self) -> LoadReport {
+    pub(crate) fn take_load(&self) -> LoadReport {
         self.hosts.take_load()
     }
 
@@ -374,10 +372,6 @@ impl Server {
             }
             ended.await;
         }
-    }
-
-    fn send_to_all(&self, message: Message) {
-        self.send_to_those(message, |_| true);
     }
 
     fn send_to_those(&self, message: Message, are_meant: impl Fn(IpAddr) -> bool) {
@@ -461,8 +455,8 @@ impl Server {
 
     /// A host is not told that a shared target exists if it may not use it, but the administrator is.
     fn report_refusal(&self, (initiator, target): (&str, &str), peer: SocketAddr, cause: Cause) {
-        let exists = is_nqn(initiator) == is_nqn(target)
-            && self.targets.access.targets().borrow().contains_key(target);
+        let exists =
+            is_nqn(initiator) == is_nqn(target) && self.targets.access.targets.borrow().contains_key(target);
         let cause = if cause == Cause::NoTarget && exists { Cause::NotMember } else { cause };
         self.refusals.report_login((initiator, target), peer, &cause);
     }
@@ -494,7 +488,7 @@ impl Server {
 
     fn logged_in(&self, connection: ConnectionId) {
         self.logins.remove(connection);
-        add(&self.counters.logins, 1);
+        self.counters.logins.update(|count| count + 1);
     }
 
     /// Releases a connection whose commands have all ended, and closes its socket so that the last PDUs arrive.
@@ -510,7 +504,7 @@ impl Server {
     fn ended(&self, connection: ConnectionId, was_logged_in: bool) {
         if !was_logged_in {
             self.logins.remove(connection);
-            add(&self.counters.failed_logins, 1);
+            self.counters.failed_logins.update(|count| count + 1);
         }
         self.discovering.borrow_mut().remove(connection);
         self.connections.borrow_mut().remove(&connection);
@@ -553,8 +547,4 @@ fn settings(config: &Config) -> TargetSettings {
 /// Converts an IPv4-mapped IPv6 address to IPv4.
 fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
-}
-
-fn add(counter: &Cell<u64>, count: u64) {
-    counter.set(counter.get() + count);
 }

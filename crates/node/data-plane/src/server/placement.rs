@@ -95,7 +95,7 @@ impl<M: Machine> Placement<M> {
     }
 
     /// See [`Remote::confirmed_ms`]. `None` while the transport is on this thread.
-    pub fn confirmed_ms(&self) -> Option<u64> {
+    pub(crate) fn confirmed_ms(&self) -> Option<u64> {
         if let Place::Remote(assignment) = &self.place {
             Some(assignment.remote.confirmed_ms())
         } else {
@@ -104,12 +104,12 @@ impl<M: Machine> Placement<M> {
     }
 
     /// See [`Transport::into_open_stream`].
-    pub fn into_open_stream(self) -> Option<TcpStream> {
+    pub(crate) fn into_open_stream(self) -> Option<TcpStream> {
         if let Place::Local(transport) = self.place { transport.into_open_stream() } else { None }
     }
 
     /// Counts a command with this much data as load on the connection and the node, until the result is dropped.
-    pub fn begin_command(&mut self, bytes: usize) -> InFlight {
+    pub(crate) fn begin_command(&mut self, bytes: usize) -> InFlight {
         self.work_bytes += COMMAND_BYTES + bytes;
         self.workers.threads.begin(bytes)
     }
@@ -125,7 +125,7 @@ impl<M: Machine> Placement<M> {
     }
 
     /// Answers [`Ahead::NeedsSearcher`].
-    pub fn set_searcher(&mut self, unit: u64, searcher: UnitSearcher) {
+    pub(crate) fn set_searcher(&mut self, unit: u64, searcher: UnitSearcher) {
         self.send(Request::SetSearcher(unit, Box::new(searcher)));
     }
 
@@ -144,24 +144,24 @@ impl<M: Machine> Placement<M> {
     }
 
     /// Whether the transport's thread should read from the disks. A loaded ordering thread should not.
-    pub fn takes_transfers(&self) -> bool {
+    pub(crate) fn takes_transfers(&self) -> bool {
         matches!(self.place, Place::Remote(_)) || !self.workers.threads.is_loaded()
     }
 
     /// The next transfer that has ended.
-    pub fn poll_transferred(&mut self) -> Option<(M::Task, Outcome)> {
+    pub(crate) fn poll_transferred(&mut self) -> Option<(M::Task, Outcome)> {
         self.transferred.pop_front().or_else(|| self.local()?.transfers.pop_ended())
     }
 
     /// Brings the transport back to this thread.
-    pub fn recall(&mut self) {
+    pub(crate) fn recall(&mut self) {
         if let Place::Remote(assignment) = &mut self.place {
             assignment.remote.recall();
         }
     }
 
     /// Starts a turn of the connection's task, and moves the transport to an I/O thread if that pays.
-    pub fn begin_turn(&mut self, context: &Context<'_>) {
+    pub(crate) fn begin_turn(&mut self, context: &Context<'_>) {
         let Place::Local(transport) = &mut self.place else { return };
         transport.begin_turn(context);
         if self.work_bytes >= BUSY_BYTES && self.workers.threads.is_loaded() && transport.can_leave() {
@@ -172,14 +172,14 @@ impl<M: Machine> Placement<M> {
     }
 
     /// Sends this turn's instructions to the I/O thread.
-    pub fn end_turn(&mut self) {
+    pub(crate) fn end_turn(&mut self) {
         if let Place::Remote(assignment) = &mut self.place {
             assignment.remote.flush();
         }
     }
 
     /// Collects input from the socket or the I/O thread. Returns whether there may be more.
-    pub fn poll_input(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn poll_input(&mut self, context: &mut Context<'_>) -> bool {
         let Place::Remote(assignment) = &mut self.place else {
             return self.local().is_some_and(|transport| transport.poll_input(context));
         };

@@ -45,13 +45,13 @@ impl LoginPolicy for Policy {
     }
 
     fn may_be_outdated(&self) -> bool {
-        self.targets.access.may_be_outdated.get() || !self.targets.access.has_rules.get()
+        self.targets.access.may_be_outdated.get()
     }
 
     fn authentication(&self, initiator: &IscsiName, _target: Option<&IscsiName>) -> Authentication {
         let rule = self.targets.access.chap(initiator.as_str());
         let is_refused =
-            rule.as_ref().map_or(self.targets.access.requires_chap(), |rule| rule.secrets.is_none());
+            rule.as_ref().map_or(self.targets.access.require_chap, |rule| rule.secrets.is_none());
         match rule.and_then(|rule| rule.secrets).map(for_iscsi) {
             Some(Credentials { incoming, outgoing }) => Authentication::Chap { incoming, outgoing },
             // Fail like a wrong secret, so as not to reveal which initiators have one.
@@ -84,7 +84,7 @@ impl LoginPolicy for Policy {
 
     fn targets(&self, initiator: &IscsiName, portal: &Portal) -> Vec<DiscoveredTarget> {
         let Targets { volumes, access, .. } = &*self.targets;
-        let shared = access.targets().borrow();
+        let shared = access.targets.borrow();
         let shared: Vec<_> =
             shared.iter().filter(|(_, target)| target.members.contains(initiator.as_str())).collect();
         // The own target of a LUN still accepts the host, so that it can change over by multipath, but is not offered.

@@ -89,7 +89,7 @@ impl Portals {
     }
 
     /// Where a login at `connected` is sent when the other node serves the volume.
-    pub fn redirection(&self, connected: &Portal) -> Option<String> {
+    pub(crate) fn redirection(&self, connected: &Portal) -> Option<String> {
         let to = self.config.redirection_at(connected.address.parse().ok()?)?;
         Some(to.to_string())
     }

@@ -68,7 +68,7 @@ impl Refusals {
     }
 
     /// Reports a rejected login from `peer`. The target of a discovery is empty.
-    pub fn report_login(&self, (initiator, target): (&str, &str), peer: SocketAddr, cause: &Cause) {
+    pub(crate) fn report_login(&self, (initiator, target): (&str, &str), peer: SocketAddr, cause: &Cause) {
         if matches!(cause, Cause::NoTarget | Cause::NotMember) && self.is_starting() {
             return;
         }
@@ -96,7 +96,7 @@ impl Refusals {
     }
 
     /// Reports a login from `peer` that has no valid name for its initiator or its target.
-    pub fn report_invalid_name(&self, peer: SocketAddr) {
+    pub(crate) fn report_invalid_name(&self, peer: SocketAddr) {
         let from = peer.ip().to_canonical();
         let Some(is_last) = self.pace.borrow_mut().admit(&from.to_string(), self.runtime.now()) else {
             return;
@@ -106,7 +106,7 @@ impl Refusals {
     }
 
     /// Records that a login from `new` replaces a session from `old`, and reports two machines that do so in turn.
-    pub fn note_takeover(&self, initiator: &str, old: SocketAddr, new: SocketAddr) {
+    pub(crate) fn note_takeover(&self, initiator: &str, old: SocketAddr, new: SocketAddr) {
         let (one, other, now) = (old.ip().to_canonical(), new.ip().to_canonical(), self.runtime.now());
         if self.takeovers.borrow_mut().is_returned(initiator, [one, other], now)
             && let Some(is_last) = self.admit(initiator, "duplicate")
@@ -117,20 +117,19 @@ impl Refusals {
     }
 
     /// Records a successful login.
-    pub fn note_login(&self, initiator: &str, target: &str) {
+    pub(crate) fn note_login(&self, initiator: &str, target: &str) {
         self.turned_away.borrow_mut().remove(&(initiator.to_string(), target.to_string()));
     }
 
     /// The initiators that a limit has turned away recently.
-    #[must_use]
-    pub fn turned_away(&self) -> Vec<String> {
+    pub(crate) fn turned_away(&self) -> Vec<String> {
         let mut turned_away = self.turned_away.borrow_mut();
         turned_away.retain(|_, at| self.runtime.now().since(*at) < TURNED_AWAY_TIME);
         BTreeSet::from_iter(turned_away.keys().map(|(initiator, _)| initiator)).into_iter().cloned().collect()
     }
 
     /// Reports a discovery at `portal` that returned no targets.
-    pub fn report_empty_discovery(&self, initiator: &str, portal: &str) {
+    pub(crate) fn report_empty_discovery(&self, initiator: &str, portal: &str) {
         if self.is_starting() {
             return;
         }

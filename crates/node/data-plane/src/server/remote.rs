@@ -64,7 +64,7 @@ impl<M: Machine> Remote<M> {
     }
 
     /// Asks the I/O thread to confirm that it is running, unless an answer is outstanding.
-    pub fn probe(&mut self) {
+    pub(crate) fn probe(&mut self) {
         if self.probed_ms.is_none() && self.deferred.is_none() {
             self.probed_ms = Some(clock_ms());
             self.requests.batch.push(Request::Probe);
@@ -72,12 +72,12 @@ impl<M: Machine> Remote<M> {
     }
 
     /// The latest time after which the I/O thread is known to have served this connection.
-    pub fn confirmed_ms(&self) -> u64 {
+    pub(crate) fn confirmed_ms(&self) -> u64 {
         self.confirmed_ms
     }
 
     /// Asks for the transport to be returned.
-    pub fn recall(&mut self) {
+    pub(crate) fn recall(&mut self) {
         if self.deferred.is_none() {
             self.deferred = Some(Vec::new());
             self.requests.batch.push(Request::Return);

@@ -85,7 +85,7 @@ impl Server {
     }
 
     /// Ends the sessions of a volume that is to be deleted, and waits until they have drained.
-    pub async fn end_sessions_of(&self, volume: VolumeId) {
+    pub(crate) async fn end_sessions_of(&self, volume: VolumeId) {
         self.targets.access.set(volume, VolumeAccess::default());
         let drains = self.drop_stale_paths(|id| id == volume);
         self.drop_sessions(|attachment| attachment.volume == Some(volume)).await;
@@ -168,9 +168,9 @@ mod tests {
         let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&tokio, async {
             let (runtime, buffers, access) =
-                (TokioRuntime::start().handle(), BufferPool::new(0), Rc::new(Access::new(false)));
+                (TokioRuntime::start(), BufferPool::new(0), Rc::new(Access::new(false, Default::default())));
             let target = SharedTarget { members: ["host".to_owned()].into(), ..SharedTarget::default() };
-            access.targets().borrow_mut().insert("subsystem".to_owned(), target.into());
+            access.targets.borrow_mut().insert("subsystem".to_owned(), target.into());
             let (events, ..) = gemel_node::event_log::open(directory, 10).unwrap();
             let engine = Engine::start(EnginePreference::Threads).unwrap();
             let (state, kick) = (ControlState::default(), driver::spawn(engine.clone(), Duration::ZERO));

@@ -41,7 +41,7 @@ impl StallDetector {
 }
 
 /// Whether a thread that last made progress at `progress_ms` has stalled.
-pub fn is_stalled_since(progress_ms: u64) -> bool {
+pub(crate) fn is_stalled_since(progress_ms: u64) -> bool {
     clock_ms().saturating_sub(progress_ms) > STALL_THRESHOLD_MS
 }
 

@@ -70,7 +70,7 @@ impl Targets {
 
     /// Gives the I/O thread a searcher for the command's volume, if it has asked for one.
     #[inline]
-    pub fn renew_searcher<M: Machine>(
+    pub(crate) fn renew_searcher<M: Machine>(
         &self,
         ahead: &Ahead,
         admitted: &Admitted<Device>,
@@ -84,7 +84,7 @@ impl Targets {
     }
 
     /// The volumes of a target that are open on this node.
-    pub fn volumes_of(&self, target: &Target) -> Vec<Rc<ServedVolume>> {
+    pub(crate) fn volumes_of(&self, target: &Target) -> Vec<Rc<ServedVolume>> {
         match target {
             Target::Own(volume) => vec![volume.clone()],
             Target::Shared(shared) => {
@@ -95,7 +95,7 @@ impl Targets {
 
     /// Whether `initiator` can fail over only after losing its sessions with this target. A session stays as long as one of
     /// its LUNs works.
-    pub fn is_stranded(&self, initiator: &str, target: &Target) -> bool {
+    pub(crate) fn is_stranded(&self, initiator: &str, target: &Target) -> bool {
         let volumes = self.volumes_of(target);
         volumes.iter().all(|volume| !volume.unit.serves() && !volume.unit.is_forwarding())
             && volumes.iter().any(|volume| volume.unit.stranded_registrants().contains(initiator))
@@ -113,7 +113,7 @@ impl Targets {
         let (volume, session) = match self.find(&initiator, &target)? {
             Target::Own(volume) => {
                 throttle.set_luns(&[(0, volume.id)]);
-                (Some(volume.id), Session::with_throttle(nexus, None, Box::new(OneVolume(volume)), throttle))
+                (Some(volume.id), Session::new(nexus, None, Box::new(OneVolume(volume)), throttle))
             }
             Target::Shared(shared) => {
                 throttle.set_luns(&shared.luns);
@@ -123,7 +123,7 @@ impl Targets {
                     target: target.clone(),
                     peer,
                 };
-                (None, Session::with_throttle(nexus, Some(target.as_str().into()), Box::new(luns), throttle))
+                (None, Session::new(nexus, Some(target.as_str().into()), Box::new(luns), throttle))
             }
         };
         Some(Attachment {

@@ -42,19 +42,18 @@ fn a_transport_leaves_under_load_and_returns_for_text_low_load_idleness_and_logo
         let (stream, _) = listener.accept().await.unwrap();
         stream.set_nodelay(true).unwrap();
         let (policy, budget) = (Rc::new(OneTarget), DataBudget::new(64 << 20, 0));
-        let context = ConnectionContext {
+        let pool = BufferPool::new(16 << 20);
+        let context = |waker| ConnectionContext {
             settings: Rc::default(),
             policy: policy.clone(),
-            pool: BufferPool::new(16 << 20),
+            pool: pool.clone(),
             budget: budget.clone(),
             portal: Portal { address: address.to_string(), group_tag: 1 },
             random: LoginRandom::from_bytes([1; LoginRandom::LENGTH]),
-            wake: Rc::new(|| ()),
+            waker,
         };
-        let transport = Transport::new(stream, context.pool.clone(), Arc::default(), |now, waker| {
-            let mut machine = Connection::new(context, now);
-            machine.set_waker(waker);
-            machine
+        let transport = Transport::new(stream, pool.clone(), Arc::default(), |now, waker| {
+            Connection::new(context(waker), now)
         });
         let placement = Placement::new(transport, Rc::new(Workers::current()), policy);
         let reason = echo(placement, &moves).await;

@@ -90,18 +90,18 @@ impl<M: Machine> Transfers<M> {
     }
 
     /// Whether the transfers that have ended must be reported now.
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.is_due
     }
 
     /// The next transfer that has ended.
-    pub fn pop_ended(&mut self) -> Option<(M::Task, Outcome)> {
+    pub(crate) fn pop_ended(&mut self) -> Option<(M::Task, Outcome)> {
         self.is_due = false;
         self.ended.pop_front()
     }
 
     /// Gives up the running transfers, which cannot change threads.
-    pub fn into_ended(mut self) -> Ended<M> {
+    pub(crate) fn into_ended(mut self) -> Ended<M> {
         self.abandon(Duration::ZERO);
         self.ended
     }

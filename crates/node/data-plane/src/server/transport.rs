@@ -144,12 +144,12 @@ impl<M: Machine> Transport<M> {
     }
 
     /// Whether it can go to an I/O thread.
-    pub fn can_leave(&self) -> bool {
+    pub(crate) fn can_leave(&self) -> bool {
         !self.machine.is_closing() && !self.machine.needs_policy()
     }
 
     /// Detaches a logged-in transport from this thread.
-    pub fn into_portable(self) -> PortableTransport<M> {
+    pub(crate) fn into_portable(self) -> PortableTransport<M> {
         let stream = self.stream.map_or_else(|| Err(io::ErrorKind::NotConnected.into()), TcpStream::into_std);
         PortableTransport {
             stream,
@@ -160,7 +160,7 @@ impl<M: Machine> Transport<M> {
     }
 
     /// The socket of a connection that has ended, unless the initiator has disconnected.
-    pub fn into_open_stream(self) -> Option<TcpStream> {
+    pub(crate) fn into_open_stream(self) -> Option<TcpStream> {
         self.stream.filter(|_| !self.machine.is_disconnected())
     }
 
@@ -180,14 +180,14 @@ impl<M: Machine> Transport<M> {
     }
 
     /// Starts a turn: one poll of the task that runs the transport.
-    pub fn begin_turn(&mut self, context: &Context<'_>) {
+    pub(crate) fn begin_turn(&mut self, context: &Context<'_>) {
         (self.received, self.sent, self.now) = (0, 0, self.shared.now());
         self.shared.memory.waker.register(context.waker());
     }
 
     /// Whether the turn is over after an iteration that made progress or not. If so, the task will be woken when there
     /// is more to do.
-    pub fn ends_turn(&mut self, context: &mut Context<'_>, is_busy: bool) -> bool {
+    pub(crate) fn ends_turn(&mut self, context: &mut Context<'_>, is_busy: bool) -> bool {
         if self.received.max(self.sent) >= TURN_BYTES {
             wake_after_others(context);
             return true;
@@ -201,7 +201,7 @@ impl<M: Machine> Transport<M> {
     }
 
     /// Handles released memory, transfers and the timer, and reads once. Returns whether anything happened.
-    pub fn poll_input(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn poll_input(&mut self, context: &mut Context<'_>) -> bool {
         let is_set = &self.shared.memory.is_set;
         let has_memory = is_set.load(Ordering::Acquire) && is_set.swap(false, Ordering::AcqRel);
         if has_memory {
@@ -214,7 +214,7 @@ impl<M: Machine> Transport<M> {
 
     /// Sends until the output is empty, the socket would block, or the turn is used up. Returns whether anything
     /// happened.
-    pub fn poll_transmit(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn poll_transmit(&mut self, context: &mut Context<'_>) -> bool {
         let Some(stream) = &self.stream else { return false };
         let mut any = false;
         while !self.machine.is_flushed() {
@@ -249,7 +249,7 @@ impl<M: Machine> Transport<M> {
     }
 
     /// Ready when a closed connection has sent its remaining output, or has run out of time for that.
-    pub fn poll_flushed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_flushed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.machine.is_flushed() {
             return Poll::Ready(());
         }
@@ -363,7 +363,7 @@ fn leading<'a, 'b>(slices: &'a [IoSlice<'b>], bytes: usize) -> &'a [IoSlice<'b>]
 }
 
 /// Iterations of one turn.
-pub const MAX_ITERATIONS: usize = 4;
+pub(crate) const MAX_ITERATIONS: usize = 4;
 /// A turn ends once it has received or sent this much.
 const TURN_BYTES: usize = 256 << 10;
 /// Pieces of one vectored send.

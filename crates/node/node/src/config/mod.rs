@@ -54,7 +54,6 @@ pub struct Config {
     /// Disks and memory of the pool.
     pub pool: PoolConfig,
     /// The other node and the witness. Absent on a single node.
-    #[serde(default)]
     pub pair: Option<PeerSettings>,
     /// Mirroring and failover timeouts.
     #[serde(default)]
@@ -78,7 +77,6 @@ pub struct Config {
     #[serde(default)]
     pub shutdown: ShutdownConfig,
     /// Floating addresses, for hosts without multipath.
-    #[serde(default)]
     pub floating: Option<FloatingConfig>,
     /// Commands before and after snapshots.
     #[serde(default)]
@@ -87,10 +85,8 @@ pub struct Config {
     #[serde(default)]
     pub replication: ReplicationConfig,
     /// The UPS of this node's room.
-    #[serde(default)]
     pub ups: Option<UpsConfig>,
     /// The LDAP directory whose users may sign in to the console.
-    #[serde(default)]
     pub ldap: Option<LdapConfig>,
 }
 
@@ -103,44 +99,40 @@ pub struct PoolConfig {
     #[serde(default)]
     pub fast_disks: Vec<PathBuf>,
     /// The parity disks of each tier when the pool is formatted. `None` is one.
-    #[serde(default)]
     pub parity: Option<Bounded<1, 2>>,
     /// The key file for disk encryption. Without it, new disks are unencrypted.
-    #[serde(default)]
     pub key_file: Option<PathBuf>,
     /// The disk I/O engine.
     #[serde(default)]
     pub engine: EngineChoice,
     /// How long the data plane polls for completions before it sleeps while I/O is in flight, in microseconds. 0
     /// disables polling.
-    #[serde(default = "default_spin_us")]
+    #[serde(default = "Bounded::of::<100>")]
     pub spin_us: Bounded<0, 1000>,
     /// Usage at which hosts are warned, in percent. Applies to this pool, the other node's pool and the volume's quota.
-    #[serde(default = "default_soft_threshold_percent")]
+    #[serde(default = "Bounded::of::<80>")]
     pub soft_threshold_percent: Bounded<1, 99>,
     /// Discards free segments on the disks.
     #[serde(default)]
     pub discard: bool,
     /// Days between automatic scrubs. 0 disables them.
-    #[serde(default = "default_scrub_interval_days")]
+    #[serde(default = "Bounded::of::<7>")]
     pub scrub_interval_days: Bounded<0, 365>,
     /// Replaces a failing disk with a spare, provided that all other disks are healthy.
-    #[serde(default = "default_retire_failing_disks")]
+    #[serde(default = "default_true")]
     pub retire_failing_disks: bool,
     /// Defragments the pool while the write load is low.
-    #[serde(default = "default_defragment")]
+    #[serde(default = "default_true")]
     pub defragment: bool,
     /// Memory for the block map. With `None`, its cache follows the machine's memory.
-    #[serde(default)]
     pub map_memory: Option<ByteSize>,
     /// Memory for the read cache. `None` follows the machine's memory.
-    #[serde(default)]
     pub cache_memory: Option<ByteSize>,
     /// How long startup waits for missing pool disks.
-    #[serde(default = "default_wait_for_disks_s")]
+    #[serde(default = "Bounded::of::<60>")]
     pub wait_for_disks_s: Bounded<0, 3600>,
     /// How long writes wait for an unresponsive disk before it is marked failed.
-    #[serde(default = "default_disk_timeout_s")]
+    #[serde(default = "Bounded::of::<20>")]
     pub disk_timeout_s: Bounded<5, 600>,
 }
 
@@ -257,23 +249,7 @@ fn default_state_dir() -> PathBuf {
     PathBuf::from("/var/lib/gemel")
 }
 
-fn default_scrub_interval_days() -> Bounded<0, 365> {
-    Bounded::new(7)
-}
-
-fn default_wait_for_disks_s() -> Bounded<0, 3600> {
-    Bounded::new(60)
-}
-
-fn default_disk_timeout_s() -> Bounded<5, 600> {
-    Bounded::new(20)
-}
-
-fn default_retire_failing_disks() -> bool {
-    true
-}
-
-fn default_defragment() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -281,14 +257,6 @@ fn default_defragment() -> bool {
 fn default_io_threads() -> Bounded<1, 64> {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     Bounded::new(if cores <= 3 { cores.saturating_sub(1).max(1) } else { (cores - 2).min(16) })
-}
-
-fn default_soft_threshold_percent() -> Bounded<1, 99> {
-    Bounded::new(80)
-}
-
-fn default_spin_us() -> Bounded<0, 1000> {
-    Bounded::new(100)
 }
 
 impl Config {

@@ -39,6 +39,11 @@ impl<const MIN: u64, const MAX: u64> Bounded<MIN, MAX> {
         Self(number)
     }
 
+    /// The default `N` of a configuration key.
+    pub(super) fn of<const N: u64>() -> Self {
+        Self::new(N)
+    }
+
     /// The number.
     pub fn get(self) -> u64 {
         self.0

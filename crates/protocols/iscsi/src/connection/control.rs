@@ -38,7 +38,7 @@ impl FullFeature {
             serials: self.response_serials(channel),
         };
         let digests = self.parameters.digests;
-        channel.transmitter.push_unbudgeted(answer.emit(), Self::payload(data), digests);
+        channel.transmitter.push_unbudgeted(answer.emit(), data.into(), digests);
     }
 
     /// Pings the initiator.
@@ -127,7 +127,7 @@ impl FullFeature {
         let time = self.basis.settings.logout_timeout;
         self.logout_deadline = Some(after(channel.now, time));
         let within_s = u16::try_from(time.as_secs().max(1)).unwrap_or(u16::MAX);
-        self.send_asynchronous(channel, AsynchronousEvent::LogoutRequested { within_s }, [0; 8], &[]);
+        self.send_asynchronous(channel, AsynchronousEvent::LogoutRequested { within_s });
     }
 
     /// Announces that the session is about to be dropped (event 3).
@@ -139,29 +139,12 @@ impl FullFeature {
             time_to_wait_s: self.parameters.time_to_wait_s,
             time_to_retain_s: 0,
         };
-        self.send_asynchronous(channel, event, [0; 8], &[]);
+        self.send_asynchronous(channel, event);
     }
 
-    /// Sends a SCSI event (event 0).
-    pub(super) fn send_scsi_event(&mut self, channel: &mut Channel, lun: [u8; 8], sense: &[u8]) {
-        if self.is_discovery() || channel.closing.is_some() {
-            return;
-        }
-        let sense = &sense[..sense.len().min(MAXIMUM_EVENT_SENSE)];
-        let length = sense.len() as u16;
-        let data = [&length.to_be_bytes()[..], sense].concat();
-        self.send_asynchronous(channel, AsynchronousEvent::Scsi, lun, &data);
-    }
-
-    fn send_asynchronous(
-        &mut self,
-        channel: &mut Channel,
-        event: AsynchronousEvent,
-        lun: [u8; 8],
-        data: &[u8],
-    ) {
-        let message = AsynchronousMessage { event, lun, serials: self.response_serials(channel) };
-        channel.transmitter.push_pdu(message.emit(), data, self.parameters.digests);
+    fn send_asynchronous(&mut self, channel: &mut Channel, event: AsynchronousEvent) {
+        let message = AsynchronousMessage { event, lun: [0; 8], serials: self.response_serials(channel) };
+        channel.transmitter.push_pdu(message.emit(), &[], self.parameters.digests);
     }
 
     fn send_logout_response(&mut self, channel: &mut Channel, tag: InitiatorTaskTag, result: LogoutResult) {
@@ -193,7 +176,7 @@ impl FullFeature {
             serials: self.response_serials(channel),
         };
         let digests = self.parameters.digests;
-        channel.transmitter.push_unbudgeted(response.emit(), Self::payload(part), digests);
+        channel.transmitter.push_unbudgeted(response.emit(), part.into(), digests);
         self.text = (!is_final).then_some(exchange);
     }
 
@@ -210,6 +193,3 @@ impl TextExchange {
 
 /// Longest data segment of a text response.
 const TEXT_SEGMENT_LIMIT: usize = 256 << 10;
-
-/// Maximum sense data of an event, as SPC-4 limits it.
-const MAXIMUM_EVENT_SENSE: usize = 252;

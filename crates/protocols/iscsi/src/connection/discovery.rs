@@ -4,7 +4,7 @@
 use super::Channel;
 use super::full_feature::FullFeature;
 use crate::login::SessionKind;
-use crate::login::negotiation::{IRRELEVANT, NOT_UNDERSTOOD, REJECT, receive_length};
+use crate::login::negotiation::{IRRELEVANT, NOT_UNDERSTOOD, OperationalKey, REJECT, receive_length};
 use crate::names::IscsiName;
 use crate::text::{KeyValue, TextError, TextWriter, parse_keys};
 
@@ -29,29 +29,10 @@ pub(super) fn answer(
             "InitiatorAlias" => {}
             // Ignore answers to offers that we never made.
             _ if matches!(value, NOT_UNDERSTOOD | IRRELEVANT | REJECT) => {}
-            "InitiatorName"
-            | "TargetName"
-            | "SessionType"
-            | "AuthMethod"
-            | "HeaderDigest"
-            | "DataDigest"
-            | "MaxConnections"
-            | "InitialR2T"
-            | "ImmediateData"
-            | "MaxBurstLength"
-            | "FirstBurstLength"
-            | "DefaultTime2Wait"
-            | "DefaultTime2Retain"
-            | "MaxOutstandingR2T"
-            | "DataPDUInOrder"
-            | "DataSequenceInOrder"
-            | "ErrorRecoveryLevel"
-            | "TaskReporting"
-            | "iSCSIProtocolLevel"
-            | "IFMarker"
-            | "OFMarker"
-            | "IFMarkInt"
-            | "OFMarkInt" => reply.push(key, REJECT),
+            "InitiatorName" | "TargetName" | "SessionType" | "AuthMethod" => reply.push(key, REJECT),
+            _ if OperationalKey::of_name(key).is_some_and(|key| !key.is_declaration()) => {
+                reply.push(key, REJECT);
+            }
             _ => reply.push(key, NOT_UNDERSTOOD),
         }
     }

@@ -6,8 +6,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::control::TextExchange;
 use super::event::{CloseReason, ProtocolFault};
 use super::management::PendingManagement;
@@ -26,7 +24,6 @@ use crate::text::MAXIMUM_TEXT_LENGTH;
 use gemel_base::runtime::Instant;
 
 /// State of a session with its one connection.
-#[derive(Debug)]
 pub(super) struct FullFeature {
     pub(super) basis: Resources,
     pub(super) session: SessionRequest,
@@ -157,14 +154,6 @@ impl FullFeature {
         }
     }
 
-    pub(super) fn session(&self) -> &SessionRequest {
-        &self.session
-    }
-
-    pub(super) fn parameters(&self) -> &Parameters {
-        &self.parameters
-    }
-
     pub(super) fn is_drained(&self) -> bool {
         self.delivered == 0
     }
@@ -194,7 +183,7 @@ impl FullFeature {
         };
         let request = match pdu {
             InitiatorPdu::Login(_) => return refused(header, RejectReason::ProtocolError),
-            InitiatorPdu::Snack(_) => return refused(header, RejectReason::SnackReject),
+            InitiatorPdu::Snack => return refused(header, RejectReason::SnackReject),
             // In a discovery session only text and logout have a meaning (section 4.3).
             InitiatorPdu::ScsiCommand(_)
             | InitiatorPdu::TaskManagement(_)
@@ -420,11 +409,6 @@ impl FullFeature {
         self.text = None;
         self.memory_queue = VecDeque::new();
         self.basis.budget.stop_waiting();
-    }
-
-    /// Converts text into a payload.
-    pub(super) fn payload(text: Vec<u8>) -> Bytes {
-        Bytes::from(text)
     }
 }
 

@@ -6,7 +6,7 @@
 //! - After every call, drain [`Connection::poll_event`]. Then send the bytes from [`Connection::transmit_slices`], and
 //!   report them with [`Connection::handle_transmitted`].
 //! - Call [`Connection::handle_timeout`] at [`Connection::next_timeout`], and [`Connection::handle_wake`] after the
-//!   context's `wake` was called.
+//!   context's `waker` was woken.
 //! - Complete or abandon every delivered command, even after the connection has closed. After [`Event::Close`], close
 //!   the socket once [`Connection::is_flushed`], and release the session (`Sessions::release`) once
 //!   [`Connection::is_drained`] too.
@@ -27,7 +27,6 @@ mod discovery;
 mod event;
 mod fairness;
 mod full_feature;
-mod local_wake;
 mod management;
 mod portable;
 mod receive;
@@ -48,12 +47,11 @@ pub use self::event::{
     CloseReason, Command, Event, ManagementId, ProtocolFault, ScsiResult, TaskId, TaskManagement,
 };
 use self::full_feature::{FullFeature, PduClass};
-use self::local_wake::LocalWake;
 use self::portable::LocalPolicy;
 pub use self::portable::PortableConnection;
 use self::receive::{Destination, Received, Receiver};
 use self::transmit::Transmitter;
-use super::budget::{DataBudget, MemberBudget, Wake};
+use super::budget::{DataBudget, MemberBudget};
 use super::login::{
     CompletedLogin, Login, LoginClaim, LoginContext, LoginFailure, LoginFault, LoginRandom, LoginReply,
     LoginStep, SessionRequest,
@@ -84,28 +82,18 @@ pub struct ConnectionContext {
     pub portal: Portal,
     /// Fresh random bytes.
     pub random: LoginRandom,
-    /// Called when memory that the connection is waiting for may be available. Call `handle_wake` soon afterwards.
-    pub wake: Wake,
-}
-
-impl std::fmt::Debug for ConnectionContext {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ConnectionContext").field("portal", &self.portal).finish_non_exhaustive()
-    }
+    /// Woken when memory that the connection is waiting for may be available. Call `handle_wake` soon afterwards.
+    pub waker: std::task::Waker,
 }
 
 /// The state machine of one connection.
-#[derive(Debug)]
 pub struct Connection {
     channel: Channel,
     phase: Phase,
     /// The identity claimed by a failed login.
     failed: Option<Box<LoginClaim>>,
-    /// The context's `wake`, until a waker replaces it.
-    wake: Option<LocalWake>,
 }
 
-#[derive(Debug)]
 enum Phase {
     Login(Box<LoginPhase>),
     /// Login is complete and waits for its session to be admitted.
@@ -115,14 +103,12 @@ enum Phase {
     Ended,
 }
 
-#[derive(Debug)]
 struct LoginPhase {
     login: Login,
     deadline: Instant,
     basis: Resources,
 }
 
-#[derive(Debug)]
 struct AdmissionPhase {
     completed: CompletedLogin,
     /// The login's deadline. It is needed because a disconnect is not noticed in this phase.
@@ -147,14 +133,7 @@ struct Resources {
     has_luns: bool,
 }
 
-impl std::fmt::Debug for Resources {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Basis").field("budget", &self.budget).finish_non_exhaustive()
-    }
-}
-
 /// The state that all phases share: receiver, transmitter and events.
-#[derive(Debug)]
 struct Channel<P = LocalPolicy> {
     policy: P,
     receiver: Receiver<PduClass>,
@@ -176,7 +155,7 @@ struct Channel<P = LocalPolicy> {
 impl Connection {
     /// A connection that was just accepted.
     pub fn new(context: ConnectionContext, now: Instant) -> Self {
-        let ConnectionContext { settings, policy, pool, budget, portal, random, wake } = context;
+        let ConnectionContext { settings, policy, pool, budget, portal, random, waker } = context;
         let transfer_length = settings.transfer_length.min(largest_transfer(&budget));
         let channel = Channel {
             policy: LocalPolicy(Some(policy.clone())),
@@ -194,7 +173,6 @@ impl Connection {
         let deadline = after(now, settings.login_timeout);
         let login =
             Login::new(LoginContext { settings: settings.clone(), policy, portal: portal.clone(), random });
-        let (wake, waker) = LocalWake::register(wake);
         let basis = Resources {
             settings: TargetSettings::clone(&settings),
             portal,
@@ -207,7 +185,7 @@ impl Connection {
             has_luns: false,
         };
         let phase = Phase::Login(Box::new(LoginPhase { login, deadline, basis }));
-        Self { channel, phase, failed: None, wake: Some(wake) }
+        Self { channel, phase, failed: None }
     }
 
     /// The buffer to read into. It is empty while reading is paused, and any other call may end the pause.
@@ -278,14 +256,6 @@ impl Connection {
         self.channel.closing
     }
 
-    /// The session, from full feature phase on.
-    pub fn session(&self) -> Option<&SessionRequest> {
-        match &self.phase {
-            Phase::FullFeature(full) => Some(full.session()),
-            _ => None,
-        }
-    }
-
     /// The identity that the initiator claimed, if it sent one and the connection ended without a session.
     pub fn failed_login(&self) -> Option<&LoginClaim> {
         self.failed.as_deref()
@@ -294,7 +264,7 @@ impl Connection {
     /// The negotiated parameters, from full feature phase on.
     pub fn parameters(&self) -> Option<&Parameters> {
         match &self.phase {
-            Phase::FullFeature(full) => Some(full.parameters()),
+            Phase::FullFeature(full) => Some(&full.parameters),
             _ => None,
         }
     }
@@ -371,14 +341,6 @@ impl Connection {
         match &mut self.phase {
             Phase::FullFeature(full) => full.begin_async_logout(&mut self.channel),
             _ => self.close(CloseReason::Dropped),
-        }
-    }
-
-    /// Sends a SCSI asynchronous event with its sense data (section 11.9).
-    pub fn send_scsi_event(&mut self, lun: [u8; 8], sense: &[u8], now: Instant) {
-        self.channel.now = now;
-        if let Phase::FullFeature(full) = &mut self.phase {
-            full.send_scsi_event(&mut self.channel, lun, sense);
         }
     }
 
@@ -470,7 +432,7 @@ impl Connection {
     fn limits(&self) -> (Digests, usize) {
         match &self.phase {
             Phase::FullFeature(full) => {
-                let parameters = full.parameters();
+                let parameters = &full.parameters;
                 (parameters.digests, parameters.receive_data_segment_length as usize)
             }
             _ => (Digests::default(), DEFAULT_DATA_SEGMENT_LENGTH as usize),

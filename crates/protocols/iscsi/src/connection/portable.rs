@@ -5,7 +5,6 @@
 //! it stops reading at a text request until it is resumed with the policy.
 
 use std::rc::Rc;
-use std::task::Waker;
 
 use super::full_feature::{FullFeature, PduClass, Request, RequestPdu};
 use super::{Channel, Connection, Phase};
@@ -13,7 +12,6 @@ use crate::policy::LoginPolicy;
 use gemel_base::runtime::Instant;
 
 /// A connection in full feature phase that can be sent to another thread.
-#[derive(Debug)]
 pub struct PortableConnection {
     channel: Channel<()>,
     full: Box<FullFeature>,
@@ -21,32 +19,16 @@ pub struct PortableConnection {
 
 impl PortableConnection {
     /// Continues on the calling thread. Without `policy`, watch [`Connection::needs_policy`].
-    #[must_use]
     pub fn resume(self, policy: Option<Rc<dyn LoginPolicy>>, now: Instant) -> Connection {
         let mut channel = self.channel.with_policy(LocalPolicy(policy));
         channel.now = now;
-        let mut connection =
-            Connection { channel, phase: Phase::FullFeature(self.full), failed: None, wake: None };
+        let mut connection = Connection { channel, phase: Phase::FullFeature(self.full), failed: None };
         connection.advance();
         connection
     }
 }
 
 impl Connection {
-    /// Replaces the context's `wake`, which works only on its own thread. If any connection of a budget runs on
-    /// another thread, all of them need a waker.
-    pub fn set_waker(&mut self, waker: Waker) {
-        self.wake = None;
-        let basis = match &mut self.phase {
-            Phase::Login(login) => &mut login.basis,
-            Phase::Admission(admission) => &mut admission.basis,
-            Phase::FullFeature(full) => &mut full.basis,
-            Phase::Ended => return,
-        };
-        basis.budget.set_waker(waker.clone());
-        basis.waker = waker;
-    }
-
     /// Whether the connection needs the login policy to go on: it is not logged in, or a text request is pending.
     pub fn needs_policy(&self) -> bool {
         let Phase::FullFeature(full) = &self.phase else { return true };
@@ -57,9 +39,8 @@ impl Connection {
     /// Detaches the connection from its thread.
     ///
     /// # Panics
-    /// If it has no session, or [`Self::set_waker`] was never called.
+    /// If it has no session.
     pub fn into_portable(self) -> PortableConnection {
-        assert!(self.wake.is_none(), "a connection that moves needs a waker");
         let Phase::FullFeature(full) = self.phase else { panic!("only a logged-in connection can move") };
         PortableConnection { channel: self.channel.with_policy(()), full }
     }
@@ -67,12 +48,6 @@ impl Connection {
 
 /// The login policy, while the connection is on the policy's thread.
 pub(super) struct LocalPolicy(pub(super) Option<Rc<dyn LoginPolicy>>);
-
-impl std::fmt::Debug for LocalPolicy {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_some() { "present" } else { "absent" })
-    }
-}
 
 impl Channel {
     /// Whether the connection runs on another thread than the one that accepted it.

@@ -3,9 +3,9 @@
 //! Each request waits for its response. Text that the target sends in parts is gathered first, up to
 //! 64 KiB.
 
-use super::challenge::ChapAlgorithm;
 use super::connection::Serials;
 use super::{Connection, InitiatorError, LoginSettings, Parameters, ReceiveBuffer};
+use crate::login::chap::Algorithm;
 use crate::pdu::framing::append_pdu;
 use crate::pdu::{
     Digests, InitiatorTaskTag, LoginRequest, LoginResponse, LoginStatus, SerialNumber, Stage, TargetPdu,
@@ -37,7 +37,7 @@ enum Phase {
     /// CHAP_A.
     Algorithm,
     /// CHAP_N and CHAP_R, with the challenge to the target.
-    Response { algorithm: ChapAlgorithm },
+    Response { algorithm: Algorithm },
     /// No keys: the target takes another round to end the security stage.
     Transit,
     /// The operational keys.
@@ -184,7 +184,9 @@ impl Login {
                 _ => return Err(InitiatorError::Protocol("no authentication method was agreed on")),
             },
             Phase::Algorithm => {
-                let algorithm = value("CHAP_A").and_then(ChapAlgorithm::of_number);
+                let algorithm = value("CHAP_A")
+                    .and_then(|number| Algorithm::of_number(parse_number(number)?))
+                    .filter(|chosen| matches!(chosen, Algorithm::Md5 | Algorithm::Sha256));
                 let identifier = value("CHAP_I").and_then(|text| parse_number(text)?.try_into().ok());
                 let challenge = value("CHAP_C").and_then(chap_value);
                 let (Some(algorithm), Some(identifier), Some(challenge)) = (algorithm, identifier, challenge)
@@ -195,7 +197,7 @@ impl Login {
             }
             Phase::Response { algorithm } => {
                 if let Some(mutual) = &self.settings.mutual_chap {
-                    let expected = algorithm.respond(MUTUAL_IDENTIFIER, &mutual.secret, &self.challenge);
+                    let expected = algorithm.response(MUTUAL_IDENTIFIER, &mutual.secret, &self.challenge);
                     let answer = value("CHAP_R").and_then(chap_value);
                     if answer != Some(expected) || value("CHAP_N") != Some(&mutual.name) {
                         return Err(InitiatorError::Authentication);
@@ -222,9 +224,9 @@ impl Login {
         self.request(true, &[]);
     }
 
-    fn authenticate(&mut self, algorithm: ChapAlgorithm, identifier: u8, challenge: &[u8]) {
+    fn authenticate(&mut self, algorithm: Algorithm, identifier: u8, challenge: &[u8]) {
         let Some(chap) = &self.settings.chap else { unreachable!("CHAP is asked for only with a secret") };
-        let response = algorithm.respond(identifier, &chap.secret, challenge);
+        let response = algorithm.response(identifier, &chap.secret, challenge);
         let mut keys = vec![("CHAP_N", chap.name.clone()), ("CHAP_R", binary_text(&response))];
         if self.settings.mutual_chap.is_some() {
             keys.push(("CHAP_I", MUTUAL_IDENTIFIER.to_string()));

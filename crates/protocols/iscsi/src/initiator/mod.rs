@@ -19,7 +19,7 @@ mod tests;
 
 use bytes::Bytes;
 
-pub use challenge::{ChapAlgorithm, ChapSecret};
+pub use challenge::ChapSecret;
 pub use connection::{Connection, Serials};
 pub use login::{Login, LoginProgress, foreign_login, parse_keys, parse_keys_lossy};
 use stream::{ReceiveBuffer, TransmitQueue};

@@ -46,7 +46,7 @@ impl ReceiveBuffer {
         self.end += count;
     }
 
-    /// The first PDU, when it is all there. It stays until [`Self::consume`] takes it.
+    /// The first PDU, when it is all there. It stays until `Self::consume` takes it.
     ///
     /// # Errors
     /// As [`RawPdu::split`].
@@ -58,7 +58,7 @@ impl ReceiveBuffer {
     ///
     /// # Panics
     /// When there are fewer.
-    pub fn consume(&mut self, count: usize) {
+    pub(crate) fn consume(&mut self, count: usize) {
         assert!(count <= self.end - self.start);
         self.start += count;
     }

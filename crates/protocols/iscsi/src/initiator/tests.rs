@@ -30,7 +30,7 @@ fn unusual_but_legal_answers_are_accepted() {
     let mut settings = LoginSettings::normal("iqn.i", "iqn.t");
     settings.chap = Some(ChapSecret { name: "me".into(), secret: b"secret".into() });
     let mut progress = LoginProgress::Negotiating(foreign_login(settings, [1; 16]));
-    let proof = hex::encode(ChapAlgorithm::Md5.respond(16, b"secret", b"abc"));
+    let proof = hex::encode(crate::login::chap::Algorithm::Md5.response(16, b"secret", b"abc"));
     let operational = "FirstBurstLength=Irrelevant\0MaxBurstLength=0x10000\0HeaderDigest=CRC32C";
     for (request, stage, next, answer) in [
         ("CHAP,None", Stage::Security, None, "AuthMethod=CHAP\0"),

@@ -12,7 +12,7 @@ pub(super) const MAXIMUM_RESPONSE_LENGTH: usize = 32;
 
 /// Algorithms by their number in IANA's PPP registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Algorithm {
+pub(crate) enum Algorithm {
     Md5 = 5,
     Sha1 = 6,
     Sha256 = 7,
@@ -20,22 +20,13 @@ pub(super) enum Algorithm {
 }
 
 impl Algorithm {
-    pub(super) fn of_number(number: u32) -> Option<Self> {
+    pub(crate) fn of_number(number: u32) -> Option<Self> {
         match number {
             5 => Some(Self::Md5),
             6 => Some(Self::Sha1),
             7 => Some(Self::Sha256),
             8 => Some(Self::Sha3),
             _ => None,
-        }
-    }
-
-    pub(super) fn number_text(self) -> &'static str {
-        match self {
-            Self::Md5 => "5",
-            Self::Sha1 => "6",
-            Self::Sha256 => "7",
-            Self::Sha3 => "8",
         }
     }
 
@@ -49,13 +40,13 @@ impl Algorithm {
     }
 
     /// The response to a challenge: H(identifier, secret, challenge).
-    pub(super) fn response(self, identifier: u8, secret: &ChapSecret, challenge: &[u8]) -> Vec<u8> {
+    pub(crate) fn response(self, identifier: u8, secret: &[u8], challenge: &[u8]) -> Vec<u8> {
         fn hash<H: Digest>(parts: [&[u8]; 3]) -> Vec<u8> {
             let mut hash = H::new();
             parts.into_iter().for_each(|part| hash.update(part));
             hash.finalize().to_vec()
         }
-        let parts = [&[identifier], secret.reveal(), challenge];
+        let parts = [&[identifier], secret, challenge];
         match self {
             Self::Md5 => hash::<md5::Md5>(parts),
             Self::Sha1 => hash::<sha1::Sha1>(parts),
@@ -76,7 +67,7 @@ pub(super) struct Challenge {
 impl Challenge {
     /// Whether `response` is correct for `secret`. The comparison takes constant time.
     pub(super) fn accepts(&self, secret: &ChapSecret, response: &[u8]) -> bool {
-        let expected = self.algorithm.response(self.identifier, secret, &self.bytes);
+        let expected = self.algorithm.response(self.identifier, secret.reveal(), &self.bytes);
         expected.ct_eq(response).into()
     }
 }
@@ -90,8 +81,9 @@ mod tests {
         // Made with Python's hashlib from identifier 0x27, the secret and challenge below.
         let secret = ChapSecret::new("a secret of some length");
         let challenge: Vec<u8> = (0..16).collect();
-        let response =
-            |algorithm: Algorithm| crate::text::binary_text(&algorithm.response(0x27, &secret, &challenge));
+        let response = |algorithm: Algorithm| {
+            crate::text::binary_text(&algorithm.response(0x27, secret.reveal(), &challenge))
+        };
         assert_eq!(response(Algorithm::Md5), "0x572f18bd02f60f7050425e51ae526b4d");
         assert_eq!(response(Algorithm::Sha1), "0xb61f98cf58eed2c3f39b9ee0127391e84ab54f37");
         assert_eq!(
@@ -110,7 +102,7 @@ mod tests {
         for number in 5..=8 {
             let algorithm = Algorithm::of_number(number).unwrap();
             let challenge = Challenge { algorithm, identifier: 9, bytes: vec![7; 16] };
-            let right = algorithm.response(9, &secret, &[7; 16]);
+            let right = algorithm.response(9, secret.reveal(), &[7; 16]);
             assert_eq!(right.len(), algorithm.length());
             assert!(challenge.accepts(&secret, &right));
             assert!(!challenge.accepts(&secret, &right[1..]));

@@ -6,7 +6,7 @@
 //! rounds. Left to others: the serial numbers of the responses, timeouts, and whether the session may start immediately
 //! (`sessions`).
 
-mod chap;
+pub(crate) mod chap;
 pub(crate) mod negotiation;
 mod security;
 #[cfg(test)]
@@ -44,12 +44,6 @@ impl LoginRandom {
     pub fn from_bytes(bytes: [u8; Self::LENGTH]) -> Self {
         let [challenge @ .., identifier, a, b, c, d] = bytes;
         Self { challenge, identifier, status_sn: u32::from_be_bytes([a, b, c, d]) }
-    }
-}
-
-impl std::fmt::Debug for LoginRandom {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LoginRandom")
     }
 }
 
@@ -132,7 +126,6 @@ pub(super) struct LoginReply {
 }
 
 /// The login of one connection.
-#[derive(Debug)]
 pub(super) struct Login {
     pub(super) context: LoginContext,
     /// Fields that every request of the login repeats, from the first.
@@ -154,12 +147,6 @@ pub(super) struct LoginContext {
     pub(super) policy: Rc<dyn LoginPolicy>,
     pub(super) portal: Portal,
     pub(super) random: LoginRandom,
-}
-
-impl std::fmt::Debug for LoginContext {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LoginContext").field("portal", &self.portal).finish_non_exhaustive()
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -435,8 +422,6 @@ impl Login {
             Authorization::Granted => return Ok(()),
             Authorization::Denied => LoginStatus::AUTHORIZATION_FAILURE,
             Authorization::NotFound => LoginStatus::NOT_FOUND,
-            Authorization::Removed => LoginStatus::TARGET_REMOVED,
-            Authorization::Unavailable => LoginStatus::SERVICE_UNAVAILABLE,
             Authorization::Moved(address) => {
                 self.moved_to = Some(address);
                 return Err(LoginFailure {

@@ -126,7 +126,7 @@ impl Negotiation {
 
 /// Keys that login's operational stage knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OperationalKey {
+pub(crate) enum OperationalKey {
     HeaderDigest,
     DataDigest,
     MaxConnections,
@@ -153,7 +153,7 @@ pub(super) enum OperationalKey {
 }
 
 impl OperationalKey {
-    pub(super) fn of_name(name: &str) -> Option<Self> {
+    pub(crate) fn of_name(name: &str) -> Option<Self> {
         Some(match name {
             "HeaderDigest" => Self::HeaderDigest,
             "DataDigest" => Self::DataDigest,
@@ -200,7 +200,7 @@ impl OperationalKey {
     }
 
     /// Whether the key is a declaration, which is also allowed in the security stage.
-    pub(super) fn is_declaration(self) -> bool {
+    pub(crate) fn is_declaration(self) -> bool {
         matches!(self, Self::InitiatorAlias | Self::NodeArchitecture | Self::MaxRecvDataSegmentLength)
     }
 }

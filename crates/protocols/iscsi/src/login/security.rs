@@ -109,7 +109,7 @@ fn agree_on_algorithm(
         .ok_or(LoginFault::NoCommonMethod)?;
     let bytes = random.challenge[..algorithm.length()].to_vec();
     let challenge = Challenge { algorithm, identifier: random.identifier, bytes };
-    reply.push("CHAP_A", algorithm.number_text());
+    reply.push("CHAP_A", &(algorithm as u8).to_string());
     reply.push("CHAP_I", &challenge.identifier.to_string());
     reply.push("CHAP_C", &binary_text(&challenge.bytes));
     Ok(Proof::Response(credentials, challenge))
@@ -161,7 +161,7 @@ fn answer_challenge(
         // with our own responses (sections 9.2.1 and 12.1.3).
         return Err(LoginFault::Reflection.into());
     }
-    let response = challenge.algorithm.response(identifier, &outgoing.secret, &theirs);
+    let response = challenge.algorithm.response(identifier, outgoing.secret.reveal(), &theirs);
     reply.push("CHAP_N", &outgoing.name);
     reply.push("CHAP_R", &binary_text(&response));
     Ok(())

@@ -12,13 +12,13 @@ pub struct Cdb {
 }
 
 /// Longest CDB: its operation code, control and length leave 260 bytes (SPC-4, variable length).
-pub const MAXIMUM_CDB_LENGTH: usize = 260;
+pub(crate) const MAXIMUM_CDB_LENGTH: usize = 260;
 
 impl Cdb {
     /// A CDB of at most 16 bytes, padded with zeros as the header asks.
     ///
     /// # Panics
-    /// When `bytes` are longer than [`MAXIMUM_CDB_LENGTH`].
+    /// When `bytes` are longer than `MAXIMUM_CDB_LENGTH`.
     pub fn new(bytes: &[u8]) -> Self {
         assert!(bytes.len() <= MAXIMUM_CDB_LENGTH);
         let mut basic = [0; 16];

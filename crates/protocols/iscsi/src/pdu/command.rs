@@ -204,7 +204,7 @@ impl ScsiResponse {
     }
 
     /// The sense data in a response's data segment; empty when there is none or it is cut off.
-    pub fn sense_of(data_segment: &[u8]) -> &[u8] {
+    pub(crate) fn sense_of(data_segment: &[u8]) -> &[u8] {
         let Some((length, rest)) = data_segment.split_first_chunk() else { return &[] };
         rest.get(..usize::from(u16::from_be_bytes(*length))).unwrap_or(&[])
     }
@@ -216,7 +216,5 @@ pub struct ServiceResponse(pub u8);
 
 impl ServiceResponse {
     /// Command completed at target: the status is valid.
-    pub const COMPLETED: Self = Self(0);
-    /// Target failure: the status is not valid.
-    pub const TARGET_FAILURE: Self = Self(1);
+    pub(crate) const COMPLETED: Self = Self(0);
 }

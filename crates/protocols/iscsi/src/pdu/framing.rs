@@ -120,7 +120,7 @@ impl<'a> RawPdu<'a> {
 ///
 /// # Errors
 /// [`PduError::HeaderDigest`].
-pub fn check_headers(headers: &[u8], digests: Digests) -> Result<(), PduError> {
+pub(crate) fn check_headers(headers: &[u8], digests: Digests) -> Result<(), PduError> {
     if !digests.header {
         return Ok(());
     }
@@ -135,7 +135,7 @@ pub fn check_headers(headers: &[u8], digests: Digests) -> Result<(), PduError> {
 ///
 /// # Errors
 /// [`PduError::DataDigest`].
-pub fn check_data(data: Crc32c, trailer: &[u8], lengths: &PduLengths) -> Result<(), PduError> {
+pub(crate) fn check_data(data: Crc32c, trailer: &[u8], lengths: &PduLengths) -> Result<(), PduError> {
     if lengths.data_digest == 0 {
         return Ok(());
     }
@@ -146,7 +146,7 @@ pub fn check_data(data: Crc32c, trailer: &[u8], lengths: &PduLengths) -> Result<
 }
 
 /// Appends headers to `out`, with their length fields set, followed by the header digest.
-pub fn append_headers(
+pub(crate) fn append_headers(
     out: &mut Vec<u8>,
     mut header: BasicHeader,
     additional: &[u8],
@@ -165,7 +165,7 @@ pub fn append_headers(
 
 /// Appends to `out` what follows a data segment of `data_length` bytes whose own digest is `data`:
 /// padding and data digest. `data` is looked at only when data digests are in use.
-pub fn append_trailer(out: &mut Vec<u8>, data: Crc32c, data_length: usize, digests: Digests) {
+pub(crate) fn append_trailer(out: &mut Vec<u8>, data: Crc32c, data_length: usize, digests: Digests) {
     if data_length == 0 {
         return;
     }
@@ -185,7 +185,7 @@ pub fn append_pdu(out: &mut Vec<u8>, header: BasicHeader, additional: &[u8], dat
 }
 
 /// Length of a digest on the wire.
-pub const DIGEST_LENGTH: usize = 4;
+pub(crate) const DIGEST_LENGTH: usize = 4;
 
 /// A digest in the order of the wire: RFC 7143 section 13.1 sends bit 0 of the polynomial's
 /// reflected remainder first, which makes it little-endian.

@@ -4,7 +4,7 @@
 pub const BASIC_HEADER_LENGTH: usize = 48;
 
 /// Largest DataSegmentLength that fits its 24 bits.
-pub const MAXIMUM_DATA_SEGMENT_LENGTH: usize = (1 << 24) - 1;
+pub(crate) const MAXIMUM_DATA_SEGMENT_LENGTH: usize = (1 << 24) - 1;
 
 /// A basic header segment as it is on the wire.
 #[derive(Clone, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl BasicHeader {
     }
 
     /// The six bits of the opcode.
-    pub fn opcode_byte(&self) -> u8 {
+    pub(crate) fn opcode_byte(&self) -> u8 {
         self.0[0] & 0x3f
     }
 
@@ -42,7 +42,7 @@ impl BasicHeader {
     }
 
     /// Bytes of additional header segments that follow: 0 to 1020.
-    pub fn additional_length(&self) -> usize {
+    pub(crate) fn additional_length(&self) -> usize {
         usize::from(self.0[4]) * 4
     }
 
@@ -87,7 +87,7 @@ impl BasicHeader {
     ///
     /// # Panics
     /// When the lengths don't fit their fields: the sender's own limits keep them far below.
-    pub fn set_lengths(&mut self, additional_length: usize, data_segment_length: usize) {
+    pub(crate) fn set_lengths(&mut self, additional_length: usize, data_segment_length: usize) {
         assert!(additional_length.is_multiple_of(4) && additional_length <= 255 * 4);
         assert!(data_segment_length <= MAXIMUM_DATA_SEGMENT_LENGTH);
         let [_, high, middle, low] = (data_segment_length as u32).to_be_bytes();
@@ -181,7 +181,7 @@ pub enum Opcode {
 
 impl Opcode {
     /// The opcode in a header's six bits; `None` if it is undefined or vendor-specific.
-    pub fn of_byte(byte: u8) -> Option<Self> {
+    pub(crate) fn of_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             0x00 => Self::NopOut,
             0x01 => Self::ScsiCommand,

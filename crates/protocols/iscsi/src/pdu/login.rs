@@ -189,30 +189,24 @@ impl LoginStatus {
     /// The target has moved temporarily. The text has its address.
     pub const MOVED_TEMPORARILY: Self = Self { class: 1, detail: 1 };
     /// Miscellaneous initiator error.
-    pub const INITIATOR_ERROR: Self = Self { class: 2, detail: 0 };
+    pub(crate) const INITIATOR_ERROR: Self = Self { class: 2, detail: 0 };
     /// Authentication failed.
-    pub const AUTHENTICATION_FAILURE: Self = Self { class: 2, detail: 1 };
+    pub(crate) const AUTHENTICATION_FAILURE: Self = Self { class: 2, detail: 1 };
     /// The initiator may not use the target.
     pub const AUTHORIZATION_FAILURE: Self = Self { class: 2, detail: 2 };
     /// There is no such target.
     pub const NOT_FOUND: Self = Self { class: 2, detail: 3 };
-    /// The target was removed.
-    pub const TARGET_REMOVED: Self = Self { class: 2, detail: 4 };
     /// The versions have nothing in common.
-    pub const UNSUPPORTED_VERSION: Self = Self { class: 2, detail: 5 };
-    pub const TOO_MANY_CONNECTIONS: Self = Self { class: 2, detail: 6 };
+    pub(crate) const UNSUPPORTED_VERSION: Self = Self { class: 2, detail: 5 };
+    pub(crate) const TOO_MANY_CONNECTIONS: Self = Self { class: 2, detail: 6 };
     /// A required key is missing.
-    pub const MISSING_PARAMETER: Self = Self { class: 2, detail: 7 };
-    /// The session can't span to this connection.
-    pub const CANNOT_INCLUDE_IN_SESSION: Self = Self { class: 2, detail: 8 };
+    pub(crate) const MISSING_PARAMETER: Self = Self { class: 2, detail: 7 };
     /// The target does not support the session type.
-    pub const SESSION_TYPE_NOT_SUPPORTED: Self = Self { class: 2, detail: 9 };
+    pub(crate) const SESSION_TYPE_NOT_SUPPORTED: Self = Self { class: 2, detail: 9 };
     /// The session (TSIH) does not exist.
     pub const SESSION_DOES_NOT_EXIST: Self = Self { class: 2, detail: 10 };
     /// The request is invalid at this point of a login.
-    pub const INVALID_DURING_LOGIN: Self = Self { class: 2, detail: 11 };
-    /// The target failed.
-    pub const TARGET_ERROR: Self = Self { class: 3, detail: 0 };
+    pub(crate) const INVALID_DURING_LOGIN: Self = Self { class: 2, detail: 11 };
     /// The target is temporarily unavailable.
     pub const SERVICE_UNAVAILABLE: Self = Self { class: 3, detail: 1 };
     /// The target has too little memory or too many sessions.

@@ -18,7 +18,6 @@ pub mod nop;
 pub mod ready_to_transfer;
 pub mod reject;
 pub mod serial;
-pub mod snack;
 pub mod task_management;
 #[cfg(test)]
 mod tests;
@@ -36,7 +35,6 @@ pub use nop::{NopIn, NopOut};
 pub use ready_to_transfer::ReadyToTransfer;
 pub use reject::{Reject, RejectReason};
 pub use serial::{InitiatorTaskTag, ResponseSerials, SerialNumber, TargetTransferTag};
-pub use snack::{SnackRequest, SnackType};
 pub use task_management::{
     TaskManagementFunction, TaskManagementRequest, TaskManagementResponse, TaskManagementResult,
 };
@@ -54,12 +52,13 @@ pub enum InitiatorPdu {
     /// SCSI Data-Out.
     DataOut(DataOut),
     Logout(LogoutRequest),
-    Snack(SnackRequest),
+    /// A SNACK Request. Its fields are not read: at error recovery level 0 it is always rejected.
+    Snack,
 }
 
 impl InitiatorPdu {
     /// Reads the headers of a PDU from an initiator; `additional` is the AHS part as it was
-    /// received, [`BasicHeader::additional_length`] bytes.
+    /// received, `BasicHeader::additional_length` bytes.
     ///
     /// # Errors
     /// An opcode that initiators don't send, a reserved value, or a malformed additional header.
@@ -76,7 +75,10 @@ impl InitiatorPdu {
             Opcode::TextRequest => Self::Text(TextRequest::parse(header)?),
             Opcode::DataOut => Self::DataOut(DataOut::parse(header)),
             Opcode::LogoutRequest => Self::Logout(LogoutRequest::parse(header)?),
-            Opcode::SnackRequest => Self::Snack(SnackRequest::parse(header)?),
+            Opcode::SnackRequest => match header.byte(1) & 0x0f {
+                0..=3 => Self::Snack,
+                kind => return Err(PduError::Reserved { field: "Type", value: kind.into() }),
+            },
             _ => return Err(PduError::Opcode(header.opcode_byte())),
         })
     }

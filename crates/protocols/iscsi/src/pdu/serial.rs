@@ -20,13 +20,13 @@ impl SerialNumber {
     }
 
     /// Steps from `earlier` to this number, going up and wrapping.
-    pub fn distance_from(self, earlier: Self) -> u32 {
+    pub(crate) fn distance_from(self, earlier: Self) -> u32 {
         self.0.wrapping_sub(earlier.0)
     }
 
     /// Whether this number comes before `other`. Two numbers exactly half the circle apart, which
     /// RFC 1982 leaves undefined, are not before one another.
-    pub fn is_before(self, other: Self) -> bool {
+    pub(crate) fn is_before(self, other: Self) -> bool {
         let distance = other.0.wrapping_sub(self.0);
         distance != 0 && distance < 1 << 31
     }

@@ -96,17 +96,6 @@ fn initiator_pdus() -> Vec<InitiatorPdu> {
             expected_status_sn,
         }));
     }
-    for kind in [SnackType::DataOrR2t, SnackType::Status, SnackType::DataAck, SnackType::ResegmentedData] {
-        all.push(InitiatorPdu::Snack(SnackRequest {
-            kind,
-            lun: LUN,
-            initiator_task_tag: ITT,
-            target_transfer_tag: TTT,
-            expected_status_sn,
-            first_missing: 1,
-            run_length: 2,
-        }));
-    }
     all
 }
 
@@ -119,7 +108,7 @@ fn emit_initiator(pdu: &InitiatorPdu) -> (BasicHeader, Vec<u8>) {
         InitiatorPdu::Text(pdu) => (pdu.emit(), Vec::new()),
         InitiatorPdu::DataOut(pdu) => (pdu.emit(), Vec::new()),
         InitiatorPdu::Logout(pdu) => (pdu.emit(), Vec::new()),
-        InitiatorPdu::Snack(pdu) => (pdu.emit(), Vec::new()),
+        InitiatorPdu::Snack => unreachable!("a SNACK is never sent"),
     }
 }
 

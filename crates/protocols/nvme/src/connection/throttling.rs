@@ -1,6 +1,6 @@
 //! Holds back the commands of rate-limited volumes before they take memory ([`gemel_throttle`]).
 //!
-//! Guarantee: no command is held for longer than [`limits::THROTTLE_TIMEOUT`].
+//! Guarantee: no command is held for longer than `limits::THROTTLE_TIMEOUT`.
 
 use bytes::Bytes;
 

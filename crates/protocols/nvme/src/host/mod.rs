@@ -20,7 +20,7 @@ use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32c;
 pub use requests::Association;
 
-/// One connection. It expects the controller to accept its digests, and capsules of [`limits::CAPSULE_BYTES`].
+/// One connection. It expects the controller to accept its digests, and capsules of `limits::CAPSULE_BYTES`.
 pub struct Host {
     receiver: Receiver,
     transmitter: Transmitter,

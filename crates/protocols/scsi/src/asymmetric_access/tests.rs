@@ -9,7 +9,6 @@ use std::task::{Context, Wake, Waker};
 use rand::{RngExt, SeedableRng};
 
 use super::super::command::{Command, Status};
-use super::super::operation::Operation;
 use super::super::task_set::TaskAttribute;
 use super::super::testing::{Bench, good, nexus, run, sense_of};
 use super::*;
@@ -102,7 +101,7 @@ fn what_each_state_executes() {
     let in_standby = [0x25, 0x9e, 0x1a, 0x5a, 0x4d, 0x1d];
     for state in [AccessState::Standby, AccessState::Unavailable, AccessState::Transitioning] {
         let bench = without_device(state);
-        for operation in Operation::all() {
+        for operation in crate::operation::OPERATIONS {
             let mut cdb = vec![0; operation.usage.len()];
             (cdb[0], cdb[1]) = (operation.opcode, operation.service_action.unwrap_or(0) as u8);
             let response = bench.send(&cdb);
@@ -252,9 +251,9 @@ fn a_held_command_is_aborted_like_any_other() {
     let mut execution = pin!(bench.unit.execute(task, read()));
     let mut context = Context::from_waker(Waker::noop());
     assert!(execution.as_mut().poll(&mut context).is_pending());
-    run(bench.unit.abort_task(bench.nexus, 7).unwrap().wait());
+    run(bench.unit.tasks.abort_task(bench.nexus, 7).unwrap().wait());
     assert_eq!(run(execution), None);
-    assert!(bench.unit.asymmetric_access().held.borrow().is_empty(), "nothing is left of it");
+    assert!(bench.unit.asymmetric_access.held.borrow().is_empty(), "nothing is left of it");
     // A held command is answered when the hold times out.
     bench.runtime.time_stands.set(false);
     assert_eq!(sense_of(&bench.send(&[0x08, 0, 0, 0, 1, 0])), (2, 0x040a));

@@ -172,11 +172,6 @@ impl Forwarder {
         }
     }
 
-    /// Records that this node no longer has the device.
-    pub fn serves_no_more(&self, volume: VolumeId) {
-        self.begin(volume);
-    }
-
     /// Handles a new connection to the other node.
     pub fn connected(&self, link: Rc<dyn ForwardLink>) {
         self.disconnected();
@@ -267,7 +262,7 @@ impl Forwarder {
 
     /// Starts forwarding a volume that the other node serves, unless this node has the device. In that case one of the
     /// two nodes is deposed, which is reported shortly.
-    fn begin(&self, volume: VolumeId) {
+    pub fn begin(&self, volume: VolumeId) {
         let channel = self.shared.channel(volume).filter(|_| self.shared.is_welcome.get());
         let Some(channel) = channel else { return };
         let announced = self.shared.announced.borrow().get(&volume).cloned();

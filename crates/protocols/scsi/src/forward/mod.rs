@@ -10,7 +10,7 @@
 //!
 //! A forwarded command runs under the nexus of the real initiator port and the real target port, which is on the
 //! forwarding node. The serving node attaches that nexus to its unit as if the session were local
-//! ([`attach_forwarded`](crate::logical_unit::LogicalUnit::attach_forwarded)). It detaches the nexus when the
+//! (`attach_forwarded`). It detaches the nexus when the
 //! forwarding node reports the end of the session, or when the connection is lost. So reservations, INQUIRY pages and
 //! PREEMPT AND ABORT need no special rules: the registrant is the initiator with the forwarding node's relative target
 //! port.
@@ -58,7 +58,7 @@
 //! A forwarded command may wait for mirror writes, which the serving node sends to the forwarding node. These must
 //! never wait for a forwarded command, so each has its own connections and credits. The serving node accepts every
 //! message immediately. The forwarding node limits its commands in flight
-//! ([`FORWARDED_COMMANDS`](crate::limits::FORWARDED_COMMANDS), [`FORWARDED_BYTES`](crate::limits::FORWARDED_BYTES)),
+//! (`FORWARDED_COMMANDS`, [`FORWARDED_BYTES`](crate::limits::FORWARDED_BYTES)),
 //! and further ones get TASK SET FULL (I25). A command is forwarded only one hop: a node that does not serve rejects
 //! commands forwarded to it.
 

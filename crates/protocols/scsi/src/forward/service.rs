@@ -106,7 +106,7 @@ impl<D: BlockDevice + 'static> Service<D> {
         let term = self.shared.next_term.get();
         self.shared.next_term.set(term + 1);
         let shared = Rc::downgrade(&self.shared);
-        unit.watch_reservations(Rc::new(move |reservations| {
+        unit.reservations.watch(Rc::new(move |reservations| {
             let newest = shared.upgrade().and_then(|shared| shared.newest.borrow().upgrade());
             if let Some(newest) = newest.filter(|newest| newest.is_welcome.get()) {
                 newest.send(FromServing::Reservations { volume, term, reservations });

@@ -13,8 +13,8 @@ use crate::logical_unit::LogicalUnit;
 use crate::mutant::{self, Mutant};
 use crate::nexuses::AttentionWatch;
 use crate::operation::{Access, Kind, Operation};
+use crate::reservation::PersistedReservations;
 use crate::reservation::state::PersistentState;
-use crate::reservation::{PersistedReservations, ReservationWatch};
 use crate::sense::AdditionalSense;
 use crate::task_set::{Abort, Task};
 use gemel_volume::device::BlockDevice;
@@ -24,7 +24,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Attaches the nexus of a session on another node, with the unit attentions that were pending there. It gets no
     /// further unit attention, because it is already logged in to this same logical unit. `watch` is called with the
     /// pending conditions on each change of its queue.
-    pub fn attach_forwarded(
+    pub(crate) fn attach_forwarded(
         &self,
         nexus: Nexus,
         pending: &[AdditionalSense],
@@ -43,27 +43,21 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// Takes all pending unit attentions of a nexus, oldest first, to hand them to the node that takes the nexus over.
-    pub fn take_attentions(&self, nexus: NexusId) -> Vec<AdditionalSense> {
+    pub(crate) fn take_attentions(&self, nexus: NexusId) -> Vec<AdditionalSense> {
         std::iter::from_fn(|| self.take_attention(nexus)).map(|sense| sense.code).collect()
     }
 
     /// The persistent reservations in force.
-    pub fn reservations_in_force(&self) -> PersistedReservations {
-        PersistedReservations::from(&*self.reservations().persistent())
-    }
-
-    /// Calls `watch` on each change of the persistent reservations, once it is in force and the nexuses have been
-    /// notified.
-    pub fn watch_reservations(&self, watch: ReservationWatch) {
-        self.reservations().watch(watch);
+    pub(crate) fn reservations_in_force(&self) -> PersistedReservations {
+        PersistedReservations::from(&*self.reservations.persistent())
     }
 
     /// Starts a task management function on the local tasks. The future waits for its drain.
-    pub fn manage_here(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, ()> {
+    pub(crate) fn manage_here(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, ()> {
         let drain = match function {
             // An unknown task has already ended.
-            Management::AbortTask(tag) => self.abort_task(nexus, tag),
-            Management::AbortTaskSet => Some(self.abort_task_set(nexus)),
+            Management::AbortTask(tag) => self.tasks.abort_task(nexus, tag),
+            Management::AbortTaskSet => Some(self.tasks.abort_nexus(nexus)),
             Management::ClearTaskSet => Some(self.clear_task_set(nexus)),
             Management::Reset => Some(self.reset(Some(nexus))),
         };
@@ -93,10 +87,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         // Only abort tasks here. The serving node resets the unit and notifies the nexuses, which must not happen
         // twice.
         let own = match function {
-            Management::AbortTask(tag) => self.tasks().abort_task(nexus, tag),
-            Management::AbortTaskSet => Some(self.tasks().abort_nexus(nexus)),
-            Management::ClearTaskSet => Some(self.tasks().abort_all(Some(nexus)).0),
-            Management::Reset => Some(self.tasks().reset(Some(nexus))),
+            Management::AbortTask(tag) => self.tasks.abort_task(nexus, tag),
+            Management::AbortTaskSet => Some(self.tasks.abort_nexus(nexus)),
+            Management::ClearTaskSet => Some(self.tasks.abort_all(Some(nexus)).0),
+            Management::Reset => Some(self.tasks.reset(Some(nexus))),
         };
         let passed_on = path.manage(nexus, function);
         Box::pin(async move {
@@ -116,7 +110,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// The path to the serving node, while commands are forwarded.
     pub(crate) fn forwarding(&self) -> Option<Rc<dyn ForwardPath>> {
-        self.forwarding_slot().borrow().clone()
+        self.forwarding.borrow().clone()
     }
 
     /// The path on which to forward a command; `None` if it is executed or rejected locally.
@@ -189,11 +183,11 @@ impl<D: BlockDevice + 'static> ForwardingUnit for LogicalUnit<D> {
         for (id, nexus) in self.own_nexuses() {
             path.attach(id, nexus, self.take_attentions(id));
         }
-        *self.forwarding_slot().borrow_mut() = Some(path);
+        *self.forwarding.borrow_mut() = Some(path);
     }
 
     fn end_forwarding(&self) {
-        self.forwarding_slot().take();
+        self.forwarding.take();
     }
 
     fn abort_backlog(&self, nexus: NexusId) {
@@ -207,7 +201,7 @@ impl<D: BlockDevice + 'static> ForwardingUnit for LogicalUnit<D> {
 
     fn follow_reservations(&self, reservations: &PersistedReservations) {
         match PersistentState::try_from(reservations) {
-            Ok(state) => drop(self.reservations().replace(state)),
+            Ok(state) => drop(self.reservations.replace(state)),
             Err(error) => {
                 tracing::error!(volume = self.identity().volume, %error, "cannot use the serving node's reservations");
             }

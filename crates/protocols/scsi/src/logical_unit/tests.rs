@@ -43,7 +43,6 @@ fn what_is_written_is_read_back_through_every_cdb_size() {
             assert_eq!(good(&bench.send(&read)), data);
         }
     }
-    assert_eq!(bench.unit.statistics().written_bytes.get(), 4 * 512);
 }
 
 #[test]
@@ -99,8 +98,8 @@ pub(crate) fn an_aborted_write_is_waited_for_and_answered_by_nobody() {
     let mut execution = pin!(bench.unit.execute(task, write));
     let mut context = std::task::Context::from_waker(Waker::noop());
     assert!(execution.as_mut().poll(&mut context).is_pending());
-    assert!(bench.unit.abort_task(bench.nexus, 8).is_none());
-    let drain = bench.unit.abort_task(bench.nexus, 9).unwrap();
+    assert!(bench.unit.tasks.abort_task(bench.nexus, 8).is_none());
+    let drain = bench.unit.tasks.abort_task(bench.nexus, 9).unwrap();
     let mut wait = pin!(drain.wait());
     assert!(wait.as_mut().poll(&mut context).is_pending());
     bench.device.state().held.set(false);
@@ -168,7 +167,7 @@ fn what_waits_for_its_share_can_be_aborted_and_goes_when_the_limit_does() {
     assert!(waiting.as_mut().poll(&mut context).is_pending());
     // A command that does not access the medium is not limited.
     assert_eq!(bench.send(&[0; 6]).status, Status::Good);
-    let drain = bench.unit.abort_task(bench.nexus, 1).unwrap();
+    let drain = bench.unit.tasks.abort_task(bench.nexus, 1).unwrap();
     assert_eq!(aborted.as_mut().poll(&mut context), Poll::Ready(None));
     run(drain.wait());
     bench.runtime.poll();

@@ -99,10 +99,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Waits for in-flight commands that a reservation change forbids. New commands are checked against the new state.
     /// This can take as long as the longest command, so the waiting task can be aborted.
     async fn drain_forbidden(&self, context: &Context<'_>) -> Result<(), Failure> {
-        let reservations = self.reservations();
+        let reservations = &self.reservations;
         let narrowed = reservations.narrowed.get();
         if reservations.drained.get() < narrowed && !mutant::is(Mutant::ReservationNotDrained) {
-            context.unless_aborted(self.tasks().drain_conflicting(context.task()).wait()).await?;
+            context.unless_aborted(self.tasks.drain_conflicting(context.task).wait()).await?;
             reservations.drained.set(narrowed.max(reservations.drained.get()));
         }
         Ok(())

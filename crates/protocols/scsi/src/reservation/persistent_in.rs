@@ -11,10 +11,10 @@ use gemel_volume::device::BlockDevice;
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// PERSISTENT RESERVE IN. It conflicts with a RESERVE reservation, whichever nexus holds that.
     pub(crate) fn persistent_reserve_in(&self, cdb: &Cdb) -> Outcome {
-        if self.reservations().reserved_by().is_some() {
+        if self.reservations.reserved_by().is_some() {
             return Err(super::reserve::conflict());
         }
-        let state = self.reservations().persistent();
+        let state = self.reservations.persistent();
         let data = match cdb.service_action() {
             READ_KEYS => read_keys(&state),
             READ_RESERVATION => read_reservation(&state),

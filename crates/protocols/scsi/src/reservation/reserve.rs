@@ -18,7 +18,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if self.has_registrations() {
             return self.legacy_with_registrations(context);
         }
-        let reservations = self.reservations();
+        let reservations = &self.reservations;
         match reservations.reserved.get() {
             Some(holder) if holder != context.nexus() => return Err(conflict()),
             Some(_) => {}
@@ -37,13 +37,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if self.has_registrations() {
             return self.legacy_with_registrations(context);
         }
-        self.reservations().nexus_lost(context.nexus());
+        self.reservations.nexus_lost(context.nexus());
         Ok(Reply::good())
     }
 
     /// The name of the initiator that holds a RESERVE reservation.
     pub fn reserved_by(&self) -> Option<String> {
-        self.with_nexus(self.reservations().reserved_by()?, |nexus| nexus.initiator.name.clone())
+        self.with_nexus(self.reservations.reserved_by()?, |nexus| nexus.initiator.name.clone())
     }
 
     /// Checks that other nexuses' reservations allow `context`'s nexus this kind of `access`.
@@ -52,7 +52,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if is_exempt || mutant::is(Mutant::ReservationsIgnored) {
             return Ok(());
         }
-        let reservations = self.reservations();
+        let reservations = &self.reservations;
         if reservations.reserved.get().is_some_and(|holder| holder != context.nexus()) {
             return Err(conflict());
         }
@@ -67,14 +67,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     fn legacy_with_registrations(&self, context: &Context<'_>) -> Outcome {
-        let state = self.reservations().persistent();
+        let state = self.reservations.persistent();
         let accepted =
             self.with_nexus(context.nexus(), |nexus| state.accepts_legacy(&Registrant::from(nexus)));
         if accepted.unwrap_or(false) { Ok(Reply::good()) } else { Err(conflict()) }
     }
 
     fn has_registrations(&self) -> bool {
-        self.reservations().persistent().registrations().next().is_some()
+        self.reservations.persistent().registrations().next().is_some()
     }
 }
 

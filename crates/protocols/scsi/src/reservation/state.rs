@@ -198,7 +198,7 @@ impl PersistentState {
     }
 
     /// Whether RESERVE and RELEASE of this registrant are accepted without effect (the CRH exceptions).
-    pub fn accepts_legacy(&self, registrant: &Registrant) -> bool {
+    pub(crate) fn accepts_legacy(&self, registrant: &Registrant) -> bool {
         self.is_holder(registrant)
             || self.is_registered(registrant)
                 && self.reservation.as_ref().is_some_and(|held| held.kind.allows_registrants())

@@ -471,7 +471,7 @@ fn an_aborted_reservation_leaves_its_drain_to_the_next() {
     let reserve = |tag| bench.begin(bench.nexus, tag, &out_cdb(RESERVE, 3, 24), &out_list(1, 0, 0));
     let mut first = reserve(1);
     assert!(poll(&mut first, 2).is_none());
-    let drain = bench.unit.abort_task(bench.nexus, 1).unwrap();
+    let drain = bench.unit.tasks.abort_task(bench.nexus, 1).unwrap();
     assert!(
         poll(&mut first, 1).is_some_and(|response| response.is_none()),
         "it has not to wait for the write"

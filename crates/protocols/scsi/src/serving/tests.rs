@@ -119,8 +119,7 @@ fn task_management_acts_while_the_device_is_gone() {
     let mut write = begin(&bench, 5, &[0x0a, 0, 0, 1, 1, 0], &[7; 512]);
     assert!(poll(&mut write).is_pending());
     let detached = bench.unit.detach_device();
-    assert!(bench.unit.query_task(bench.nexus, Some(5)));
-    let drain = bench.unit.abort_task(bench.nexus, 5).unwrap();
+    let drain = bench.unit.tasks.abort_task(bench.nexus, 5).unwrap();
     let mut drained = Box::pin(drain.wait());
     assert!(poll(&mut drained).is_pending(), "its effect may still come");
     bench.device.state().held.set(false);

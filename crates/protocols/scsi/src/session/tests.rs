@@ -48,7 +48,7 @@ impl Host {
         let units = benches.iter().map(|bench| Some(bench.unit.clone()));
         let luns = Luns::new(RefCell::new([1, 300].into_iter().zip(units).collect()));
         let host = Self {
-            session: Session::new(nexus(2), Some(TARGET.into()), Box::new(luns.clone())),
+            session: Session::new(nexus(2), Some(TARGET.into()), Box::new(luns.clone()), Default::default()),
             luns,
             benches,
         };
@@ -176,8 +176,7 @@ fn a_reset_or_clear_by_another_host_revokes_the_permits_of_a_session_without_tas
         let (bench, throttles) = (Bench::new(), Throttles::default());
         throttles.set(VolumeId(0), 2, 0);
         let luns = Luns::new(RefCell::new(BTreeMap::from([(0, Some(bench.unit.clone()))])));
-        let session =
-            Session::<MemoryDevice>::with_throttle(nexus(2), None, Box::new(luns), throttles.session());
+        let session = Session::<MemoryDevice>::new(nexus(2), None, Box::new(luns), throttles.session());
         session.throttle().set_luns(&[(0, VolumeId(0))]);
         let request = || session.throttle().request(|| Some(0), 512, std::task::Waker::noop()).unwrap();
         let (granted, waiting) = (request(), request());

@@ -11,7 +11,7 @@ use polyval::Polyval;
 use polyval::universal_hash::UniversalHash;
 
 /// Key length in bytes.
-pub const KEY_BYTES: usize = 32;
+pub(crate) const KEY_BYTES: usize = 32;
 
 /// Block size of the underlying ciphers, and the length of a tweak.
 const BLOCK: usize = 16;

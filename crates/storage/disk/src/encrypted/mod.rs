@@ -12,7 +12,7 @@
 //! so their next operation fails too.
 
 pub mod cipher;
-pub mod hctr2;
+pub(crate) mod hctr2;
 pub mod record;
 
 use std::cell::{Cell, RefCell};

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use gemel_base::buffer::AlignedBuf;
-use gemel_disk::file::{Allocation, CreateError, available_bytes, create};
+use gemel_disk::file::{Allocation, available_bytes, create};
 use gemel_disk::open::OpenRefusal;
 use gemel_disk::{Disk, DiskErrorKind, Engine, EnginePreference, OpenOptions, open};
 
@@ -117,11 +117,11 @@ fn a_file_is_created_completely_or_not_at_all() {
     let available = available_bytes(directory.path()).unwrap();
     let too_much = (available / 4096 + 1_000_000) * 4096;
     let error = create(&path, too_much, Allocation::Preallocated).unwrap_err();
-    assert!(matches!(error, CreateError::NotEnoughSpace { needed_bytes, .. } if needed_bytes == too_much));
+    assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
     assert!(!path.exists());
     create(&path, SIZE, Allocation::Sparse).unwrap();
     let error = create(&path, SIZE, Allocation::Preallocated).unwrap_err();
-    assert!(matches!(error, CreateError::Exists { .. }), "{error}");
+    assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
     assert_eq!(std::fs::metadata(&path).unwrap().len(), SIZE);
 }
 

@@ -207,19 +207,6 @@ impl<S: TableStorage> Tree<S> {
         Ok(found)
     }
 
-    /// The version of the block's entry that follows `version`.
-    pub(super) async fn next_version(
-        &self,
-        key: Key,
-        version: Version,
-    ) -> Result<Option<Version>, StoreError> {
-        self.attempt(|state, attempt| {
-            let kept = attempt.entries(state, key, version)?;
-            Ok(kept.iter().map(|kept| kept.version).find(|next| *next > version))
-        })
-        .await
-    }
-
     /// Implements [`super::LsmMap::run_from`].
     pub(super) async fn run_from(
         &self,

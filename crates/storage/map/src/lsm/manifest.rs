@@ -16,7 +16,7 @@ use super::tree::{Job, State};
 use crate::savings::UNITS_PER_BLOCK;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::codec::{CutShort, Reader, Writer};
-use gemel_base::units::{Version, VolumeId};
+use gemel_base::units::VolumeId;
 
 /// All records, each with its tag.
 pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
@@ -37,12 +37,12 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
     for (volume, known) in state.volumes.iter() {
         let mut bytes = vec![TAG_TREE, VOLUME];
         bytes.put_u32(volume.0);
-        put_version(&mut bytes, known.history.newest);
+        bytes.put_version(known.history.newest);
         bytes.put_u32(0); // unused
         bytes.put_u64(known.in_tables);
         bytes.put_u32(known.history.snapshots.len() as u32);
         for snapshot in &known.history.snapshots {
-            put_version(&mut bytes, *snapshot);
+            bytes.put_version(*snapshot);
             bytes.put_u32(0); // unused
             bytes.put_u32(ALIVE);
         }
@@ -57,7 +57,7 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
             let mut bytes = vec![TAG_TREE, SPACE];
             bytes.put_u32(volume.0);
             bytes.put_u8(u8::from(floor.is_some()));
-            put_version(&mut bytes, floor.unwrap_or_default());
+            bytes.put_version(floor.unwrap_or_default());
             bytes.put_u32(part.len() as u32);
             for (first, count) in part {
                 bytes.put_u64(*first);
@@ -168,10 +168,10 @@ fn load_head(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutShor
 
 fn load_volume(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
     let volume = VolumeId(reader.u32()?);
-    let (newest, _, in_tables) = (read_version(reader)?, reader.u32()?, reader.u64()?);
+    let (newest, _, in_tables) = (reader.version()?, reader.u32()?, reader.u64()?);
     let mut snapshots = Vec::new();
     for _ in 0..reader.u32()? {
-        let (snapshot, _, died) = (read_version(reader)?, reader.u32()?, reader.u32()?);
+        let (snapshot, _, died) = (reader.version()?, reader.u32()?, reader.u32()?);
         snapshots.extend(Some(snapshot).filter(|_| died == ALIVE));
     }
     if in_tables > MAX_COUNT {
@@ -186,7 +186,7 @@ fn load_volume(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSh
 
 fn load_space(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
     let volume = VolumeId(reader.u32()?);
-    let (has_floor, floor) = (reader.u8()? == 1, read_version(reader)?);
+    let (has_floor, floor) = (reader.u8()? == 1, reader.version()?);
     let mut runs = Vec::new();
     for _ in 0..reader.u32()? {
         runs.push((reader.u64()?, reader.u64()?));
@@ -199,15 +199,6 @@ fn load_space(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSho
     };
     known.space.restore(has_floor.then_some(floor), runs);
     Ok(true)
-}
-
-fn put_version(bytes: &mut Vec<u8>, version: Version) {
-    bytes.put_u32(version.epoch);
-    bytes.put_u64(version.sequence);
-}
-
-fn read_version(reader: &mut Reader<'_>) -> Result<Version, CutShort> {
-    Ok(Version { epoch: reader.u32()?, sequence: reader.u64()? })
 }
 
 /// First byte of a record.

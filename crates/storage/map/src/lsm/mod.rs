@@ -145,7 +145,6 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Whether a merge is in progress or due.
-    #[must_use]
     pub fn has_merges(&self) -> bool {
         merge::begin(&mut self.tree.state.borrow_mut());
         !self.tree.state.borrow().jobs.is_empty()
@@ -356,7 +355,6 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// The tree's memory and disk usage.
-    #[must_use]
     pub fn usage(&self) -> TreeUsage {
         let (state, mut cache) = (self.tree.state.borrow(), self.tree.cache.borrow_mut());
         let (cache_bytes, index_bytes) = cache.memory();
@@ -545,7 +543,6 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Whether rows of a deleted volume are left. Until they are merged away, changes under its number are ignored.
-    #[must_use]
     pub fn has_remains_of(&self, volume: VolumeId) -> bool {
         let mut state = self.tree.state.borrow_mut();
         if state.dropped.contains(&volume) {

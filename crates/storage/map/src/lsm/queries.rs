@@ -77,20 +77,6 @@ impl<S: TableStorage> LsmMap<S> {
         async move { tree.look_up_versions(&blocks).await }
     }
 
-    /// The version of the block's entry that follows `version`.
-    ///
-    /// # Errors
-    /// The same as for lookups.
-    pub fn next_version(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        version: Version,
-    ) -> impl Future<Output = Result<Option<Version>, StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.next_version((volume, address.0), version).await }
-    }
-
     /// How many blocks starting at `address` have the same allocation state in the lineage, and that state. The count
     /// is at least one, and may stop short of the end of the run.
     pub fn run_from(

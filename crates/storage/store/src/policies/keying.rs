@@ -21,11 +21,12 @@ use gemel_format::mac::KeyRecord;
 use gemel_format::root::{LogPosition, Root};
 use gemel_map::KeyedSince;
 use gemel_message::message;
+use gemel_store_api::pool::RebuildReport;
 
 use crate::base::env::Env;
 use crate::base::part;
 use crate::io::log::Log;
-use crate::policies::restripe::{self, RETRY, Restripe, RestripeProgress};
+use crate::policies::restripe::{self, RETRY, Restripe};
 use crate::services::checkpoint::Checkpoints;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
@@ -56,9 +57,9 @@ impl Keying {
         }
     }
 
-    pub(crate) fn conversion_progress(&self) -> Option<RestripeProgress> {
+    pub(crate) fn conversion_progress(&self) -> Option<RebuildReport> {
         let run = self.run.get()?;
-        let progress = RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now());
+        let progress = RebuildReport::of(run, self.due_blocks(), self.env.runtime.now());
         Some(if self.env.array.is_whole() { progress } else { progress.paused() })
     }
 
@@ -84,7 +85,8 @@ impl Keying {
         if self.env.array.block_key().is_set()
             && self.segments.table().iter().any(|(_, segment)| is_old_table(segment))
         {
-            self.compaction.request_rewrite();
+            // Every table is replaced.
+            self.compaction.begin_pass(None, false);
         }
         let blocks = self.due_blocks();
         if blocks > 0 {

@@ -16,8 +16,8 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{ArrayError, MemberSet, SegmentIndex, Tier};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
-use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, message};
+use gemel_store_api::pool::RebuildReport;
 
 use crate::base::env::Env;
 use crate::base::part;
@@ -31,19 +31,6 @@ use crate::services::relocation::Relocator;
 use crate::state::tiers::Tiers;
 use gemel_budget::Share;
 use gemel_segments::{Segment, SegmentState, Segments};
-
-/// The progress of restriping, since it began or the pool was opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RestripeProgress {
-    /// The data to rewrite.
-    pub total_bytes: u64,
-    /// How much of it has been rewritten.
-    pub done_bytes: u64,
-    /// The rate so far.
-    pub bytes_per_second: u64,
-    /// Estimated time remaining at that rate; `None` until there is an estimate, and while the work is paused.
-    pub remaining: Option<Duration>,
-}
 
 part! {
     /// The state of restriping.
@@ -66,9 +53,9 @@ impl Restripe {
         self.run.get().is_some()
     }
 
-    pub(crate) fn restripe_progress(&self) -> Option<RestripeProgress> {
+    pub(crate) fn restripe_progress(&self) -> Option<RebuildReport> {
         let run = self.run.get()?;
-        let progress = RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now());
+        let progress = RebuildReport::of(run, self.due_blocks(), self.env.runtime.now());
         Some(if self.may_run() && !self.pace.is_paused() { progress } else { progress.paused() })
     }
 
@@ -307,25 +294,6 @@ impl Restripe {
             false => self.checkpoints.write().await.is_ok(),
         };
         is_written && !is_any(|state| state != SegmentState::Free)
-    }
-}
-
-impl RestripeProgress {
-    /// The same while the work is paused, or waits for a disk.
-    pub(crate) fn paused(self) -> Self {
-        Self { bytes_per_second: 0, remaining: None, ..self }
-    }
-
-    /// The progress of work that began at `since` with `total` blocks, and has `left` of them to do.
-    pub(crate) fn of((since, total): (Instant, u64), left: u64, now: Instant) -> Self {
-        let left = left.min(total);
-        let (done, elapsed) = (total - left, now.since(since).as_secs_f64().max(0.001));
-        Self {
-            total_bytes: total * BLOCK_SIZE as u64,
-            done_bytes: done * BLOCK_SIZE as u64,
-            bytes_per_second: ((done * BLOCK_SIZE as u64) as f64 / elapsed) as u64,
-            remaining: (done > 0).then(|| Duration::from_secs_f64(elapsed * left as f64 / done as f64)),
-        }
     }
 }
 

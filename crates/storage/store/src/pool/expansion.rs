@@ -12,30 +12,10 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::DiskProperties;
 use gemel_message::message;
 use gemel_space::PoolShape;
+use gemel_store_api::pool::ExpansionPlan;
 
 use super::{Parts, Store};
 use crate::state::map::tree_options;
-
-/// What an expansion changes. Pairs are the values before and after.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expansion {
-    /// The disks of the capacity tier.
-    pub disks: (usize, usize),
-    /// The disks of the fast tier.
-    pub fast_disks: (usize, usize),
-    /// The parity columns of the capacity tier.
-    pub parity: (usize, usize),
-    /// Those of the fast tier.
-    pub fast_parity: (usize, usize),
-    /// The space that volumes may use.
-    pub capacity_bytes: (u64, u64),
-    /// The space for data on the fast tier.
-    pub fast_bytes: (u64, u64),
-    /// The data that is rewritten in the background.
-    pub restripe_bytes: u64,
-    /// The space of all disks that stays unused, because another disk of their tier is smaller.
-    pub unused_bytes: u64,
-}
 
 impl Store {
     /// What [`Store::expand`] would do with disks of these properties. Writes nothing.
@@ -47,7 +27,7 @@ impl Store {
         (tier, adds_parity): (Tier, bool),
         new: &[DiskProperties],
         unused_bytes: u64,
-    ) -> Result<Expansion, ExpandError> {
+    ) -> Result<ExpansionPlan, ExpandError> {
         let (parts, array, usage) = (self.parts(), self.array(), self.usage());
         let record = array.plan_expansion((tier, adds_parity), new, unused_bytes)?;
         let (geometry, slots) = (record.geometry, record.staying(Tier::Capacity));
@@ -59,18 +39,19 @@ impl Store {
                 * planned.segment_blocks(slots)
                 * BLOCK_SIZE as u64
         };
-        let parity =
-            |tier| (array.parity().columns(array.slots(tier)), record.parity.columns(record.slots(tier)));
+        let counts = |before: usize, after: usize| (before as u32, after as u32);
         let members = array.status().into_iter().map(|disk| (array.tier_of_slot(disk.slot), disk.size_bytes));
         let sizes: Vec<_> = members.chain(new.iter().map(|disk| (tier, disk.size_bytes))).collect();
         let smallest =
             |tier| sizes.iter().filter(|(disk_tier, _)| *disk_tier == tier).map(|(_, bytes)| *bytes).min();
-        let disks = (array.staying(Tier::Capacity).width(), slots.width());
-        Ok(Expansion {
+        let disks = counts(array.staying(Tier::Capacity).width(), slots.width());
+        Ok(ExpansionPlan {
             disks,
-            parity: parity(Tier::Capacity),
-            fast_parity: parity(Tier::Fast),
-            fast_disks: (array.slots(Tier::Fast).width(), record.slots(Tier::Fast).width()),
+            parity: counts(
+                array.parity().columns(array.slots(tier)),
+                record.parity.columns(record.slots(tier)),
+            ),
+            fast_disks: counts(array.slots(Tier::Fast).width(), record.slots(Tier::Fast).width()),
             capacity_bytes: (usage.capacity_bytes, planned.usable_blocks() * BLOCK_SIZE as u64),
             fast_bytes: (
                 fast_bytes(array.slots(Tier::Fast), array.segment_count(Tier::Fast)),

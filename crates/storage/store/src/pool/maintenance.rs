@@ -12,11 +12,9 @@ use gemel_disk::Disk;
 use gemel_format::root::Root;
 use gemel_store_api::StoreError;
 use gemel_store_api::outlook::{Compression, CompressionUsage};
-use gemel_store_api::pool::{MapDamage, RebuildPriority, TierPolicy};
+use gemel_store_api::pool::{FastTierReport, MapDamage, RebuildPriority, RebuildReport, TierPolicy};
 
 use super::Store;
-use crate::policies::restripe::RestripeProgress;
-use crate::policies::tiering::FastTierUsage;
 use crate::services::scrub::ScrubReport;
 use gemel_array::RebuildProgress;
 use gemel_budget::Share;
@@ -102,7 +100,7 @@ impl Store {
     }
 
     /// The progress of converting older blocks to keyed checksums, if it is under way.
-    pub fn conversion_progress(&self) -> Option<RestripeProgress> {
+    pub fn conversion_progress(&self) -> Option<RebuildReport> {
         self.parts.keying.conversion_progress()
     }
 
@@ -124,11 +122,6 @@ impl Store {
         })
     }
 
-    /// The progress of the current rebuild, or of the first of two.
-    pub fn rebuild_progress(&self) -> Option<RebuildProgress> {
-        self.rebuild_progress_of(self.array().rebuild()?.slot)
-    }
-
     /// The progress of the rebuild of one slot, if it is under way.
     pub fn rebuild_progress_of(&self, slot: Slot) -> Option<RebuildProgress> {
         self.parts.rebuilder.rebuild_progress_of(slot)
@@ -145,7 +138,7 @@ impl Store {
     }
 
     /// The progress of restriping, if it is under way.
-    pub fn restripe_progress(&self) -> Option<RestripeProgress> {
+    pub fn restripe_progress(&self) -> Option<RebuildReport> {
         self.parts.restripe.restripe_progress()
     }
 
@@ -209,7 +202,7 @@ impl Store {
     }
 
     /// The use of the fast tier, if the pool has one.
-    pub fn fast_tier(&self) -> Option<FastTierUsage> {
+    pub fn fast_tier(&self) -> Option<FastTierReport> {
         self.parts.tiering.fast_tier()
     }
 

@@ -290,8 +290,8 @@ impl Store {
     }
 
     /// The memory and disk usage of the map.
-    pub fn map_usage(&self) -> Option<TreeUsage> {
-        Some(self.parts.contents.borrow().tree().usage())
+    pub fn map_usage(&self) -> TreeUsage {
+        self.parts.contents.borrow().tree().usage()
     }
 
     /// Counts since the pool was opened.

@@ -18,15 +18,14 @@ use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
 use gemel_format::block::{Item, aligned};
 use gemel_map::{Lineage, MapEntry, MapValue};
-use gemel_store_api::StoreError;
+use gemel_store_api::{Restore, StoreError};
 
 use super::Store;
 use crate::state::contents;
 use crate::state::map::StoreMap;
 
-impl Store {
-    /// Implements [`Restore::restore`](gemel_store_api::Restore::restore).
-    pub(crate) async fn restore_block(
+impl Restore for Store {
+    async fn restore(
         &self,
         volume: VolumeId,
         at: Version,
@@ -80,7 +79,9 @@ impl Store {
             }
         }
     }
+}
 
+impl Store {
     /// The entry that a snapshot shows for a block, and the volume that owns it.
     async fn shown(
         &self,

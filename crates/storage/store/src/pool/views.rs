@@ -16,7 +16,7 @@ use gemel_map::Lineage;
 use gemel_map::lsm::Searcher;
 use gemel_store_api::source::SOURCE;
 use gemel_store_api::{
-    BlockRun, BlockWrite, ChangeLog, ChangedRun, Changes, LocalStore, MAX_ANCESTORS, Restore, SnapshotEntry,
+    BlockRun, BlockWrite, ChangeLog, ChangedRun, Changes, LocalStore, MAX_ANCESTORS, SnapshotEntry,
     SnapshotStore, SnapshotSummary, StoreError, set_aside_of,
 };
 
@@ -69,16 +69,6 @@ impl SnapshotStore for Store {
         self.changes(volume, since, at, from, limit).await
     }
 
-    async fn checksums(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
-        self.parts().reader.checksums(volume, at, address, count).await
-    }
-
     fn check_changes(
         &self,
         volume: VolumeId,
@@ -92,22 +82,6 @@ impl SnapshotStore for Store {
             return Err(StoreError::Offline);
         }
         self.parts().map_repair.check_changes(volume, since, blocks)
-    }
-}
-
-impl Restore for Store {
-    fn newest_snapshot(&self, volume: VolumeId) -> Result<Option<Version>, StoreError> {
-        Ok(self.snapshot_versions(volume)?.last().copied())
-    }
-
-    async fn restore(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        data: Bytes,
-    ) -> Result<bool, StoreError> {
-        self.restore_block(volume, at, address, data).await
     }
 }
 

@@ -63,7 +63,7 @@ fn overwrites_after_a_restart_leave_the_rest_of_a_quota_to_new_writes() {
 pub(super) fn writes_resume_after_compaction_could_not_read() {
     let pool = pool_with_unreadable_map(200, async |parts| _ = parts.checkpointer.write_if(|| true).await);
     let parts = pool.store.parts();
-    assert!(parts.segments.table().table_count() <= 2 * pool.options.tree.tier_runs);
+    assert!(parts.segments.table().tables_of(gemel_array::Tier::Capacity) <= 2 * pool.options.tree.tier_runs);
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);
 }
@@ -73,7 +73,9 @@ pub(super) fn writes_resume_after_compaction_could_not_read() {
 pub(super) fn a_map_that_is_over_its_budget_is_compacted() {
     let mut pool = pool_with_unreadable_map(60, async |parts| parts.checkpoints.write().await.unwrap());
     let parts = pool.store.parts();
-    assert!(parts.segments.table().table_count() > parts.space.shape().table_budget());
+    assert!(
+        parts.segments.table().tables_of(gemel_array::Tier::Capacity) > parts.space.shape().table_budget()
+    );
     pool.restart();
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);

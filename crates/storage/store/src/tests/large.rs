@@ -59,9 +59,9 @@ fn a_scrub_of_the_segment_that_is_being_filled_does_not_go_through_the_map() {
     let on_its_way = pool.store.put_volume(VOLUME, Version::default(), b"volume");
     assert_eq!(pool.within(Duration::from_millis(1), on_its_way), None);
     let open = parts.log.position().heads[0].current.unwrap().segment;
-    let reads = pool.store.map_usage().unwrap().block_reads;
+    let reads = pool.store.map_usage().block_reads;
     pool.block_on(pool.store.scrub_segment(open)).unwrap();
-    assert_eq!(pool.store.map_usage().unwrap().block_reads, reads);
+    assert_eq!(pool.store.map_usage().block_reads, reads);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn an_index_that_many_miss_at_once_is_read_once() {
     pool.restart();
     let reads = (0..64).map(|block| pool.store.read(VOLUME, BlockAddress(block), 1));
     assert!(pool.block_on(join_all(reads)).iter().all(Result::is_ok));
-    assert_eq!(pool.store.map_usage().unwrap().index_reads, 1);
+    assert_eq!(pool.store.map_usage().index_reads, 1);
 }
 
 #[test]

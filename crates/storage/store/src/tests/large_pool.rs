@@ -42,8 +42,7 @@ pub(super) fn a_checkpoint_writes_only_what_has_changed() {
 #[test]
 fn unmapped_space_of_a_full_pool_returns_without_a_pass_over_the_map() {
     let (pool, end) = full();
-    let (map, before) =
-        (pool.store.map_usage().unwrap().table_blocks, pool.store.statistics().table_blocks.get());
+    let (map, before) = (pool.store.map_usage().table_blocks, pool.store.statistics().table_blocks.get());
     pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(end / 2), count: 2000 }]).unwrap();
     let began = pool.world.now();
     while pool.write(OTHER, 0..1500).is_err() {
@@ -84,8 +83,7 @@ fn a_late_snapshot_waits_only_for_the_rows_of_its_volume() {
     pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: 3000 }]).unwrap();
     pool.wait(Duration::from_secs(60));
     (0..2).for_each(|_| pool.write(OTHER, 0..100).unwrap());
-    let (map, before) =
-        (pool.store.map_usage().unwrap().table_blocks, pool.store.statistics().table_blocks.get());
+    let (map, before) = (pool.store.map_usage().table_blocks, pool.store.statistics().table_blocks.get());
     assert!(!pool.store.takes_late_snapshots(OTHER));
     pool.wait(Duration::from_secs(10));
     assert!(pool.store.takes_late_snapshots(OTHER));

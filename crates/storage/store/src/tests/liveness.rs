@@ -25,7 +25,7 @@ fn half_overwritten() -> Pool {
 
 /// Cleans and frees a segment. Returns the number of reads of the map that this took.
 fn clean(pool: &Pool, segment: SegmentIndex) -> u64 {
-    let reads = || pool.store.map_usage().unwrap().block_reads;
+    let reads = || pool.store.map_usage().block_reads;
     let before = reads();
     assert!(pool.block_on(pool.store.parts().relocator.clean(vec![segment])));
     let lookups = reads() - before;
@@ -67,7 +67,7 @@ pub(super) fn blocks_survive_cleaning_while_bitmaps_are_rebuilt() {
     pool.restart();
     let full = pool.full_segments();
     let lookups = clean(&pool, full[5]);
-    assert_eq!(pool.store.map_usage().unwrap().cache_bytes, 0, "the cleaner's lookups are not cached");
+    assert_eq!(pool.store.map_usage().cache_bytes, 0, "the cleaner's lookups are not cached");
     pool.write(VOLUME, (0..1000).step_by(3)).unwrap();
     pool.block_on(pool.store.merge_map()).unwrap();
     pool.wait(Duration::from_secs(10));

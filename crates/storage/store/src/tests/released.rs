@@ -177,7 +177,7 @@ fn has_pages(pool: &Pool) -> bool {
 /// The free segments that an opening finds. A checkpoint with pages lists no tables.
 fn free_without_tables(pool: &Pool) -> usize {
     let segments = pool.store.parts().segments.table();
-    segments.free_count() + segments.table_count()
+    segments.free_count() + segments.tables_of(Tier::Capacity)
 }
 
 /// Moves blocks without emptying any segment, until the cleaner's head is full and may take no other. It leaves `more` segments beyond

@@ -18,7 +18,7 @@ fn the_smallest_pools_flush_merge_and_take_overwrites_when_full() {
         let blocks = (segments - 14) * 256 * (disks - 1) * 84 / 100;
         pool.write(VOLUME, 0..blocks).unwrap();
         pool.write(VOLUME, (0..blocks).map(|turn| turn * 7919 % blocks)).unwrap();
-        let map = pool.store.map_usage().unwrap();
+        let map = pool.store.map_usage();
         assert!(
             pool.store.statistics().table_blocks.get() > 4 * map.table_blocks && map.runs <= 2,
             "{map:?}"
@@ -79,7 +79,7 @@ fn a_compressed_map_stays_within_its_memory_also_when_it_is_converted() {
     let (blocks, limit) = (12_800, pool.options.tree.max_bytes(0));
     assert!(blocks > 2 * pool.capacity_blocks() && blocks * 24 > 2 * limit);
     let check = |pool: &Pool| {
-        let map = pool.store.map_usage().unwrap();
+        let map = pool.store.map_usage();
         assert!(
             map.memory_statements * 100 + map.cache_bytes + map.index_bytes + map.space_bytes
                 <= limit as usize,

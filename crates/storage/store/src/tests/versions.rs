@@ -414,7 +414,7 @@ fn use_all(segments: &mut SegmentTable) {
         segments.observe(segment_use, MemberSet::first(4), 1);
         assert_eq!(segments.get(SegmentIndex(segment)).state, SegmentState::Sealed);
     }
-    segments.end_replay();
+    segments.find_free();
 }
 
 fn look_up(contents: &Contents, view: Version, address: u64) -> Option<MapEntry> {

@@ -16,7 +16,6 @@ const FIRST: BlockAddress = BlockAddress(0);
 #[test]
 pub(super) fn a_query_fails_if_its_snapshot_is_deleted_meanwhile() {
     assert_fails(async |store, at| store.read_at(VOLUME, at, FIRST, 8).await.map(drop));
-    assert_fails(async |store, at| store.checksums(VOLUME, Some(at), FIRST, 8).await.map(drop));
     assert_fails(async |store, at| store.allocation_at(VOLUME, at, FIRST, 1, 1).await.map(drop));
     assert_fails(async |store, at| {
         store.changed_between(VOLUME, Version::default(), at, FIRST, 1).await.map(drop)

@@ -10,7 +10,6 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::Runtime;
 use gemel_testkit::linearizability::{Action, Event, is_linearizable};
 use gemel_testkit::random::Random;
-use gemel_volume::Shrinking;
 use gemel_volume::device::{BlockDevice, CompareOutcome, DeviceError};
 
 use crate::Rig;
@@ -191,7 +190,7 @@ impl Model {
     async fn resize(&self) {
         let size_bytes = (1 + self.random.below(MAX_BLOCKS)) * 4096;
         let called = self.tick();
-        self.rig.volume.resize(size_bytes, Shrinking::DiscardBeyond).await.unwrap();
+        self.rig.volume.resize(size_bytes).await.unwrap();
         let first = size_bytes / self.sector_bytes as u64;
         let beyond = self.events.borrow().len() as u64 - first;
         self.record(called, first, (0..beyond).map(|_| Action::Write(0)));

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, join, select};
 use gemel_base::runtime::Runtime;
+use gemel_volume::ResizeError;
 use gemel_volume::device::{BlockDevice, DeviceError};
-use gemel_volume::{ResizeError, Shrinking};
 
 use crate::{Rig, snapshot};
 
@@ -15,24 +15,22 @@ fn ones(length: usize) -> Bytes {
 }
 
 #[test]
-fn shrinking_must_be_requested_and_frees_space() {
+fn shrinking_frees_space() {
     let rig = Rig::new(1, 512, 160);
     rig.run(async {
         rig.volume.write(0, vec![ones(160 * 512)]).await.unwrap();
-        let refused = rig.volume.resize(81_920 / 2, Shrinking::Refuse).await;
-        assert_eq!(refused, Err(ResizeError::WouldShrink { from_bytes: 81_920, to_bytes: 40_960 }));
         for size_bytes in [0, 40_961, 512] {
-            let refused = rig.volume.resize(size_bytes, Shrinking::DiscardBeyond).await;
+            let refused = rig.volume.resize(size_bytes).await;
             assert_eq!(refused, Err(ResizeError::NotWholeBlocks { size_bytes }));
         }
         assert_eq!(rig.volume.geometry().block_count, 160);
 
-        rig.volume.resize(40_960, Shrinking::DiscardBeyond).await.unwrap();
+        rig.volume.resize(40_960).await.unwrap();
         assert_eq!(rig.volume.geometry().block_count, 80);
         assert_eq!(rig.store.mapped_block_count(), 10);
         assert_eq!(rig.volume.read(79, 2).await, Err(DeviceError::OutOfRange));
 
-        rig.volume.resize(81_920, Shrinking::Refuse).await.unwrap();
+        rig.volume.resize(81_920).await.unwrap();
         let read = rig.volume.read(0, 160).await.unwrap().concat();
         assert!(read[..40_960].iter().all(|byte| *byte == 1));
         assert!(read[40_960..].iter().all(|byte| *byte == 0), "cut off data came back");
@@ -45,14 +43,14 @@ fn what_a_failed_shrink_left_behind_never_shows() {
     rig.run(async {
         rig.volume.write(0, vec![ones(20 * 4096)]).await.unwrap();
         rig.store.set_offline(true);
-        let failed = rig.volume.resize(4096, Shrinking::DiscardBeyond).await;
+        let failed = rig.volume.resize(4096).await;
         assert_eq!(failed, Err(ResizeError::Device(DeviceError::Offline)));
         rig.store.set_offline(false);
         assert_eq!(rig.store.mapped_block_count(), 20);
         assert_eq!(rig.volume.size_bytes(), 4096);
-        rig.volume.resize(10 * 4096, Shrinking::Refuse).await.unwrap();
+        rig.volume.resize(10 * 4096).await.unwrap();
         assert_eq!(rig.store.mapped_block_count(), 1);
-        rig.volume.resize(20 * 4096, Shrinking::Refuse).await.unwrap();
+        rig.volume.resize(20 * 4096).await.unwrap();
         let read = rig.volume.read(1, 19).await.unwrap().concat();
         assert!(read.iter().all(|byte| *byte == 0));
     });
@@ -66,7 +64,7 @@ fn growth_clears_what_an_unrecorded_shrink_left_beyond_the_end() {
         rig.volume.write(0, vec![ones(20 * 4096)]).await.unwrap();
         rig.volume.close().await;
         let reopened = rig.reopen(10);
-        reopened.resize(20 * 4096, Shrinking::Refuse).await.unwrap();
+        reopened.resize(20 * 4096).await.unwrap();
         let read = reopened.read(0, 20).await.unwrap().concat();
         assert!(read[..40_960].iter().all(|byte| *byte == 1));
         assert!(read[40_960..].iter().all(|byte| *byte == 0));
@@ -81,7 +79,7 @@ fn growth_that_is_prepared_shows_zeros_to_whoever_opens_the_volume_next() {
         // An earlier shrink freed nothing.
         let before = &rig.volume;
         rig.store.set_offline(true);
-        before.resize(10 * 4096, Shrinking::DiscardBeyond).await.unwrap_err();
+        before.resize(10 * 4096).await.unwrap_err();
         rig.store.set_offline(false);
         before.prepare_growth(5 * 4096).await.unwrap();
         assert_eq!(rig.store.mapped_block_count(), 20, "that is no growth");
@@ -94,7 +92,7 @@ fn growth_that_is_prepared_shows_zeros_to_whoever_opens_the_volume_next() {
         let read = after.read(0, 15).await.unwrap().concat();
         assert!(read[..40_960].iter().all(|byte| *byte == 1));
         assert!(read[40_960..].iter().all(|byte| *byte == 0));
-        after.resize(20 * 4096, Shrinking::Refuse).await.unwrap();
+        after.resize(20 * 4096).await.unwrap();
         assert!(after.read(15, 5).await.unwrap().concat().iter().all(|byte| *byte == 0));
     });
 }
@@ -107,7 +105,7 @@ fn a_shrink_waits_for_writes_beyond_the_new_end() {
             let write = rig.volume.write(70, vec![ones(20 * 512)]);
             let shrink = async {
                 rig.world.sleep(Duration::from_micros(seed)).await;
-                rig.volume.resize(40_960, Shrinking::DiscardBeyond).await
+                rig.volume.resize(40_960).await
             };
             let (written, shrunk) = join(write, shrink).await;
             assert_eq!((written, shrunk), (Ok(()), Ok(())));
@@ -122,12 +120,12 @@ fn an_abandoned_resize_keeps_its_lock_until_its_hole_is_durable() {
         let rig = Rig::new(seed, 512, 16);
         rig.run(async {
             rig.volume.write(0, vec![ones(16 * 512)]).await.unwrap();
-            let shrink = Box::pin(rig.volume.resize(4096, Shrinking::DiscardBeyond));
+            let shrink = Box::pin(rig.volume.resize(4096));
             let pause = rig.world.sleep(Duration::from_micros(seed));
             let outcome = select(shrink, pause).await;
             let abandoned = matches!(&outcome, Either::Right(_));
             drop(outcome);
-            rig.volume.resize(8192, Shrinking::Refuse).await.unwrap();
+            rig.volume.resize(8192).await.unwrap();
             rig.volume.write(9, vec![Bytes::from(vec![2; 512])]).await.unwrap();
             let read = rig.volume.read(8, 8).await.unwrap().concat();
             let neighbours_are_zero = || read[..512].iter().chain(&read[1024..]).all(|byte| *byte == 0);
@@ -150,7 +148,7 @@ fn what_a_shrink_has_cut_off_of_a_snapshot_is_known() {
         let large = volume.take_snapshot(&snapshot("large")).await.unwrap();
         assert_eq!(volume.is_cut_off(large, 20).await, Ok(false));
         for (blocks, is_cut_off) in [(15, false), (14, true), (10, true), (15, false)] {
-            volume.resize(blocks * 4096, Shrinking::DiscardBeyond).await.unwrap();
+            volume.resize(blocks * 4096).await.unwrap();
             assert_eq!(volume.is_cut_off(large, blocks).await, Ok(is_cut_off), "{blocks} blocks");
             assert_eq!(volume.is_cut_off(small, blocks).await, Ok(false), "{blocks} blocks");
         }
@@ -158,7 +156,7 @@ fn what_a_shrink_has_cut_off_of_a_snapshot_is_known() {
         // Data left behind by a shrink is not part of a later snapshot.
         volume.write(12, vec![ones(4096)]).await.unwrap();
         rig.store.set_offline(true);
-        volume.resize(10 * 4096, Shrinking::DiscardBeyond).await.unwrap_err();
+        volume.resize(10 * 4096).await.unwrap_err();
         rig.store.set_offline(false);
         let later = volume.take_snapshot(&snapshot("later")).await.unwrap();
         assert_eq!(volume.is_cut_off(later, 10).await, Ok(false));
@@ -172,7 +170,7 @@ fn a_snapshot_keeps_its_size() {
         let volume = &rig.volume;
         volume.write(12, vec![ones(4096)]).await.unwrap();
         let taken = volume.take_snapshot(&snapshot("taken")).await.unwrap();
-        volume.resize(10 * 4096, Shrinking::DiscardBeyond).await.unwrap();
+        volume.resize(10 * 4096).await.unwrap();
         // A reader that started before the shrink must not mistake the new size for the snapshot's end.
         let (runs, next) = volume.ranges(Some(taken), None, 10..20).await.unwrap();
         let mapped: Vec<_> = runs.iter().filter(|run| run.mapped).map(|run| run.address.0).collect();

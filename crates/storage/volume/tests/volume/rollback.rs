@@ -12,7 +12,7 @@ use gemel_store_api::SnapshotStore;
 use gemel_store_api::space::SpaceRule;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
-use gemel_volume::{Shrinking, SnapshotError};
+use gemel_volume::SnapshotError;
 
 use super::*;
 
@@ -228,7 +228,7 @@ async fn random_operations(world: &Rc<World>, seed: u64) -> u32 {
             }
             4 => {
                 size = MODEL_BLOCKS - below(2) * below(MODEL_BLOCKS / 2);
-                volume.resize(size * 4096, Shrinking::DiscardBeyond).await.unwrap();
+                volume.resize(size * 4096).await.unwrap();
                 now[size as usize..].fill(0);
             }
             5..8 if !snapshots.is_empty() => {
@@ -275,7 +275,7 @@ async fn random_operations(world: &Rc<World>, seed: u64) -> u32 {
     while volume.rollback().unwrap().is_some() {
         world.sleep(Duration::from_millis(1)).await;
     }
-    volume.resize(MODEL_BLOCKS * 4096, Shrinking::Refuse).await.unwrap();
+    volume.resize(MODEL_BLOCKS * 4096).await.unwrap();
     assert_eq!(shown(volume.read(0, MODEL_BLOCKS).await.unwrap()), now, "seed {seed}");
     overlays
 }

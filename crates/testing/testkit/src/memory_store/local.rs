@@ -8,15 +8,9 @@ use super::{MemoryStore, entry, shown_at};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{
-    BlockWrite, LocalStore, Restore, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
-};
+use gemel_store_api::{BlockWrite, LocalStore, Restore, SnapshotEntry, StoreError, set_aside_of};
 
 impl Restore for MemoryStore {
-    fn newest_snapshot(&self, volume: VolumeId) -> Result<Option<Version>, StoreError> {
-        Ok(self.snapshot_versions(volume)?.last().copied())
-    }
-
     async fn restore(
         &self,
         volume: VolumeId,

@@ -26,7 +26,7 @@ impl Disks {
         let _change_lock = self.core.change_lock().await;
         self.check_not_source(wanted.paths.clone()).await?;
         let expand = |reply| Request::ExpandPool(wanted, request.parity, reply);
-        let (plan, (parity_before, parity_after)) = self.data_plane.ask(expand).await?;
+        let plan = self.data_plane.ask(expand).await?;
         if request.dry_run && request.paths.is_empty() {
             let report = self.data_plane.report().await?;
             for path in outgrown_spares(&report.pool.disks) {
@@ -49,8 +49,8 @@ impl Disks {
             unused_bytes: plan.unused_bytes,
             moves_map: false,
             raises_format: false,
-            parity_before,
-            parity_after,
+            parity_before: plan.parity.0,
+            parity_after: plan.parity.1,
             limiting_node: limiting.node,
             limiting_capacity_bytes: limiting.capacity_bytes,
         })

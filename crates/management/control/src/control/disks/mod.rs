@@ -21,12 +21,12 @@ use gemel_model::conditions::replaced_by;
 use gemel_model::conditions::troubles::Trouble;
 use gemel_model::failure::Failure;
 use gemel_model::impact::Change;
-use gemel_node::disks::Priority;
 use gemel_node::engine::{
     DiskChange, DiskReport, DiskState, EngineReport, PoolReport, RebuildReport, Request,
 };
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
+use gemel_store_api::pool::RebuildPriority;
 
 /// This node's pool and its disks.
 pub struct Disks {
@@ -232,9 +232,9 @@ impl Disks {
         request: messages::SetRebuildPriorityRequest,
     ) -> Result<messages::Pool, Refusal> {
         let priority = match request.priority.as_str() {
-            "low" => Priority::Low,
-            "normal" => Priority::Normal,
-            "high" => Priority::High,
+            "low" => RebuildPriority::Low,
+            "normal" => RebuildPriority::Normal,
+            "high" => RebuildPriority::High,
             priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority))),
         };
         self.data_plane.ask(|reply| Request::ChangeDisks(DiskChange::SetPriority(priority), reply)).await?;

@@ -9,12 +9,12 @@ use crate::control::core::clamp;
 use crate::pool_watch::Forecast;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_node::disks::Priority;
 use gemel_node::engine::{DiskState, PoolReport};
 use gemel_node::unused_disks;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::PoolState;
 use gemel_rpc::pool::percent;
+use gemel_store_api::pool::RebuildPriority;
 
 impl Disks {
     /// Stores the pool's space forecast.
@@ -55,9 +55,9 @@ impl Disks {
             provisioned_bytes: state.live_volumes().map(|record| record.size_bytes).sum(),
             cleaned_bytes: pool.cleaned_bytes,
             rebuild_priority: match pool.rebuild_priority {
-                Priority::Low => "low",
-                Priority::Normal => "normal",
-                Priority::High => "high",
+                RebuildPriority::Low => "low",
+                RebuildPriority::Normal => "normal",
+                RebuildPriority::High => "high",
             }
             .to_owned(),
             scrub: Some(scrub_message(&self.core.node, pool)),

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use super::super::blocking;
 use super::super::disk_changes::{new_uuid, with_hint};
 use super::super::new_pool;
-use super::super::pool::PoolError;
 use super::{DiskPool, note_disks};
 use gemel_array::Geometry;
 use gemel_array::{ExpandError, NewDisks, Tier};
@@ -16,7 +15,7 @@ use gemel_array::{MemberSet, Slot};
 use gemel_disk::DiskProperties;
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_message::{ToMessage, message};
-use gemel_node::engine::{ExpandRequest, ExpansionPlan};
+use gemel_node::engine::{EngineError, ExpandRequest, ExpansionPlan};
 
 impl DiskPool {
     /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan. Also returns the tier's
@@ -25,7 +24,7 @@ impl DiskPool {
         &self,
         request: ExpandRequest,
         parity: Option<u32>,
-    ) -> Result<(ExpansionPlan, (u32, u32)), PoolError> {
+    ) -> Result<ExpansionPlan, EngineError> {
         let ExpandRequest { paths, is_fast, force, is_dry_run } = request;
         let tier = if is_fast { Tier::Fast } else { Tier::Capacity };
         let adds_parity = self.adds_parity(tier, parity, &paths)?;
@@ -55,7 +54,8 @@ impl DiskPool {
         let plan =
             self.store.plan_expansion((tier, adds_parity), &properties, new.unused_bytes).map_err(refusal)?;
         if !is_fast {
-            let (geometry, data_disks) = (self.store.array().geometry(), plan.disks.1 - plan.parity.1);
+            let (geometry, data_disks) =
+                (self.store.array().geometry(), (plan.disks.1 - plan.parity.1) as usize);
             // Volumes get 85 % of a pool of such a size.
             let segments = plan.capacity_bytes.1 / 85 * 100
                 / (u64::from(geometry.rows) * 4096 * data_disks.max(1) as u64);
@@ -69,7 +69,7 @@ impl DiskPool {
                 pages.optional.retain(|path| !paths.contains(path));
                 pages.optional.extend(paths.iter().cloned());
             });
-            recorded.await.map_err(PoolError::Failed)?;
+            recorded.await?;
             for path in &to_wipe {
                 new_pool::wipe_signatures(path).await?;
             }
@@ -79,21 +79,11 @@ impl DiskPool {
             let _ =
                 self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await;
         }
-        let count = |(before, after): (usize, usize)| (before as u32, after as u32);
-        let parity = count(if is_fast { plan.fast_parity } else { plan.parity });
-        let plan = ExpansionPlan {
-            disks: count(plan.disks),
-            fast_disks: count(plan.fast_disks),
-            capacity_bytes: plan.capacity_bytes,
-            fast_bytes: plan.fast_bytes,
-            restripe_bytes: plan.restripe_bytes,
-            unused_bytes: plan.unused_bytes,
-        };
-        Ok((plan, parity))
+        Ok(plan)
     }
 
     /// Begins to take disks out, unless it is a dry run. Returns the remaining capacity in bytes.
-    pub(crate) async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, PoolError> {
+    pub(crate) async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, EngineError> {
         let slots = slots.iter().copied().map(Slot).fold(MemberSet::EMPTY, MemberSet::with);
         if slots == self.store.array().leaving() {
             return Ok(self.store.usage().capacity_bytes);
@@ -107,13 +97,13 @@ impl DiskPool {
     }
 
     /// Makes the leaving disks ordinary members again.
-    pub(crate) async fn cancel_shrink(&self) -> Result<(), PoolError> {
+    pub(crate) async fn cancel_shrink(&self) -> Result<(), EngineError> {
         self.store.cancel_shrink().await?;
         Ok(self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await?)
     }
 
     /// Whether adding `paths` with `parity` converts a tier to double parity.
-    fn adds_parity(&self, tier: Tier, parity: Option<u32>, paths: &[PathBuf]) -> Result<bool, PoolError> {
+    fn adds_parity(&self, tier: Tier, parity: Option<u32>, paths: &[PathBuf]) -> Result<bool, EngineError> {
         let array = self.store.array();
         // A new fast tier gets the parity of the capacity tier.
         let is_double =
@@ -140,14 +130,14 @@ impl DiskPool {
         }
     }
 
-    async fn add_spare_again(&self, path: &Path, tier: Tier) -> Result<(), PoolError> {
+    async fn add_spare_again(&self, path: &Path, tier: Tier) -> Result<(), EngineError> {
         let disk = self.open_spare(path).await?;
         let added = self.store.array().add_spare_for(tier, disk, new_uuid()?, false).await;
         added.map_err(|error| error.to_message().into())
     }
 
     /// Refuses a disk that is a member or a spare.
-    async fn refuse_own(&self, path: &Path) -> Result<(), PoolError> {
+    async fn refuse_own(&self, path: &Path) -> Result<(), EngineError> {
         let array = self.store.array();
         let members = array.status().into_iter().chain(array.successor_status()).filter_map(|disk| disk.path);
         if blocking::find_same_disk(members, path).await.is_some() {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::pool::{PoolError, id_conflict};
 use super::super::{labels, ownership};
 use super::DiskPool;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -15,6 +14,7 @@ use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::DiskChange;
+use gemel_node::engine::EngineError;
 use gemel_store::Store;
 use gemel_store_api::StoreError;
 use gemel_store_api::pool::TierPolicy;
@@ -48,7 +48,7 @@ impl DiskPool {
         volume: VolumeId,
         is_new: bool,
         origin: Option<(VolumeId, Version)>,
-    ) -> Result<u64, PoolError> {
+    ) -> Result<u64, EngineError> {
         let known = self.store.volumes().into_iter().find(|(id, _, _)| *id == volume);
         match known {
             Some((_, _, newest)) => Ok(newest.sequence + 1),
@@ -72,7 +72,7 @@ impl DiskPool {
         volume: VolumeId,
         record: &[u8],
         origin: Option<(VolumeId, Version)>,
-    ) -> Result<(), PoolError> {
+    ) -> Result<(), EngineError> {
         if self.store.newest(volume).is_some() {
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl DiskPool {
         &self,
         clone: VolumeId,
         from: BlockAddress,
-    ) -> Result<Option<BlockAddress>, PoolError> {
+    ) -> Result<Option<BlockAddress>, EngineError> {
         self.store
             .in_background(1.0, self.store.copy_inherited(clone, from))
             .await
@@ -98,17 +98,12 @@ impl DiskPool {
     }
 
     /// Copies whatever a clone still inherits, and durably removes its link to its origin.
-    pub(crate) async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {
+    pub(crate) async fn unlink_clone(&self, clone: VolumeId) -> Result<(), EngineError> {
         self.store.unlink_clone(clone).await.map_err(|error| error.to_message().into())
     }
 
-    /// Makes the space counts exact.
-    pub(crate) async fn recount(&self) -> Result<(), PoolError> {
-        self.store.merge_map().await.map_err(|error| error.to_message().into())
-    }
-
     /// Lets the map do without the unreadable rows of a local volume, if they block the merges that other volumes need.
-    pub(crate) async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError> {
+    pub(crate) async fn unblock_merges(&self, volume: VolumeId) -> Result<(), EngineError> {
         /// The errors may be transient. After twice as long, the pool may have to go offline.
         const DELAY: std::time::Duration = std::time::Duration::from_secs(15);
         if self.store.merges_blocked_for() < DELAY {
@@ -117,33 +112,30 @@ impl DiskPool {
         self.store.abandon_lost_rows(volume).await.map_err(|error| error.to_message().into())
     }
 
-    /// Whether a volume is a clone that is linked to its origin in this pool.
-    pub(crate) fn is_linked(&self, volume: VolumeId) -> bool {
-        self.store.origin(volume).is_some()
-    }
-
     pub(crate) fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
         self.records.get(volume).map(|record| record.replica.into())
     }
 
     /// Replaces the record durably.
-    pub(crate) async fn save_volume_record(&self, volume: VolumeId, replica: &[u8]) -> Result<(), PoolError> {
-        self.records.change(volume, |record| record.replica = replica.to_vec()).await
-    }
-
-    pub(crate) fn label(&self, volume: VolumeId) -> Option<VolumeLabel> {
-        self.records.get(volume)?.label
+    pub(crate) async fn save_volume_record(
+        &self,
+        volume: VolumeId,
+        replica: &[u8],
+    ) -> Result<(), EngineError> {
+        self.records.change(volume, |record, _| record.replica = replica.to_vec()).await
     }
 
     /// Stores the label of a volume durably, if the pool has that volume and no newer label.
-    pub(crate) async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
+    pub(crate) async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), EngineError> {
         self.records.set_label(volume, label, None).await
     }
 
     /// Fails if the pool holds a different volume with the same ID.
-    pub(crate) fn check_label(&self, volume: VolumeId, label: &VolumeLabel) -> Result<(), PoolError> {
-        match self.label(volume) {
-            Some(stored) if !stored.is_same_volume(label) => Err(id_conflict(&stored).into()),
+    pub(crate) fn check_label(&self, volume: VolumeId, label: &VolumeLabel) -> Result<(), EngineError> {
+        match self.records.get(volume).and_then(|record| record.label) {
+            Some(stored) if !stored.is_same_volume(label) => {
+                Err(message!("pool-volume-id-conflict", name = stored.name).into())
+            }
             _ => Ok(()),
         }
     }
@@ -168,18 +160,18 @@ impl DiskPool {
         id: VolumeId,
         label: VolumeLabel,
         settings: VolumeSettings,
-    ) -> Result<(), PoolError> {
+    ) -> Result<(), EngineError> {
         self.records.set_label(id, label, Some(settings)).await
     }
 
     /// Frees all space of a volume that is no longer in use. An unknown volume is not an error.
-    pub(crate) async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
+    pub(crate) async fn delete_volume(&self, volume: VolumeId) -> Result<(), EngineError> {
         self.store.set_space_rule(volume, SpaceRule::default());
         self.store.set_tier_policy(volume, TierPolicy::Auto);
         self.store.bind_space(volume, false);
         match self.records.drop_volume(volume).await {
             Ok(()) | Err(StoreError::NoSuchVolume(_)) => Ok(()),
-            Err(error) => Err(PoolError::from(error.to_message())),
+            Err(error) => Err(EngineError::from(error.to_message())),
         }
     }
 
@@ -199,14 +191,14 @@ impl DiskPool {
     }
 
     /// Applies a change to the disks.
-    pub(crate) async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
+    pub(crate) async fn change_disks(&self, change: DiskChange) -> Result<(), EngineError> {
         let changed = self.do_change(change).await;
         self.departures.save(self.store.array()).await;
         changed
     }
 
     /// Closes the pool cleanly, so that the next start needs no recovery.
-    pub(crate) async fn close(&self) -> Result<(), PoolError> {
+    pub(crate) async fn close(&self) {
         self.damage.save().await;
         if !self.store.is_offline() {
             labels::scrub_headers(self.store.array(), &self.encryption, CLOSE_TIMEOUT).await;
@@ -214,7 +206,6 @@ impl DiskPool {
         self.store.close().await;
         // A failure here loses no data. A very recent copy of the pool would just not be detected as stale.
         let _ = self.registry.change(|pages| ownership::note_generation(self.store.array(), pages)).await;
-        Ok(())
     }
 
     async fn create(
@@ -222,7 +213,7 @@ impl DiskPool {
         volume: VolumeId,
         record: &[u8],
         origin: Option<(VolumeId, Version)>,
-    ) -> Result<(), PoolError> {
+    ) -> Result<(), EngineError> {
         if self.store.has_remains_of(volume) {
             return Err(message!("pool-former-copy-not-freed").into());
         }
@@ -233,7 +224,7 @@ impl DiskPool {
                 self.store.clone_volume(volume, version, record, origin, snapshot).await
             }
         };
-        created.map_err(|error| PoolError::from(error.to_message()))
+        created.map_err(|error| EngineError::from(error.to_message()))
     }
 }
 

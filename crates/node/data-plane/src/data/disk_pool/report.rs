@@ -4,7 +4,7 @@ use super::DiskPool;
 use gemel_array::{DiskState, DiskStatus, Slot, Tier};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_node::engine::{
-    DiskReport, DiskState as ReportedState, FastTierReport, PerformanceReport, PoolReport, RebuildReport,
+    DiskReport, DiskState as ReportedState, PerformanceReport, PoolReport, RebuildReport,
 };
 use gemel_node::internal_requests::PoolOutlook;
 
@@ -30,23 +30,8 @@ impl DiskPool {
             map_damage: self.store.map_damage(),
             awaited_blocks: pages.awaited.len(),
             former_paths: pages.optional,
-            restripe: self.store.restripe_progress().or_else(|| self.store.conversion_progress()).map(
-                |progress| RebuildReport {
-                    total_bytes: progress.total_bytes,
-                    done_bytes: progress.done_bytes,
-                    bytes_per_second: progress.bytes_per_second,
-                    remaining: progress.remaining,
-                },
-            ),
-            fast_tier: self.store.fast_tier().map(|fast| FastTierReport {
-                capacity_bytes: fast.capacity_bytes,
-                used_bytes: fast.used_bytes,
-                is_writable: fast.is_writable,
-                fast_read_bytes: fast.fast_read_bytes,
-                capacity_read_bytes: fast.capacity_read_bytes,
-                promoted_bytes: fast.promoted_bytes,
-                demoted_bytes: fast.demoted_bytes,
-            }),
+            restripe: self.store.restripe_progress().or_else(|| self.store.conversion_progress()),
+            fast_tier: self.store.fast_tier(),
             has_hard_disks: self.store.has_hard_disks(),
         }
     }

@@ -22,7 +22,7 @@ pub(super) struct Floating {
 
 impl Mirrored {
     /// Enables floating addresses. Hosts connect to them at `port`.
-    pub fn hold_floating(&self, config: FloatingConfig, port: u16, refuse_at: RefuseAt) {
+    pub(crate) fn hold_floating(&self, config: FloatingConfig, port: u16, refuse_at: RefuseAt) {
         let vacancy = Vacancy::new(config.addresses.iter().map(|address| SocketAddr::new(address.ip, port)));
         let addresses = FloatingAddresses::new(config);
         *self.floating.borrow_mut() = Some(Floating { addresses, vacancy, refuse_at, refusing_since: None });

@@ -76,7 +76,7 @@ impl Node<Device> for View {
         let access = &self.server.targets.access;
         access.target_for(host, subsystem).ok_or(Refusal::NoSubsystem)?;
         let Some(rule) = access.chap(host) else {
-            return if access.requires_chap() { Err(Refusal::NoKey) } else { Ok(None) };
+            return if access.require_chap { Err(Refusal::NoKey) } else { Ok(None) };
         };
         rule.secrets.and_then(for_nvme).map(Some).ok_or(Refusal::NoKey)
     }
@@ -122,7 +122,7 @@ impl Node<Device> for View {
                 );
             }
         }
-        let targets = self.server.targets.access.targets().borrow();
+        let targets = self.server.targets.access.targets.borrow();
         let subsystems = targets.iter().filter(|(_, target)| target.members.contains(host));
         let records = subsystems.flat_map(|(name, _)| {
             portals.iter().map(|(address, port_id)| Record {

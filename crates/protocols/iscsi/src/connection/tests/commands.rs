@@ -453,6 +453,6 @@ fn an_idle_connection_holds_no_buffers() {
         wire.answer();
     }
     assert_eq!(budget.used_bytes(), 0);
-    let debug = format!("{:?}", wire.connection);
+    let debug = format!("{:?}", wire.connection.channel.receiver);
     assert!(debug.contains("ring: None"), "the ring went back to its pool");
 }

@@ -1,8 +1,9 @@
 //! The initiator's side of a test: sends and reads PDUs, and stands in for the driver.
 
-use std::cell::Cell;
 use std::io::IoSlice;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::budget::DataBudget;
@@ -65,6 +66,26 @@ impl LoginPolicy for TestPolicy {
     }
 }
 
+/// Counts how often a connection was woken.
+#[derive(Default)]
+pub(crate) struct WakeCount(AtomicU32);
+
+impl WakeCount {
+    pub(crate) fn get(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn take(&self) -> u32 {
+        self.0.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl std::task::Wake for WakeCount {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 /// The options of a test.
 pub(crate) struct Setup {
     pub settings: TargetSettings,
@@ -110,7 +131,7 @@ pub(crate) struct Wire {
     pub digests: Digests,
     pub now: Instant,
     pub command_sn: u32,
-    pub woken: Rc<Cell<u32>>,
+    pub woken: Arc<WakeCount>,
     pub received: Vec<u8>,
     /// Maximum bytes per read or send.
     pub step: usize,
@@ -119,8 +140,7 @@ pub(crate) struct Wire {
 impl Wire {
     pub(crate) fn new(setup: &Setup, policy: TestPolicy) -> Self {
         setup.settings.check().unwrap();
-        let woken = Rc::new(Cell::new(0));
-        let counter = woken.clone();
+        let woken = Arc::new(WakeCount::default());
         let mut random = [0x5a; LoginRandom::LENGTH];
         random[33..].copy_from_slice(&setup.status_sn.to_be_bytes());
         let context = ConnectionContext {
@@ -130,7 +150,7 @@ impl Wire {
             budget: setup.budget.clone(),
             portal: Portal { address: "127.0.0.1:3260".to_owned(), group_tag: 1 },
             random: LoginRandom::from_bytes(random),
-            wake: Rc::new(move || counter.set(counter.get() + 1)),
+            waker: woken.clone().into(),
         };
         Self {
             connection: Connection::new(context, Instant(0)),

@@ -463,15 +463,6 @@ fn a_dropped_connection_says_so() {
 }
 
 #[test]
-fn a_scsi_event_carries_its_sense() {
-    let mut wire = Wire::logged_in(Setup::default());
-    wire.connection.send_scsi_event(LUN, &[1, 2, 3], wire.now);
-    let answer = wire.answer();
-    let TargetPdu::Asynchronous(message) = answer.pdu else { panic!() };
-    assert_eq!((message.event, answer.data), (AsynchronousEvent::Scsi, vec![0, 3, 1, 2, 3]));
-}
-
-#[test]
 fn a_login_that_does_not_end_is_ended() {
     let setup = Setup::default();
     let mut wire = Wire::new(&setup, TestPolicy::default());

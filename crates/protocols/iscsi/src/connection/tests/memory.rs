@@ -19,7 +19,7 @@ const LENGTH: u32 = 65536;
 /// Answers everything pending on one wire. Returns the number of completed commands, and whether anything happened.
 fn turn(wire: &mut Wire, budget: &DataBudget) -> (u32, bool) {
     let (mut ended, mut any) = (0, false);
-    if wire.woken.replace(0) > 0 {
+    if wire.woken.take() > 0 {
         wire.connection.handle_wake(wire.now);
     }
     while let Some(event) = wire.event() {
@@ -127,7 +127,7 @@ fn the_backlog_of_a_limited_volume_leaves_the_memory_to_other_sessions() {
             let command = busy.command(tag, if writes { Kind::Write(1 << 20) } else { Kind::Read(1 << 20) });
             busy.send_command(&command, &vec![0; immediate]);
         }
-        assert!(budget.used_bytes() < 10 << 20, "{budget:?}");
+        assert!(budget.used_bytes() < 10 << 20, "{} bytes are used", budget.used_bytes());
         assert_eq!((0..2000).map(|_| turn(&mut busy, &DataBudget::new(0, 0)).0).sum::<u32>(), 100);
         assert_eq!(budget.used_bytes(), 0);
     }

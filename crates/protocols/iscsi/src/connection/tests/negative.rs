@@ -153,16 +153,9 @@ fn a_tag_in_use_is_refused_and_its_number_can_be_used_again() {
 #[test]
 fn what_is_not_supported_is_rejected() {
     let mut wire = Wire::logged_in(Setup::default());
-    let snack = SnackRequest {
-        kind: SnackType::Status,
-        lun: LUN,
-        initiator_task_tag: InitiatorTaskTag::RESERVED,
-        target_transfer_tag: TargetTransferTag::RESERVED,
-        expected_status_sn: SerialNumber(0),
-        first_missing: 0,
-        run_length: 0,
-    };
-    wire.send(&snack.emit(), &[], &[]);
+    let mut snack = [0; 48];
+    (snack[0], snack[1]) = (Opcode::SnackRequest as u8, 0x81);
+    wire.send(&BasicHeader::from_bytes(snack), &[], &[]);
     assert_eq!(wire.rejected(), RejectReason::SnackReject);
     let login = wire.login_request(Stage::Operational);
     wire.send(&login.emit(), &[], b"InitiatorName=x\0");

@@ -2,9 +2,6 @@
 
 use std::io::IoSlice;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::{Wake, Waker};
 
 use bytes::Bytes;
 
@@ -19,9 +16,7 @@ use gemel_base::buffer::is_block_aligned;
 
 fn with_digests() -> Wire {
     let keys = vec![("HeaderDigest", "CRC32C"), ("DataDigest", "CRC32C"), ("InitialR2T", "No")];
-    let mut wire = Wire::logged_in(Setup { keys, ..Setup::default() });
-    wire.connection.set_waker(Waker::noop().clone());
-    wire
+    Wire::logged_in(Setup { keys, ..Setup::default() })
 }
 
 /// Passes the connection through another thread, and resumes it with `policy`.
@@ -138,15 +133,9 @@ fn a_text_request_waits_for_the_policy() {
 
 #[test]
 fn memory_released_on_another_thread_wakes_a_waiting_connection() {
-    struct Counter(AtomicU32);
-    impl Wake for Counter {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
-    }
     let budget = DataBudget::new(1 << 20, 8192);
     let settings = TargetSettings { transfer_length: 1 << 20, ..TargetSettings::default() };
-    let [mut holder, mut waiter] = [(); 2].map(|()| {
+    let [holder, mut waiter] = [(); 2].map(|()| {
         let mut wire =
             Wire::logged_in(Setup { budget: budget.clone(), settings: settings.clone(), ..Setup::default() });
         let command = wire.command(1, Kind::Read(512 << 10));
@@ -154,13 +143,11 @@ fn memory_released_on_another_thread_wakes_a_waiting_connection() {
         wire
     });
     assert!(waiter.event().is_none());
-    let woken = Arc::new(Counter(AtomicU32::new(0)));
-    waiter.connection.set_waker(woken.clone().into());
-    holder.connection.set_waker(Waker::noop().clone());
+    let woken = waiter.woken.get();
     waiter = moved(waiter, None);
     let holder = holder.connection.into_portable();
     std::thread::spawn(move || drop(holder)).join().unwrap();
-    assert_eq!(woken.0.load(Ordering::Relaxed), 1);
+    assert_eq!(waiter.woken.get(), woken + 1);
     waiter.connection.handle_wake(waiter.now);
     assert_eq!(waiter.next_delivered().expected_in, 512 << 10);
 }

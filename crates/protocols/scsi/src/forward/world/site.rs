@@ -149,7 +149,7 @@ impl Site {
         self.tell_as(AccessState::Transitioning);
         let detached = self.unit.detach_device();
         self.service.stop(VOLUME);
-        self.front.serves_no_more(VOLUME);
+        self.front.begin(VOLUME);
         detached
     }
 

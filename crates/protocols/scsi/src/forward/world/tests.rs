@@ -159,7 +159,7 @@ fn run_seed(seed: u64) -> Met {
     assert!(world.is_idle(), "something never ends");
     for site in &world.sites {
         assert_eq!(site.front.load(), (0, 0), "something counts as under way for ever");
-        assert!(site.unit.tasks().is_empty());
+        assert!(site.unit.tasks.is_empty());
     }
     assert_eq!(world.common.task_count(), 0, "a task never ends");
     let forwards = world.sites.iter().filter(|site| site.front.is_forwarding(VOLUME)).count();
@@ -313,7 +313,7 @@ fn an_abort_through_either_node_ends_the_throttled_writes_of_a_forwarded_session
         // One write waits for the limit on the serving node, and another in the transport.
         let limiter = world.sites[0].unit.rate_limiter().clone();
         limiter.set(RateLimits { operations_per_second: 0, bytes_per_second: 1 });
-        assert!(limiter.try_take(world.sites[0].unit.services().runtime.now(), 512));
+        assert!(limiter.try_take(world.sites[0].unit.services.runtime.now(), 512));
         let [granted, waiting] =
             [(); 2].map(|()| throttle.request(|| Some(0), 512, std::task::Waker::noop()).unwrap());
         let mut write = begin_write(&world, session);

@@ -21,8 +21,8 @@ use gemel_array::Location;
 use gemel_base::checksum::Crc32;
 use gemel_base::event::Severity;
 use gemel_base::read_plan::{Fetched, Outcome, ReadMode, ReadPlan};
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_format::runs::{MAX_RUN_BLOCKS, Run, Runs, Source};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_format::runs::{Run, Runs, Source};
 use gemel_message::message;
 use gemel_read_cache::{ReadCache, Rows};
 use gemel_store_api::StoreError;
@@ -153,26 +153,6 @@ impl BlockReader {
                 (Source::Zeros, _) => {}
                 (_, Some(last)) if last.end == run.first.0 => last.end = end,
                 _ => all.push(run.first.0..end),
-            }
-        }
-        Ok(all)
-    }
-
-    /// `Crc32::of` those blocks in a range that hold data. The map does not have them, so the data is read.
-    pub(crate) async fn checksums(
-        self: &Rc<Self>,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
-        let mut all = Vec::new();
-        for blocks in self.blocks_with_data(volume, at, address, count).await? {
-            for first in blocks.clone().step_by(MAX_RUN_BLOCKS) {
-                let count = (blocks.end - first).min(MAX_RUN_BLOCKS as u64);
-                let pieces = self.read_stored(volume, at, BlockAddress(first), count).await?;
-                let data = pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE));
-                all.extend((first..).map(BlockAddress).zip(data.map(Crc32::of)));
             }
         }
         Ok(all)

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use gemel_array::Tier;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
-use gemel_store_api::pool::TierPolicy;
+use gemel_store_api::pool::{FastTierReport, TierPolicy};
 
 use crate::base::env::Env;
 use crate::base::part;
@@ -38,25 +38,6 @@ part! {
     }
 }
 
-/// The use of the fast tier, and counts since the pool was opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FastTierUsage {
-    /// Its space for data.
-    pub capacity_bytes: u64,
-    /// The space of its live blocks and of the map's tables.
-    pub used_bytes: u64,
-    /// False while it lacks redundancy.
-    pub is_writable: bool,
-    /// What reads got from the fast tier.
-    pub fast_read_bytes: u64,
-    /// What they got from the capacity tier.
-    pub capacity_read_bytes: u64,
-    /// Moved up from the capacity tier.
-    pub promoted_bytes: u64,
-    /// Moved down to the capacity tier.
-    pub demoted_bytes: u64,
-}
-
 impl Tiering {
     pub(crate) fn set_tier_policy(&self, volume: VolumeId, policy: TierPolicy) {
         let tiers = &self.tiers;
@@ -69,7 +50,7 @@ impl Tiering {
         }
     }
 
-    pub(crate) fn fast_tier(&self) -> Option<FastTierUsage> {
+    pub(crate) fn fast_tier(&self) -> Option<FastTierReport> {
         let (tiers, segments) = (&self.tiers, self.segments.table());
         let blocks = |members| self.env.array.data_blocks(members);
         let used = segments.of(Tier::Fast).map(|(index, segment)| match segment.state {
@@ -78,7 +59,7 @@ impl Tiering {
             _ => u64::from(segments.live_space(index)).min(blocks(segment.members)),
         });
         let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
-        (fast_blocks(&self.env.array) > 0).then(|| FastTierUsage {
+        (fast_blocks(&self.env.array) > 0).then(|| FastTierReport {
             capacity_bytes: bytes(fast_blocks(&self.env.array)),
             used_bytes: bytes(used.sum()),
             is_writable: self.tiers.state().is_writable,

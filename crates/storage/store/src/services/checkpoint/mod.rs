@@ -93,12 +93,7 @@ impl Checkpoints {
         self.write_with(Need::Changes).await
     }
 
-    /// The same, but it fails if the flush has to be postponed.
-    pub(crate) async fn write_flushed(self: &Rc<Self>) -> Result<(), StoreError> {
-        self.write_with(Need::Flush).await
-    }
-
-    async fn write_with(self: &Rc<Self>, need: Need) -> Result<(), StoreError> {
+    pub(crate) async fn write_with(self: &Rc<Self>, need: Need) -> Result<(), StoreError> {
         let (_one_at_a_time, may_use_base) = (self.lock().await, need != Need::Whole);
         // An attempt that fails halfway leaves a frozen memtable or a table, and the next one needs more space.
         let has_room = || self.space.has_room_for_checkpoint() || !self.segments.is_discarding();
@@ -278,7 +273,7 @@ impl Checkpoints {
 
 /// What the caller needs of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Need {
+pub(crate) enum Need {
     Whole,
     Changes,
     Flush,

@@ -16,6 +16,7 @@ use gemel_space::{PoolState, Step};
 use gemel_store_api::StoreError;
 
 use super::Compaction;
+use crate::services::checkpoint::Need;
 
 /// The requests for range merges.
 #[derive(Default)]
@@ -141,11 +142,6 @@ impl Compaction {
             self.ranges.inexact_since.set(Some(self.env.runtime.now()));
             self.env.progress.notify();
         }
-    }
-
-    /// Has every table replaced.
-    pub(crate) fn request_rewrite(&self) {
-        self.begin_pass(None, false);
     }
 
     /// Merges all rows, and writes a checkpoint to free the replaced SSTables. All counts are exact afterwards.
@@ -288,7 +284,7 @@ impl Compaction {
     }
 
     /// Starts a pass, or restarts it.
-    fn begin_pass(&self, scope: Option<VolumeId>, is_urgent: bool) {
+    pub(crate) fn begin_pass(&self, scope: Option<VolumeId>, is_urgent: bool) {
         let began = (self.env.runtime.now(), 0);
         self.ranges
             .passes
@@ -344,7 +340,7 @@ impl Compaction {
         let deletions = tree.take_deletions();
         if tree.records_in_memory() > 0 {
             self.awaits_checkpoint.set(true);
-            written = self.checkpoints.write_flushed().await;
+            written = self.checkpoints.write_with(Need::Flush).await;
             self.awaits_checkpoint.set(false);
         }
         self.ranges.flushed_at.set(Some(self.env.runtime.now()));

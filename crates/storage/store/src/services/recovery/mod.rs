@@ -224,7 +224,7 @@ fn finish(segments: &mut SegmentTable, position: &LogPosition) {
     if !mutant::is(Mutant::DiscardedBatchCounts) {
         segments.end_at(position.last_number);
     }
-    segments.end_replay();
+    segments.find_free();
 }
 
 /// Applies a kept batch. If the map `is_unflushed`, an earlier release may have written more log than memtables hold.

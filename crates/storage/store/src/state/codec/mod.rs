@@ -11,7 +11,7 @@ use bytes::Bytes;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Geometry, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader, Writer};
-use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_format::backlog::Backlog;
 use gemel_map::lsm::{Key, TAG_TREE, TreeOptions};
 use gemel_map::{MapEntry, View};
@@ -58,15 +58,15 @@ pub(crate) fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
     for (volume, state) in contents.volumes.iter() {
         bytes.put_u8(TAG_VOLUME);
         bytes.put_u32(volume.0);
-        put_version(bytes, state.record_version);
-        put_version(bytes, state.newest);
+        bytes.put_version(state.record_version);
+        bytes.put_version(state.newest);
         bytes.put_u16(state.record.len() as u16);
         bytes.put(&state.record);
         if let Some(parent) = state.parent.filter(|_| !mutant::is(Mutant::CloneLostInCheckpoint)) {
             bytes.put_u8(TAG_PARENT);
             bytes.put_u32(volume.0);
             bytes.put_u32(parent.volume.0);
-            put_version(bytes, parent.at);
+            bytes.put_version(parent.at);
         }
         if let Some(backlog) = &state.backlog {
             bytes.put_u8(TAG_BACKLOG);
@@ -76,7 +76,7 @@ pub(crate) fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
         for snapshot in state.snapshots.entries().filter(|_| !mutant::is(Mutant::SnapshotLostInCheckpoint)) {
             bytes.put_u8(TAG_SNAPSHOT);
             bytes.put_u32(volume.0);
-            put_version(bytes, snapshot.version);
+            bytes.put_version(snapshot.version);
             bytes.put_u16(snapshot.record.len() as u16);
             bytes.put(&snapshot.record);
         }
@@ -93,7 +93,7 @@ pub(crate) fn encode_sharers(bytes: &mut Vec<u8>, segments: &SegmentTable) {
         bytes.put_u32(segment.0);
         bytes.put_u32(range.volume.0);
         bytes.put_u64(range.address.0);
-        put_version(bytes, range.version);
+        bytes.put_version(range.version);
         bytes.put_u16(range.count);
     }
 }
@@ -101,11 +101,6 @@ pub(crate) fn encode_sharers(bytes: &mut Vec<u8>, segments: &SegmentTable) {
 /// The end of the stream.
 pub(crate) fn encode_end(bytes: &mut Vec<u8>) {
     bytes.put_u8(TAG_END);
-}
-
-fn put_version(bytes: &mut Vec<u8>, version: Version) {
-    bytes.put_u32(version.epoch);
-    bytes.put_u64(version.sequence);
 }
 
 /// The stream is inconsistent.
@@ -264,7 +259,7 @@ impl Decoder {
 
     fn read_volume(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
         let volume = VolumeId(reader.u32()?);
-        let (record_version, newest) = (read_version(reader)?, read_version(reader)?);
+        let (record_version, newest) = (reader.version()?, reader.version()?);
         let length = usize::from(reader.u16()?);
         let record = Bytes::copy_from_slice(reader.bytes(length)?);
         let state = VolumeState { record, record_version, newest, ..VolumeState::default() };
@@ -274,7 +269,7 @@ impl Decoder {
 
     fn read_parent(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
         let volume = VolumeId(reader.u32()?);
-        let parent = View { volume: VolumeId(reader.u32()?), at: read_version(reader)? };
+        let parent = View { volume: VolumeId(reader.u32()?), at: reader.version()? };
         let Some(volume) = self.volumes.get_mut(&volume) else { return Ok(false) };
         volume.parent = Some(parent);
         Ok(true)
@@ -283,7 +278,7 @@ impl Decoder {
     fn read_sharer(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
         let segment = SegmentIndex(reader.u32()?);
         let (volume, address) = (VolumeId(reader.u32()?), BlockAddress(reader.u64()?));
-        let range = SharedRange { volume, address, version: read_version(reader)?, count: reader.u16()? };
+        let range = SharedRange { volume, address, version: reader.version()?, count: reader.u16()? };
         let Some(segments) = &mut self.segments else { return Ok(false) };
         if segment.index() >= segments.count() {
             return Ok(false);
@@ -295,7 +290,7 @@ impl Decoder {
     }
 
     fn read_snapshot(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
-        let (volume, version) = (VolumeId(reader.u32()?), read_version(reader)?);
+        let (volume, version) = (VolumeId(reader.u32()?), reader.version()?);
         let length = usize::from(reader.u16()?);
         let record = Bytes::copy_from_slice(reader.bytes(length)?);
         let volume = self.volumes.get_mut(&volume).filter(|_| length <= MAX_SNAPSHOT_RECORD_BYTES);
@@ -303,10 +298,6 @@ impl Decoder {
         volume.snapshots.insert(version, record);
         Ok(true)
     }
-}
-
-fn read_version(reader: &mut Reader<'_>) -> Result<Version, CutShort> {
-    Ok(Version { epoch: reader.u32()?, sequence: reader.u64()? })
 }
 
 /// Larger than any record. The largest is the segment table with the maximum number of segments.

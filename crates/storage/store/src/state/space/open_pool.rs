@@ -84,7 +84,7 @@ impl PoolState for OpenPool {
     fn tables(&self) -> TableSegments {
         /// A range merge writes up to three tables, and one may not fit a narrow segment.
         const MAX_STEP_SEGMENTS: usize = 4;
-        let (contents, used) = (self.contents.borrow(), self.segments.table().table_count());
+        let (contents, used) = (self.contents.borrow(), self.segments.table().tables_of(Tier::Capacity));
         let (for_flush, for_all) = contents.tree().tables_to_write();
         TableSegments {
             used,

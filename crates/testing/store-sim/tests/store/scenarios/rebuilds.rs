@@ -105,7 +105,14 @@ fn a_rebuild_resumes_after_a_power_cut() {
     segments.retain(|(_, segment)| segment.state != SegmentState::Open || segment.last_batch > 0);
     rig.join(&store, 1, &new);
     rig.media[1] = new;
-    let progress = || store.rebuild_progress().expect("it has not ended").segments;
+    let progress = || {
+        store
+            .array()
+            .rebuild()
+            .and_then(|rebuild| store.rebuild_progress_of(rebuild.slot))
+            .expect("it has not ended")
+            .segments
+    };
     while progress().1 + 2 < progress().0 {
         rig.wait(Duration::from_micros(100));
     }

@@ -238,7 +238,7 @@ fn holes_take_no_space_once_checkpoints_have_passed_them() {
     }
     rig.wait_for_counts();
     assert_eq!(store.usage().used_bytes, 0);
-    assert!(store.map_usage().unwrap().rows < 5, "{:?}", store.map_usage());
+    assert!(store.map_usage().rows < 5, "{:?}", store.map_usage());
     for _ in 0..2 {
         rig.block_on(store.close());
     }
