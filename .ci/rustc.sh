@@ -2,7 +2,7 @@
 # With cargo.toml, the workspace's crates are compiled through this script. In the `dev` profile it sets what a profile
 # cannot: flags for single targets, and for single runs of cargo. CONTRIBUTING.md has the reasons.
 # It needs bash, because dash drops variables such as CARGO_BIN_EXE_gemel-witness.
-case "$*" in *"/debug/deps"*) ;; *) exec "$@" ;; esac
+case "$*" in *"/debug/build/"*) ;; *) exec "$@" ;; esac
 
 # A build that is not repeated after small changes takes less time in one piece. Cargo does not see the difference, so this
 # build and an incremental one use each other's results.

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 cargo build --locked --config scripts/cost-profile.toml --profile cost -p gemel-cost --features rustix/use-libc
 [ "${1:-}" != --build ] || exit 0
 
-# The test harness looks for the programs one folder above its own.
+# The test harness looks for the programs in the folders above its own.
 place=target/counts
 mkdir -p $place/bin
 for name in bin/gemel-cost gemel gemeld gemel-witness; do ln -f target/cost/gemel-cost $place/$name; done

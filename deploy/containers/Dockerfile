@@ -1,6 +1,6 @@
 # gemel in a container, to try it out. Build from the top of the repository:
 #   docker build -f deploy/containers/Dockerfile -t gemel .
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 # For `--version`: --build-arg GEMEL_COMMIT=$(git rev-parse --short=12 HEAD)

@@ -1,6 +1,6 @@
 # The image of gemel-csi. From the top of the sources:
 #   docker build -f deploy/kubernetes/Dockerfile -t gemel-csi .
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 # For `--version`: --build-arg GEMEL_COMMIT=$(git rev-parse --short=12 HEAD)

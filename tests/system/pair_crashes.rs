@@ -108,7 +108,7 @@ fn read_block(path: &mut Session, block: u64) -> Bytes {
     let is_read = || {
         let read = path.read(0, block * 8, 8).unwrap();
         let is_good = read.is_good();
-        data = Some(read.data).filter(|_| is_good);
+        data = is_good.then_some(read.data);
         is_good
     };
     assert!(holds_within(Duration::from_secs(10), is_read), "block {block} is not read");

@@ -309,7 +309,7 @@ fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
         lost.iter().for_each(|number| put(*number, was(number)));
         // Some of the other blocks get the data of a different block.
         let left: Vec<u64> = after.keys().filter(|number| !lost.contains(number)).copied().collect();
-        let pairs = left.chunks_exact(2).step_by(3);
+        let pairs = left.as_chunks::<2>().0.iter().step_by(3);
         let misdirected = pairs.map(|pair| put(pair[0], &after[&pair[1]])).count();
         println!(
             "scenario 22: {} phantom and {misdirected} misdirected writes on disk {disk} of {node}",

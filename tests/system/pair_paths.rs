@@ -76,7 +76,7 @@ fn states(session: &mut Session) -> (u8, u8) {
 
 fn keys(outcome: &Outcome) -> Vec<u64> {
     let mut keys: Vec<u64> =
-        outcome.data[8..].chunks_exact(8).map(|key| u64::from_be_bytes(key.try_into().unwrap())).collect();
+        outcome.data[8..].as_chunks::<8>().0.iter().map(|key| u64::from_be_bytes(*key)).collect();
     let count = u32::from_be_bytes(outcome.data[4..8].try_into().unwrap()) as usize / 8;
     keys.truncate(count);
     keys.sort_unstable();

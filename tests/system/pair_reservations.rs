@@ -117,7 +117,7 @@ fn scenario_26_preempt_and_abort_commits_and_the_primary_dies_before_good() {
         let (mut old, mut new) =
             (open(&cluster, &target, "old", survivor), open(&cluster, &target, "new", survivor));
         let keys = reserve_in(&mut new, 0);
-        let is_in_force = !keys.chunks_exact(8).any(|key| key == OLD_KEY.to_be_bytes());
+        let is_in_force = !keys.as_chunks::<8>().0.contains(&OLD_KEY.to_be_bytes());
         was_met += u32::from(is_in_force);
         if !is_in_force {
             // It was not committed: the host sends it again.

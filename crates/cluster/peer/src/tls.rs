@@ -299,7 +299,7 @@ pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {
 
 /// Prefers AES-128-GCM, which has 10 rounds per block where AES-256 has 14. It matches the strength of the P-256 keys.
 pub(crate) fn provider() -> CryptoProvider {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = gemel_service::crypto_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
 }

@@ -231,7 +231,7 @@ pub(super) fn received_record(point: &Point, known: &[Snapshot], now_ms: u64) ->
 
 /// A recovery point, as far as the name of its snapshot tells.
 pub(super) fn as_received((version, snapshot): &Snapshot) -> Option<ReceivedPoint> {
-    let name = Some(&snapshot.name).filter(|_| is_recovery_point(snapshot))?;
+    let name = is_recovery_point(snapshot).then_some(&snapshot.name)?;
     let (source_ms, cut) = parse_received(name)?;
     let unix_ms = source_ms.min(snapshot.taken_unix_ms);
     Some(ReceivedPoint { name: name.clone(), version: (*version).into(), cut: Some(cut), unix_ms })

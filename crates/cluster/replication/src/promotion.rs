@@ -105,7 +105,7 @@ impl<S: Site> Replicator<S> {
                 self.check_served(state, &record)?;
                 // The volume may have been promoted and written in the meantime.
                 let is_same = group.get(&id).is_some_and(|now| now.since_unix_ms == own.since_unix_ms);
-                *Some(replica_in(group, id)?).filter(|_| is_same).ok_or_else(superseded)? = replica.clone();
+                *is_same.then_some(replica_in(group, id)?).ok_or_else(superseded)? = replica.clone();
                 Ok(((), Vec::from_iter(unsent.clone())))
             },
         )

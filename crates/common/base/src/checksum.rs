@@ -12,7 +12,7 @@ use super::units::{BLOCK_SIZE, BlockAddress, BlockIdentity};
 pub struct Crc32(pub u32);
 
 /// The checksums of consecutive blocks. Those of a small read take no allocation.
-pub type Checksums = smallvec::SmallVec<[Crc32; 4]>;
+pub type Checksums = smallvec::SmallVec<Crc32, 4>;
 
 impl Crc32 {
     /// Checksum of `data`.

@@ -64,7 +64,7 @@ pub type Outcome = Result<Transferred, Failure>;
 #[derive(Default)]
 pub struct Transfer {
     /// The parts of the data, in order.
-    pub parts: SmallVec<[Part; 1]>,
+    pub parts: SmallVec<Part, 1>,
     /// Whether [`ReadPlan::finish`] needs the data, to cache it.
     pub keeps_data: bool,
 }
@@ -106,7 +106,7 @@ impl PortableRead {
 }
 
 /// The data of each part of a transfer.
-pub type Pieces = SmallVec<[Bytes; 1]>;
+pub type Pieces = SmallVec<Bytes, 1>;
 
 /// A successful transfer.
 #[derive(Default)]

@@ -24,6 +24,12 @@ pub fn unix_ms(time: SystemTime) -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The algorithms of every TLS connection.
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but the programs link it anyway")]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Whether the administrator accepts the CRC alone for blocks that have no keyed checksum yet.
 pub fn trusts_old_crcs() -> bool {
     std::env::var_os("GEMEL_TRUST_OLD_CRCS").is_some_and(|value| value == "1")

@@ -36,7 +36,7 @@ pub fn notify(state: &str) {
     let sent = if state == WATCHDOG || socket.as_bytes().starts_with(b"@") {
         send_directly(socket.as_bytes(), state)
     } else {
-        sd_notify::notify(false, &[NotifyState::Custom(state)])
+        sd_notify::notify(&[NotifyState::Custom(state)])
     };
     if let Err(error) = sent {
         tracing::warn!(%error, state, "cannot notify the service manager");

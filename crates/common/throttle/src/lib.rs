@@ -192,7 +192,7 @@ impl Permit {
     /// would exceed `max_bytes`.
     pub fn try_buffer(&mut self, bytes: u64, max_bytes: u64) -> bool {
         let add = |sum: u64| Some(sum + bytes).filter(|sum| *sum <= max_bytes);
-        let fits = self.shared.buffered_bytes.fetch_update(Relaxed, Relaxed, add).is_ok();
+        let fits = self.shared.buffered_bytes.try_update(Relaxed, Relaxed, add).is_ok();
         self.buffered_bytes += if fits { bytes } else { 0 };
         fits
     }

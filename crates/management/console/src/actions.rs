@@ -7,7 +7,7 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Path};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 use tonic::{Request, Status};
 
@@ -109,13 +109,13 @@ impl Submission {
     }
 
     /// Leads to `page`, which shows `notice`.
-    pub fn finish(&self, is_done: bool, notice: Markup, page: &str) -> Response {
+    pub fn finish(&self, is_done: bool, notice: Html, page: &str) -> Response {
         self.console.accounts.say(&self.session, Notice { is_done, html: notice.into_string() });
         Redirect::to(page).into_response()
     }
 
     /// Leads to the page that the form names for success, which shows `notice`.
-    pub fn done(&self, notice: Markup) -> Response {
+    pub fn done(&self, notice: Html) -> Response {
         self.finish(true, notice, back(self.fields.get("back"), true))
     }
 
@@ -259,7 +259,7 @@ impl Submission {
 
     /// Whether all test alerts were delivered, and the result for each recipient. The call is made directly, because
     /// the JSON response omits the identifiers that are needed to translate the errors.
-    async fn test_alerts(&self) -> Result<(bool, Markup), Refusal> {
+    async fn test_alerts(&self) -> Result<(bool, Html), Refusal> {
         let language = self.language;
         let mut request = Request::new(TestAlertsRequest { name: self.fields.get("name").to_owned() });
         request.extensions_mut().insert(self.session.actor.clone());

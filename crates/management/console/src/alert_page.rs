@@ -1,7 +1,7 @@
 //! The Alerts page: the active alerts, and their recipients.
 
 use axum::response::Response;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::dialog::Field;
@@ -43,7 +43,7 @@ pub async fn alerts(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// The first `most` alerts, each with its cause, what is safe, and what to do.
-pub(crate) fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Markup {
+pub(crate) fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Html {
     let language = words.language;
     html! {
         @if alerts.is_empty() { p.empty { (words.none) } }
@@ -70,10 +70,11 @@ pub(crate) fn active_alerts(alerts: &[Attention], most: usize, words: &Words) ->
 }
 
 /// Marks what a text has in backticks as code.
-pub(crate) fn with_code(text: &Markup) -> Markup {
+pub(crate) fn with_code(text: &Html) -> Html {
     html! {
-        @for (index, part) in text.0.split('`').enumerate() {
-            @if index % 2 == 1 { code { (PreEscaped(part)) } } @else { (PreEscaped(part)) }
+        @for (index, part) in text.clone().into_string().split('`').enumerate() {
+            @let part = Html::from_already_escaped(part.to_owned());
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
 }
@@ -114,7 +115,7 @@ fn when_fields(page: &Page) -> [Field; 3] {
     ]
 }
 
-fn recipient_row(page: &Page, alert: &Alert) -> Vec<Markup> {
+fn recipient_row(page: &Page, alert: &Alert) -> Vec<Html> {
     let name = &alert.name;
     let to = match (&alert.mail, &alert.webhook) {
         (Some(mail), _) => format!("{} ({}:{})", mail.to.join(", "), mail.server, mail.port),

@@ -243,7 +243,7 @@ fn unsaved(name: String) -> Result<Arc<CertifiedKey>, CertificateError> {
 }
 
 fn server(certificate: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(gemel_service::crypto_provider());
     let versions = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let mut server = versions.with_no_client_auth().with_cert_resolver(certificate);
     server.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -1,7 +1,7 @@
 //! Time-series charts. The page carries the values, and `charts.js` draws them with uPlot. Without JavaScript, a chart
 //! shows only its latest values.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::words::Language;
@@ -17,7 +17,7 @@ pub struct Series<'a, T> {
 }
 
 impl<T> Series<'_, T> {
-    pub fn chart(&self, title: &str, lines: &[Line<'_, T>]) -> Markup {
+    pub fn chart(&self, title: &str, lines: &[Line<'_, T>]) -> Html {
         let times = self.samples.iter().map(|sample| ((self.time_ms)(sample) / 1000) as f64).collect();
         let values =
             lines.iter().map(|(_, value)| self.samples.iter().map(|sample| rounded(value(sample))).collect());

@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use maud::{Markup, PreEscaped, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
 use super::actions::is_secret;
 use super::html::hidden;
@@ -27,7 +27,7 @@ pub struct Dialog<'a> {
     subject: String,
     back: String,
     hidden: Vec<(String, String)>,
-    notes: Vec<Markup>,
+    notes: Vec<Html>,
     fields: Vec<Field>,
 }
 
@@ -167,7 +167,7 @@ impl Dialog<'_> {
     }
 
     /// Warns of a consequence, above the fields.
-    pub fn warning(mut self, text: impl Render) -> Self {
+    pub fn warning(mut self, text: impl ToHtml) -> Self {
         self.notes.push(html! { p.danger { (text) } });
         Self { is_destructive: true, ..self }
     }
@@ -195,8 +195,14 @@ impl Dialog<'_> {
     }
 }
 
-impl Render for Dialog<'_> {
-    fn render(&self) -> Markup {
+impl ToHtml for Dialog<'_> {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(self.render());
+    }
+}
+
+impl Dialog<'_> {
+    fn render(&self) -> Html {
         let page = self.page;
         if !page.may(self.least) {
             return html! {};
@@ -205,12 +211,13 @@ impl Render for Dialog<'_> {
         let is_button = self.presentation == Presentation::Button;
         let refusal = if is_button { None } else { page.take_refusal(&id) };
         let is_dialog = matches!(self.presentation, Presentation::Closed | Presentation::Open);
-        let error = refusal.map(
-            |(_, error)| html! { p.notice.bad id={ (id) "-error" } role="alert" { (PreEscaped(error)) } },
-        );
+        let error = refusal.map(|(_, error)| {
+            let text = Html::from_already_escaped(error.to_owned());
+            html! { p.notice.bad id={ (id) "-error" } role="alert" { (text) } }
+        });
         let invalid =
             refusal.and_then(|(form, _)| self.fields.iter().position(|field| field.name == form.field));
-        let style = if self.is_destructive { Some("danger") } else { Some("primary").filter(|_| !is_button) };
+        let style = if self.is_destructive { Some("danger") } else { (!is_button).then_some("primary") };
         let form = html! {
             form class=(if is_button { "button" } else { "act" }) method="post" action=(self.action) {
                 (hidden(FORM_KEY, &page.session.form_key)) (hidden("back", &self.back))
@@ -307,7 +314,7 @@ impl Field {
         Self { is_required: false, ..self }
     }
 
-    fn render(&self, page: &Page, form: &str, typed: Option<&str>, is_invalid: bool) -> Markup {
+    fn render(&self, page: &Page, form: &str, typed: Option<&str>, is_invalid: bool) -> Html {
         let (name, required) = (self.name, self.is_required);
         let is_optional =
             !required && !matches!(self.kind, Kind::Check | Kind::Choice(_) | Kind::Confirmation(_));
@@ -326,7 +333,7 @@ impl Field {
             @match &self.kind {
                 Kind::Text(values) => {
                     @let list = format!("{form}-{name}");
-                    label { (label) (input("text", value, "off", Some(list.as_str()).filter(|_| !values.is_empty()))) }
+                    label { (label) (input("text", value, "off", (!values.is_empty()).then_some(list.as_str()))) }
                     @if !values.is_empty() {
                         datalist id=(list) { @for (value, about) in values { option value=(value) { (about) } } }
                     }

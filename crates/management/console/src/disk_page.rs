@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::Console;
@@ -37,7 +37,7 @@ pub async fn disks(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// The name of a node's pool, with its state, or with that of the node if the pool is unknown.
-pub(crate) fn pool_title(language: Language, node: &Node, pool: Option<&Pool>) -> Markup {
+pub(crate) fn pool_title(language: Language, node: &Node, pool: Option<&Pool>) -> Html {
     html! {
         (language.render(&message!("console-pool-of-node", node = node.name))) " "
         @match pool {
@@ -47,7 +47,7 @@ pub(crate) fn pool_title(language: Language, node: &Node, pool: Option<&Pool>) -
     }
 }
 
-pub(crate) fn unknown_pool(language: Language) -> Markup {
+pub(crate) fn unknown_pool(language: Language) -> Html {
     html! { p.empty { (language.label("console-pool-unknown")) } }
 }
 
@@ -65,7 +65,7 @@ async fn with_unused_disks(console: &Console, pool: Pool) -> Pool {
     }
 }
 
-fn pool_part(page: &Page, pool: &Pool) -> Markup {
+fn pool_part(page: &Page, pool: &Pool) -> Html {
     let head = [
         "console-slot",
         "console-path",
@@ -142,7 +142,7 @@ fn progress(language: Language, rebuild: &Rebuild) -> String {
     format!(" {}", language.translate(&progress))
 }
 
-fn disk_row(page: &Page, pool: &Pool, disk: &Disk) -> Vec<Markup> {
+fn disk_row(page: &Page, pool: &Pool, disk: &Disk) -> Vec<Html> {
     let errors = disk.read_errors + disk.write_errors + disk.checksum_errors;
     let language = page.language;
     vec![
@@ -172,7 +172,7 @@ fn disk_row(page: &Page, pool: &Pool, disk: &Disk) -> Vec<Markup> {
     ]
 }
 
-fn disk_buttons(page: &Page, pool: &Pool, disk: &Disk) -> Markup {
+fn disk_buttons(page: &Page, pool: &Pool, disk: &Disk) -> Html {
     if disk.state() == DiskState::Spare {
         let remove = page.button("change_spare", "console-remove-spare");
         return html! { (remove.hidden("node", &pool.node).hidden("path", &disk.path)) };
@@ -228,7 +228,7 @@ fn health(page: &Page, word: &str) -> &'static str {
     }
 }
 
-fn scrub(page: &Page, pool: &Pool) -> Markup {
+fn scrub(page: &Page, pool: &Pool) -> Html {
     let scrub = pool.scrub.clone().unwrap_or_default();
     let errors = message!(
         "console-scrub-errors",

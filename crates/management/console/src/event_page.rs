@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::Query;
 use axum::response::Response;
 use futures::TryStreamExt;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use tonic::{Code, Request, Status};
 
@@ -177,7 +177,7 @@ pub(crate) fn severities(language: Language) -> [(&'static str, &'static str); 3
     ["info", "warning", "error"].map(|severity| (severity, language.words().term(severity)))
 }
 
-fn event_row(language: Language, event: &Event) -> Vec<Markup> {
+fn event_row(language: Language, event: &Event) -> Vec<Html> {
     let severity = word::<Severity>(event.severity);
     let what = html! {
         (language.render_field(&event.message, &event.message_text))

@@ -4,7 +4,7 @@
 
 use axum::body::Bytes;
 use axum::response::{Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::actions::Submission;
@@ -67,7 +67,7 @@ fn dry_run_of(fields: &Fields) -> ExpandPoolRequest {
     }
 }
 
-fn plan_part(page: &Page, request: &ExpandPoolRequest, plan: &PoolExpansion) -> Markup {
+fn plan_part(page: &Page, request: &ExpandPoolRequest, plan: &PoolExpansion) -> Html {
     let form = page
         .dialog("expand_pool", "console-expand-pool", "console-expand")
         .inline()

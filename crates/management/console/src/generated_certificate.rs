@@ -207,7 +207,7 @@ mod tests {
         for certificate in CertificateDer::pem_slice_iter(file.as_bytes()) {
             roots.add(certificate.unwrap()).unwrap();
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(gemel_service::crypto_provider());
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let (name, now) = (name.to_owned().try_into().unwrap(), rustls_pki_types::UnixTime::now());
         let verified = verifier.build().unwrap().verify_server_cert(&chain[0], &chain[1..], &name, &[], now);

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::Page;
 use super::volume_page::serving_nodes;
@@ -31,7 +31,7 @@ const EACH_HOST: &str = "console-commands-each";
 const ONE_HOST: &str = "console-commands-one";
 
 /// The open dialog with the commands for a kind of host, if the page's query names one. `hosts` are the known initiators.
-pub fn dialog(page: &Page, volume: &Volume, access: &[AccessEntry], hosts: &[Host]) -> Markup {
+pub fn dialog(page: &Page, volume: &Volume, access: &[AccessEntry], hosts: &[Host]) -> Html {
     let wanted = page.query.get("connect");
     let entry = access.iter().find(|entry| entry.initiator == page.query.get("host")).or(access.first());
     let (whom, target) = entry.map_or(("", &volume.target), |entry| (&entry.initiator, &entry.target));

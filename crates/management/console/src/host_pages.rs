@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::dialog::{Dialog, Field};
@@ -23,7 +23,7 @@ use gemel_rpc::management::{
 /// The number of volumes that a row names.
 const NAMED_VOLUMES: usize = 5;
 
-fn respond(page: &Page, actions: Markup, body: Markup) -> Response {
+fn respond(page: &Page, actions: Html, body: Html) -> Response {
     let title = page.label("console-hosts");
     let views = [
         ("/hosts", "console-connected"),
@@ -38,7 +38,7 @@ fn respond(page: &Page, actions: Markup, body: Markup) -> Response {
 }
 
 /// A card with a search field above a list.
-fn searchable(page: &Page, body: Markup) -> Markup {
+fn searchable(page: &Page, body: Html) -> Html {
     html! { section.card { div.toolbar { (search(page, "console-search-hosts", &[])) } (body) } }
 }
 
@@ -80,7 +80,7 @@ fn known_hosts(page: &Page) -> Vec<(String, String)> {
 }
 
 /// Links to the events about rejected logins. Each node logs only its own rejections.
-pub(crate) fn rejected_logins_part(page: &Page) -> Markup {
+pub(crate) fn rejected_logins_part(page: &Page) -> Html {
     html! {
         p.muted {
             (page.label("console-rejected-logins"))
@@ -92,7 +92,7 @@ pub(crate) fn rejected_logins_part(page: &Page) -> Markup {
     }
 }
 
-fn volume_links(page: &Page, volumes: &[String]) -> Markup {
+fn volume_links(page: &Page, volumes: &[String]) -> Html {
     let more = volumes.len().saturating_sub(NAMED_VOLUMES);
     html! {
         div.long {
@@ -129,7 +129,7 @@ pub async fn connected(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// The table of connected hosts.
-pub(crate) fn connected_part(page: &Page, hosts: Vec<&Host>) -> Markup {
+pub(crate) fn connected_part(page: &Page, hosts: Vec<&Host>) -> Html {
     let columns: [Column<Host>; 6] = [
         Column::by_text(page.label("console-initiator"), "initiator", |host| &host.initiator),
         Column::plain(page.label("console-paths")),
@@ -176,7 +176,7 @@ fn host_row(page: &Page, host: &Host) -> Row {
 }
 
 /// Whether an entry allows writing, its LUN and its CHAP.
-pub(crate) fn access_mode(page: &Page, entry: &AccessEntry) -> Markup {
+pub(crate) fn access_mode(page: &Page, entry: &AccessEntry) -> Html {
     html! {
         (page.label(if entry.read_only { "console-read-only" } else { "console-read-write" }))
         @if entry.shared_target { " " span.tag { "LUN " (entry.lun) } }
@@ -231,7 +231,7 @@ pub async fn groups(page: Page) -> Result<Response, Unavailable> {
     Ok(respond(&page, html! {}, body))
 }
 
-fn named_part(page: &Page, hosts: &[NamedHost], known: Vec<(String, String)>) -> Markup {
+fn named_part(page: &Page, hosts: &[NamedHost], known: Vec<(String, String)>) -> Html {
     let rows = hosts.iter().map(|host| {
         let name = &host.name;
         let edit =
@@ -258,11 +258,11 @@ fn named_part(page: &Page, hosts: &[NamedHost], known: Vec<(String, String)>) ->
     card(page.label("console-hosts"), add, page.table(&head, rows))
 }
 
-fn name_and_target(name: &str, target: &str) -> Markup {
+fn name_and_target(name: &str, target: &str) -> Html {
     html! { (name) @if !target.is_empty() { small { code { (target) } } } }
 }
 
-fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -> Markup {
+fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -> Html {
     let rows = groups.iter().map(|group| {
         let name = &group.name;
         let names =
@@ -301,7 +301,7 @@ fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -
     card(page.label("console-host-groups"), edit, page.table(&head, rows))
 }
 
-fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) -> Markup {
+fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) -> Html {
     let rows = credentials.iter().map(|chap| {
         let remove = page.dialog("clear_chap", "console-remove-chap-title", "console-remove");
         let remove = remove.acting_on("initiator", &chap.initiator);

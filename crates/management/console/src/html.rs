@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use super::Console;
 use super::assets::address;
@@ -33,7 +33,7 @@ impl View<'_> {
 }
 
 /// The `<head>` of a page; `own` is added to it.
-pub fn head(title: &str, own: impl Render) -> Markup {
+pub fn head(title: &str, own: impl ToHtml) -> Html {
     html! {
         head {
             meta charset="utf-8";
@@ -51,7 +51,7 @@ const ICON: &str = "data:image/svg+xml,%3Csvg xmlns='http%3A%2F%2Fwww.w3.org/200
     %3Crect x='13' y='3' width='9' height='18' rx='3' fill='%2343c59e'/%3E%3C/svg%3E";
 
 /// A field in which the user types a name to confirm. It is optional where only some changes need confirmation.
-pub fn confirmation_field(label: &str, name: &str, is_required: bool) -> Markup {
+pub fn confirmation_field(label: &str, name: &str, is_required: bool) -> Html {
     html! {
         label {
             (label) " " code { (name) }
@@ -61,7 +61,7 @@ pub fn confirmation_field(label: &str, name: &str, is_required: bool) -> Markup 
 }
 
 /// A text field.
-pub fn text(name: &str, label: &str, value: &str, is_required: bool) -> Markup {
+pub fn text(name: &str, label: &str, value: &str, is_required: bool) -> Html {
     html! {
         label {
             (label)
@@ -71,12 +71,12 @@ pub fn text(name: &str, label: &str, value: &str, is_required: bool) -> Markup {
 }
 
 /// A password field.
-pub fn secret(name: &str, label: &str, is_required: bool, purpose: &str) -> Markup {
+pub fn secret(name: &str, label: &str, is_required: bool, purpose: &str) -> Html {
     html! { label { (label) input type="password" name=(name) required[is_required] autocomplete=(purpose); } }
 }
 
 /// A drop-down list.
-pub fn choice(name: &str, label: &str, values: &[(&str, &str)], chosen: &str) -> Markup {
+pub fn choice(name: &str, label: &str, values: &[(&str, &str)], chosen: &str) -> Html {
     html! {
         label {
             (label)
@@ -88,12 +88,12 @@ pub fn choice(name: &str, label: &str, values: &[(&str, &str)], chosen: &str) ->
 }
 
 /// A hidden field.
-pub fn hidden(name: &str, value: &str) -> Markup {
+pub fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
 /// A table, or "None" if it has no rows.
-pub fn table(view: View<'_>, head: &[&str], rows: &[Vec<Markup>]) -> Markup {
+pub fn table(view: View<'_>, head: &[&str], rows: &[Vec<Html>]) -> Html {
     if rows.is_empty() {
         return html! { p.empty { (view.language.words().none) } };
     }
@@ -108,18 +108,18 @@ pub fn table(view: View<'_>, head: &[&str], rows: &[Vec<Markup>]) -> Markup {
 }
 
 /// A cell with text.
-pub fn cell(text: impl AsRef<str>) -> Markup {
+pub fn cell(text: impl AsRef<str>) -> Html {
     html! { (text.as_ref()) }
 }
 
 /// A time, to the second. The browser shows it in its own time zone if it runs scripts.
-pub fn time(unix_ms: u64) -> Markup {
+pub fn time(unix_ms: u64) -> Html {
     let text = gemel_rpc::time::show_seconds(unix_ms);
     html! { time datetime=(text) { (text.replace('T', " ").trim_end_matches('Z')) " UTC" } }
 }
 
 /// The date of a time.
-pub fn day(unix_ms: u64) -> Markup {
+pub fn day(unix_ms: u64) -> Html {
     let text = gemel_rpc::time::show_seconds(unix_ms);
     let day = text.split('T').next().unwrap_or_default();
     html! { time datetime=(day) { (day) } }

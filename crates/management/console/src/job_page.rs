@@ -1,7 +1,7 @@
 //! The Jobs page: the long work of both nodes, and what can be done to it.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::alert_page::with_code;
@@ -37,7 +37,7 @@ pub async fn jobs(page: Page) -> Result<Response, Unavailable> {
     Ok(page.respond(Content::live(page.label("console-jobs"), main)))
 }
 
-fn row(page: &Page, job: &Job) -> Vec<Markup> {
+fn row(page: &Page, job: &Job) -> Vec<Html> {
     let text = |message: &str, text| with_code(&page.language.render_field(message, text));
     let state = html! {
         (page.label(state_label(job)))
@@ -60,7 +60,7 @@ fn row(page: &Page, job: &Job) -> Vec<Markup> {
     ]
 }
 
-fn action(page: &Page, job: &Job, action: &str, is_possible: bool, refusal: Markup) -> Markup {
+fn action(page: &Page, job: &Job, action: &str, is_possible: bool, refusal: Html) -> Html {
     let (action, label) = match action {
         "pause" if job.state == "paused" => ("resume", "console-job-resume"),
         "pause" => (action, "console-job-pause"),

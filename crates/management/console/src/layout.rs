@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::Console;
 use super::assets::address;
@@ -40,9 +40,9 @@ pub struct Content<'a> {
     /// The page's title.
     pub title: &'a str,
     /// Buttons beside the title.
-    pub actions: Markup,
+    pub actions: Html,
     /// The body below the title.
-    pub main: Markup,
+    pub main: Html,
     /// Whether the browser refreshes `main` every few seconds.
     pub is_live: bool,
     /// Whether it needs the script that draws charts.
@@ -51,7 +51,7 @@ pub struct Content<'a> {
 
 impl<'a> Content<'a> {
     /// A page that refreshes its main part.
-    pub(crate) fn live(title: &'a str, main: Markup) -> Self {
+    pub(crate) fn live(title: &'a str, main: Html) -> Self {
         Self { title, main, is_live: true, ..Self::default() }
     }
 }
@@ -108,12 +108,12 @@ impl Page {
     }
 
     /// A message in the user's language.
-    pub fn text(&self, message: &Message) -> Markup {
+    pub fn text(&self, message: &Message) -> Html {
         self.language.render(message)
     }
 
     /// A table whose columns are titled by these labels. The column of buttons has the empty one.
-    pub fn table(&self, labels: &[&'static str], rows: impl IntoIterator<Item = Vec<Markup>>) -> Markup {
+    pub fn table(&self, labels: &[&'static str], rows: impl IntoIterator<Item = Vec<Html>>) -> Html {
         let head = Vec::from_iter(labels.iter().map(|id| if id.is_empty() { "" } else { self.label(id) }));
         super::html::table(self.view(), &head, &Vec::from_iter(rows))
     }
@@ -193,7 +193,7 @@ impl Page {
         frame(self.view(), &self.path, &bar, has_notice, &source, &content).into_response()
     }
 
-    fn bar(&self, with_alerts: bool) -> Markup {
+    fn bar(&self, with_alerts: bool) -> Html {
         let words = self.language.words();
         let is_active = |alert: &&Attention| with_alerts && alert.severity() >= Severity::Warning;
         let alerts: Vec<_> = self.status.attention.iter().filter(is_active).collect();
@@ -221,7 +221,7 @@ impl Page {
 }
 
 /// `GET /bar`
-pub async fn bar(page: Page) -> Markup {
+pub async fn bar(page: Page) -> Html {
     page.bar(page.query.get("part") == "all")
 }
 
@@ -229,11 +229,11 @@ pub async fn bar(page: Page) -> Markup {
 pub fn frame(
     view: View<'_>,
     path: &str,
-    bar: &Markup,
+    bar: &Html,
     has_notice: bool,
     source: &str,
     content: &Content<'_>,
-) -> Markup {
+) -> Html {
     let words = view.language.words();
     let notice = view.session.notice.as_ref().filter(|_| has_notice);
     let scripts = html! {
@@ -262,7 +262,9 @@ pub fn frame(
                         div.heading { h1 { (content.title) } div.actions { (content.actions) } }
                         @if let Some(notice) = notice {
                             p class=(if notice.is_done { "notice good" } else { "notice bad" })
-                                role=(if notice.is_done { "status" } else { "alert" }) { (PreEscaped(&notice.html)) }
+                                role=(if notice.is_done { "status" } else { "alert" }) {
+                                (Html::from_already_escaped(notice.html.clone()))
+                            }
                         }
                         div #live data-source=[content.is_live.then_some(source)] { (content.main) }
                     }
@@ -272,7 +274,7 @@ pub fn frame(
     }
 }
 
-fn menu(view: View<'_>, path: &str) -> Markup {
+fn menu(view: View<'_>, path: &str) -> Html {
     let pages = [
         ("", "console-status", Role::Viewer),
         ("volumes", "console-volumes", Role::Viewer),
@@ -301,7 +303,7 @@ fn menu(view: View<'_>, path: &str) -> Markup {
     }
 }
 
-fn corner(view: View<'_>) -> Markup {
+fn corner(view: View<'_>) -> Html {
     let (code, name) = view.language.other();
     html! {
         div.corner {

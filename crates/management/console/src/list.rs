@@ -1,6 +1,6 @@
 //! A table with search, sorting and pages. Its state is in the page's query, and only the visible rows are rendered.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::html::hidden;
 use super::layout::Page;
@@ -37,14 +37,14 @@ impl Key {
 type Order<T> = (&'static str, Box<dyn Fn(&T) -> Key>);
 
 pub struct Column<T> {
-    title: Markup,
+    title: Html,
     order: Option<Order<T>>,
     is_largest_first: bool,
 }
 
 impl<T: 'static> Column<T> {
-    pub fn plain(title: impl maud::Render) -> Self {
-        Self { title: title.render(), order: None, is_largest_first: false }
+    pub fn plain(title: impl maud::ToHtml) -> Self {
+        Self { title: title.to_html(), order: None, is_largest_first: false }
     }
 
     pub(crate) fn by_text(title: &str, name: &'static str, text: fn(&T) -> &str) -> Self {
@@ -62,7 +62,7 @@ impl<T: 'static> Column<T> {
 }
 
 /// A row, with a key that identifies it across refreshes.
-pub type Row = (String, Vec<Markup>);
+pub type Row = (String, Vec<Html>);
 
 /// Whether all words of the page's search occur in `text`.
 pub fn matches(page: &Page, text: &str) -> bool {
@@ -71,7 +71,7 @@ pub fn matches(page: &Page, text: &str) -> bool {
 }
 
 /// The search field. `kept` names the other query parameters that it keeps.
-pub fn search(page: &Page, placeholder: &'static str, kept: &[&str]) -> Markup {
+pub fn search(page: &Page, placeholder: &'static str, kept: &[&str]) -> Html {
     html! {
         form.search method="get" action=(page.path()) role="search" {
             @for name in kept.iter().chain(&["sort", "rows"]) {
@@ -91,7 +91,7 @@ pub fn list<T>(
     mut items: Vec<&T>,
     columns: &[Column<T>],
     row: impl Fn(&T) -> Row,
-) -> Markup {
+) -> Html {
     if items.is_empty() {
         let is_searched = !page.query.get("search").is_empty();
         return html! { p.empty { (page.label(if is_searched { "console-no-match" } else { "console-none" })) } };
@@ -155,7 +155,7 @@ impl Window {
     }
 }
 
-fn pager(page: &Page, window: &Window, total: usize) -> Markup {
+fn pager(page: &Page, window: &Window, total: usize) -> Html {
     let to = |number: usize| page.link(&[("page", &number.to_string())]);
     html! {
         nav.pager aria-label=(page.label("console-pages")) {

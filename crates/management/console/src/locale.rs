@@ -4,7 +4,7 @@
 //! messages of every crate. A message that it lacks is shown in English: plain text, an event stored by release 0.1.0, or
 //! a message from a peer that runs another release.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use super::words::Language;
@@ -30,7 +30,7 @@ impl Language {
     }
 
     /// A message as escaped HTML. On a French page, an untranslated message is marked as English.
-    pub(crate) fn render(self, message: &Message) -> Markup {
+    pub(crate) fn render(self, message: &Message) -> Html {
         if self == Self::English || message.is_empty() {
             return html! { (message.as_str()) };
         }
@@ -41,12 +41,12 @@ impl Language {
     }
 
     /// Renders a protocol field and the `_text` field beside it.
-    pub(crate) fn render_field(self, english: &str, text: &Option<Text>) -> Markup {
+    pub(crate) fn render_field(self, english: &str, text: &Option<Text>) -> Html {
         self.render(&gemel_rpc::text::decode(english, text))
     }
 
     /// Renders an API error.
-    pub(crate) fn render_status(self, status: &Status) -> Markup {
+    pub(crate) fn render_status(self, status: &Status) -> Html {
         self.render(&gemel_rpc::error::message(status))
     }
 

@@ -1,6 +1,6 @@
 //! The dialog that takes over a foreign disk, and the part of a volume's page about its migration.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::dialog::{Dialog, Field};
 use super::layout::Page;
@@ -18,7 +18,7 @@ pub fn dialog(page: &Page) -> Dialog<'_> {
         .field(Field::check("local", "console-migrate-local"))
 }
 
-pub(crate) fn migration_part(page: &Page, own: &Migration) -> Markup {
+pub(crate) fn migration_part(page: &Page, own: &Migration) -> Html {
     let change = plan_page::dialog(page, "migrate_volume", "console-migration-settings").for_administrators();
     let phase = page.label(match own.phase.as_str() {
         "copying" => "console-migration-copying",

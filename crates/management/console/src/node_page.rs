@@ -1,7 +1,7 @@
 //! The Nodes page: the members of the cluster, maintenance and shutdown.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::dialog::{Dialog, Field};
 use super::html::cell;
@@ -65,7 +65,7 @@ pub async fn nodes(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// What is known of any member, node or witness.
-fn member_facts(page: &Page, cluster: &Cluster, name: &str, room: &str) -> Vec<(&'static str, Markup)> {
+fn member_facts(page: &Page, cluster: &Cluster, name: &str, room: &str) -> Vec<(&'static str, Html)> {
     let Some(member) = cluster.members.iter().find(|member| member.name == name) else { return Vec::new() };
     let words = page.language.words();
     let votes = html! {
@@ -81,7 +81,7 @@ fn member_facts(page: &Page, cluster: &Cluster, name: &str, room: &str) -> Vec<(
     ]
 }
 
-fn node_part(page: &Page, node: &Node, cluster: &Cluster) -> Markup {
+fn node_part(page: &Page, node: &Node, cluster: &Cluster) -> Html {
     let (name, is_down) = (&node.name, node.state() == NodeState::Down);
     let served = page.status.volumes.iter().filter(|volume| volume.primary == *name).count();
     let nvme = (!node.nvme_portals.is_empty())

@@ -7,7 +7,7 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 use tonic::Request;
 
@@ -142,7 +142,7 @@ async fn show(page: &Page, form: &Submission, call: &Call) -> Result<Response, R
     Ok(page.respond(Content { title, actions, main, ..Content::default() }))
 }
 
-fn consequences(page: &Page, impact: &Impact) -> Markup {
+fn consequences(page: &Page, impact: &Impact) -> Html {
     let text = |message: &str, text| with_code(&page.language.render_field(message, text));
     html! {
         @for (title, is_loss) in [("console-would-be-lost", true), ("console-would-be-at-risk", false)] {

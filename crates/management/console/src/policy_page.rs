@@ -1,7 +1,7 @@
 //! The Policies page.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::dialog::{Dialog, Field};
@@ -67,7 +67,7 @@ fn rule_fields(page: &Page, policy: &Policy) -> [Field; 6] {
     ]
 }
 
-fn policy_part(page: &Page, policy: &Policy) -> Markup {
+fn policy_part(page: &Page, policy: &Policy) -> Html {
     let name = &policy.name;
     let change = |opener, submit| -> Dialog<'_> {
         page.dialog("set_policy", opener, submit)

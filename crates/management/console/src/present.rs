@@ -2,7 +2,7 @@
 //! volume as a LUN.
 
 use axum::response::Response;
-use maud::Markup;
+use maud::Html;
 use serde_json::{Value, json};
 
 use super::actions::{Refusal, Submission};
@@ -97,7 +97,7 @@ pub async fn allow(
     form: &Submission,
     volume: &str,
     entry: AllowedInitiator,
-) -> Result<(AllowedInitiator, Markup), Refusal> {
+) -> Result<(AllowedInitiator, Html), Refusal> {
     let (entry, lun) = entry_with_lun(form, volume, entry).await?;
     let (initiator, is_read_only) = (entry.to_string(), !form.fields.get("read_only").is_empty());
     let request = json!({ "volume": volume, "initiator": initiator, "lun": lun, "read_only": is_read_only });

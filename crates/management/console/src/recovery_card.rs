@@ -1,6 +1,6 @@
 //! The part of the Replication page that recovers a platform by its label: the plan, its rehearsal, and the steps of a failover and a failback.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::dialog::Field;
@@ -15,7 +15,7 @@ use gemel_rpc::management::{
 };
 
 /// The card, with the plan for the label in the page's query.
-pub async fn recovery(page: &Page, remotes: &[Remote]) -> Markup {
+pub async fn recovery(page: &Page, remotes: &[Remote]) -> Html {
     let (label, title) = (page.query.get("label").trim(), page.label("console-recover-by-label"));
     let at = page.query.get("at").trim();
     let form = html! {
@@ -55,7 +55,7 @@ pub async fn recovery(page: &Page, remotes: &[Remote]) -> Markup {
 }
 
 /// The report of the label's rehearsal, while it has clones.
-async fn rehearsal(page: &Page, label: &str) -> Markup {
+async fn rehearsal(page: &Page, label: &str) -> Html {
     let request = GetRehearsalRequest { label: label.to_owned(), ..Default::default() };
     let report = match page.service().get_rehearsal(Request::new(request)).await {
         Ok(report) if report.get_ref().clones > 0 => report.into_inner(),
@@ -80,7 +80,7 @@ async fn rehearsal(page: &Page, label: &str) -> Markup {
     card(page.label("console-rehearsal"), html! { (end) }, body)
 }
 
-fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote], at: &str) -> Markup {
+fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote], at: &str) -> Html {
     let label = &plan.label;
     let dialog = |call, opener, submit| {
         page.dialog(call, opener, submit).for_administrators().acting_on("label", label)
@@ -115,7 +115,7 @@ fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote], at: &str) -> Mark
     }
 }
 
-fn disks(page: &Page, machines: &[RecoveryMachine]) -> Markup {
+fn disks(page: &Page, machines: &[RecoveryMachine]) -> Html {
     let mut all = Vec::from_iter(
         machines.iter().flat_map(|machine| machine.disks.iter().map(move |disk| (machine, disk))),
     );
@@ -135,7 +135,7 @@ fn disks(page: &Page, machines: &[RecoveryMachine]) -> Markup {
     }
 }
 
-fn row(page: &Page, machine: &RecoveryMachine, disk: &RecoveryDisk) -> Vec<Markup> {
+fn row(page: &Page, machine: &RecoveryMachine, disk: &RecoveryDisk) -> Vec<Html> {
     let state = match disk.state.as_str() {
         "ready" => page.label("console-recovery-ready"),
         "cloned" if machine.late => page.label("console-recovery-late"),

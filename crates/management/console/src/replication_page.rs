@@ -1,7 +1,7 @@
 //! The Replication page: replicated volumes with the age of their last recovery points, and the paired clusters.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::dialog::Field;
@@ -69,7 +69,7 @@ pub async fn replication(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// A replication's state, with its progress or its problem.
-pub fn state(page: &Page, own: &Replication) -> Markup {
+pub fn state(page: &Page, own: &Replication) -> Html {
     let class = match own.state.as_str() {
         "ok" | "transferring" => "ok",
         "behind" | "paused" | "unreachable" => "warning",
@@ -86,7 +86,7 @@ pub fn state(page: &Page, own: &Replication) -> Markup {
 }
 
 /// A volume's role, and the other end.
-pub(crate) fn direction(page: &Page, own: &Replication) -> Markup {
+pub(crate) fn direction(page: &Page, own: &Replication) -> Html {
     let arrow = match own.role.as_str() {
         "source" => " → ",
         "replica" => " ← ",
@@ -95,7 +95,7 @@ pub(crate) fn direction(page: &Page, own: &Replication) -> Markup {
     html! { (page.language.words().term(&own.role)) (arrow) (own.remote) ":" (own.remote_volume) }
 }
 
-fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Markup> {
+fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Html> {
     let volume = &own.volume;
     let dialog = |call, opener, submit| {
         page.dialog(call, opener, submit).for_administrators().acting_on("volume", volume)
@@ -154,7 +154,7 @@ fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Markup> {
     ]
 }
 
-fn remote_row(page: &Page, remote: &Remote) -> Vec<Markup> {
+fn remote_row(page: &Page, remote: &Remote) -> Vec<Html> {
     let (name, words) = (&remote.name, page.language.words());
     let dialog =
         |call, opener, submit| page.dialog(call, opener, submit).for_administrators().acting_on("name", name);

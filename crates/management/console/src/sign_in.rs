@@ -5,7 +5,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use cookie::{Cookie, SameSite};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::Console;
 use super::generated_certificate::AUTHORITY_NAME;
@@ -76,7 +76,7 @@ pub async fn accept(State(console): State<Console>, visitor: Visitor, body: Byte
     }
 }
 
-fn refused(error: &SignInError, page: Markup) -> Response {
+fn refused(error: &SignInError, page: Html) -> Response {
     match error {
         SignInError::TooMany(wait) => {
             let wait = wait.as_secs().max(1).to_string();
@@ -108,7 +108,7 @@ fn session_cookie_text(is_tls: bool, key: &str, seconds: u64) -> String {
     cookie.http_only(true).same_site(SameSite::Lax).secure(is_tls).to_string()
 }
 
-fn login_page(console: &Console, language: Language, next: &str, error: Option<&SignInError>) -> Markup {
+fn login_page(console: &Console, language: Language, next: &str, error: Option<&SignInError>) -> Html {
     let main = html! {
         form.act method="post" action="/login" {
             (hidden("next", next))
@@ -137,7 +137,7 @@ fn login_page(console: &Console, language: Language, next: &str, error: Option<&
     signed_out_page(language, language.label("console-sign-in-title"), error, &main, "/login")
 }
 
-fn welcome_page(language: Language, user: &str, key: &str, error: Option<&SignInError>) -> Markup {
+fn welcome_page(language: Language, user: &str, key: &str, error: Option<&SignInError>) -> Html {
     let main = html! {
         p { (language.label("console-choose-password")) }
         form.act method="post" action="/welcome" {
@@ -159,14 +159,14 @@ fn signed_out_page(
     language: Language,
     title: &str,
     error: Option<&SignInError>,
-    main: &Markup,
+    main: &Html,
     here: &str,
-) -> Markup {
+) -> Html {
     let (code, name) = language.other();
     html! {
         (DOCTYPE)
         html lang=(language.words().code) {
-            (head(title, PreEscaped("")))
+            (head(title, ""))
             body.outside {
                 header {
                     (logo())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::Console;
@@ -25,7 +25,7 @@ pub(crate) async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<
     Some(listed.ok()?.ok()?.into_inner().snapshots)
 }
 
-pub(crate) fn snapshot_parts(page: &Page, volume: &Volume, snapshots: Option<&[Snapshot]>) -> Markup {
+pub(crate) fn snapshot_parts(page: &Page, volume: &Volume, snapshots: Option<&[Snapshot]>) -> Html {
     let columns: [Column<Snapshot>; 7] = [
         Column::by_largest(page.label("console-created"), "created", |snapshot| snapshot.taken_ms),
         Column::by_text(page.label("console-name"), "name", |snapshot| &snapshot.name),
@@ -112,7 +112,7 @@ fn row(page: &Page, volume: &str, snapshot: &Snapshot) -> Row {
     (name.clone(), cells)
 }
 
-fn schedule_part(page: &Page, volume: &Volume) -> Markup {
+fn schedule_part(page: &Page, volume: &Volume) -> Html {
     let name = &volume.name;
     let schedules = &volume.snapshot_schedules;
     let protection =
@@ -153,7 +153,7 @@ fn schedule_part(page: &Page, volume: &Volume) -> Markup {
 }
 
 /// The retention window: its oldest recovery point, cloning and rolling back to a point in time, and its length.
-fn window_part(page: &Page, volume: &Volume) -> Markup {
+fn window_part(page: &Page, volume: &Volume) -> Html {
     let name = &volume.name;
     let is_on = volume.retention_seconds > 0;
     let window = if is_on { length(volume.retention_seconds) } else { String::new() };

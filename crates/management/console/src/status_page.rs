@@ -2,7 +2,7 @@
 //! shows the active alerts, the topology diagram, the impact of the next failure, capacity and performance.
 
 use axum::response::Response;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use super::alert_page::active_alerts;
 use super::chart::Series;
@@ -54,7 +54,7 @@ pub async fn status(page: Page) -> Result<Response, Unavailable> {
 }
 
 /// Everything above the charts.
-fn overview(status: &Status, notices: &[Attention], words: &Words, warning_percent: u8) -> Markup {
+fn overview(status: &Status, notices: &[Attention], words: &Words, warning_percent: u8) -> Html {
     let language = words.language;
     let has_advice = status.attention.iter().chain(notices).any(|item| !needs_no_action(item));
     let action = match must_act(status, words) {
@@ -80,7 +80,7 @@ fn overview(status: &Status, notices: &[Attention], words: &Words, warning_perce
         }
         div.columns data-key="overview" {
             section.card {
-                (PreEscaped(picture::draw(status, words)))
+                (Html::from_already_escaped(picture::draw(status, words)))
                 p { small { (language.label("console-picture-help")) } }
                 @if !status.summary.is_empty() {
                     h2.next { (words.next_loss) } p { (language.render_field(&status.summary, &status.summary_text)) }
@@ -182,7 +182,7 @@ fn needs_no_action(alert: &Attention) -> bool {
 }
 
 /// The number of volumes in each state, and the progress of all resyncs.
-fn volume_summary(status: &Status, words: &Words) -> Markup {
+fn volume_summary(status: &Status, words: &Words) -> Html {
     let states = [VolumeState::InSync, VolumeState::Resyncing, VolumeState::Solo, VolumeState::Offline];
     let resyncs = || status.volumes.iter().filter_map(|volume| volume.resync.as_ref());
     let copied: u64 = resyncs().map(|resync| resync.copied_bytes).sum();
@@ -201,7 +201,7 @@ fn volume_summary(status: &Status, words: &Words) -> Markup {
 }
 
 /// Each node's charts for the last `days` days, or for the last hour.
-fn activity(status: &Status, words: &Words, activities: &[Activity], days: u64) -> Markup {
+fn activity(status: &Status, words: &Words, activities: &[Activity], days: u64) -> Html {
     html! {
         @for node in &status.nodes {
             div data-key=(node.name) {
@@ -226,7 +226,7 @@ fn samples(activity: &Activity, days: u64) -> &[Sample] {
     &activity.month[activity.month.partition_point(|sample| sample.time_ms < start_ms)..]
 }
 
-fn charts(words: &Words, samples: &[Sample], with_pool_use: bool) -> Markup {
+fn charts(words: &Words, samples: &[Sample], with_pool_use: bool) -> Html {
     let series = Series { language: words.language, samples, time_ms: |sample| sample.time_ms };
     let chart = |title, unit: f64, values: fn(&Sample) -> [f64; 2]| {
         let [reads, writes] = [0, 1].map(|kind| move |sample: &Sample| values(sample)[kind] / unit);
@@ -244,7 +244,7 @@ fn charts(words: &Words, samples: &[Sample], with_pool_use: bool) -> Markup {
 }
 
 /// Restripes, fast tiers, and the pool that limits mirrored volumes.
-fn pool_notes(status: &Status, words: &Words) -> Markup {
+fn pool_notes(status: &Status, words: &Words) -> Html {
     let language = words.language;
     html! {
         div data-key="pool-notes" {
@@ -270,7 +270,7 @@ mod tests {
     use gemel_rpc::text::encode;
 
     fn main_part(status: &Status, words: &Words, activities: &[Activity]) -> String {
-        overview(status, &[], words, 80).0 + &activity(status, words, activities, 0).0
+        overview(status, &[], words, 80).into_string() + &activity(status, words, activities, 0).into_string()
     }
 
     fn status(state: VolumeState, pool: PoolState, action: &str) -> Status {

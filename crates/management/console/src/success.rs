@@ -1,6 +1,6 @@
 //! What the console says after a call has succeeded, and where it leads.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::words::Language;
@@ -8,7 +8,7 @@ use gemel_api::calls::JsonAnswer;
 use gemel_message::{Message, message};
 
 /// Says what was done. It includes secrets that are shown only once.
-pub fn notice(call: &str, request: &Value, answer: &JsonAnswer, language: Language) -> Markup {
+pub fn notice(call: &str, request: &Value, answer: &JsonAnswer, language: Language) -> Html {
     let JsonAnswer { value: answer, warnings } = answer;
     let answered = |field: &str| answer[field].as_str().unwrap_or_default();
     let once = |secret: String| html! { (language.label("console-shown-once")) " " (secret) };

@@ -1,7 +1,7 @@
 //! Each machine's recovery points on a time line. A bar's height is the rate of change, so an encryption stands out, however far
 //! apart the older points are. Each bar links to the plan for that time.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::html::{cell, time};
@@ -13,7 +13,7 @@ use gemel_rpc::size::show;
 use gemel_rpc::time::show_seconds;
 
 /// The card. Points after `at_ms` are dimmed.
-pub(crate) async fn timeline(page: &Page, label: &str, at_ms: Option<u64>) -> Markup {
+pub(crate) async fn timeline(page: &Page, label: &str, at_ms: Option<u64>) -> Html {
     let request = GetRecoveryTimelineRequest { label: label.to_owned(), remote: String::new(), at_ms };
     let listed = page.service().get_recovery_timeline(Request::new(request)).await;
     let machines = listed.map(|listed| listed.into_inner().machines).unwrap_or_default();
@@ -51,12 +51,7 @@ pub(crate) async fn timeline(page: &Page, label: &str, at_ms: Option<u64>) -> Ma
     )
 }
 
-fn bars(
-    page: &Page,
-    points: &[TimelinePoint],
-    max_bars: usize,
-    (label, at_ms): (&str, Option<u64>),
-) -> Markup {
+fn bars(page: &Page, points: &[TimelinePoint], max_bars: usize, (label, at_ms): (&str, Option<u64>)) -> Html {
     // The oldest point has all data, which is no change.
     let mut all = vec![(points[0].arrived_ms, points[0].changed_bytes, 0.0)];
     for run in points[1..].chunks(points.len().div_ceil(max_bars)) {

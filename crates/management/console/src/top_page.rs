@@ -1,7 +1,7 @@
 //! The Load page: which volumes and hosts make the load, now and over time.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::chart::Series;
@@ -60,7 +60,7 @@ pub async fn top(page: Page) -> Response {
 }
 
 /// Says which nodes a page's figures leave out.
-pub(crate) fn missing_nodes(page: &Page, nodes: &[String]) -> Markup {
+pub(crate) fn missing_nodes(page: &Page, nodes: &[String]) -> Html {
     html! { @for node in nodes { p.notice { (page.text(&message!("console-node-not-included", node))) } } }
 }
 
@@ -72,7 +72,7 @@ pub fn latency(microseconds: u64) -> String {
     format!("{:.2} ms", microseconds as f64 / 1000.0)
 }
 
-fn charts(page: &Page, samples: &[IoLoad]) -> Markup {
+fn charts(page: &Page, samples: &[IoLoad]) -> Html {
     let words = page.language.words();
     let series = Series { language: page.language, samples, time_ms: |sample| sample.time_ms };
     let chart = |title, unit: f64, values: fn(&IoLoad) -> [u64; 2]| {
@@ -88,7 +88,7 @@ fn charts(page: &Page, samples: &[IoLoad]) -> Markup {
     }
 }
 
-fn tables(page: &Page, load: &Load) -> Markup {
+fn tables(page: &Page, load: &Load) -> Html {
     let total = load.total.as_ref().map_or(0, |total| total.reads + total.writes);
     let part = |title, column, filter, loads: &[IoLoad]| {
         let rows = loads.iter().take(BUSIEST).map(|load| {

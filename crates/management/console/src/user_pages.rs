@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions::{Refusal, Submission};
 use super::dialog::Field;
@@ -48,7 +48,7 @@ pub async fn users(page: Page) -> Response {
     })
 }
 
-fn scope_part(page: &Page, scopes: &[TokenScope]) -> Markup {
+fn scope_part(page: &Page, scopes: &[TokenScope]) -> Html {
     let row = |scope: &TokenScope| {
         let limit = if scope.default_limit { 0 } else { scope.max_volumes };
         let change =
@@ -66,7 +66,7 @@ fn scope_part(page: &Page, scopes: &[TokenScope]) -> Markup {
     card(page.label("console-scopes"), "", page.table(&head, scopes.iter().map(row)))
 }
 
-fn user_row(page: &Page, user: &User) -> Vec<Markup> {
+fn user_row(page: &Page, user: &User) -> Vec<Html> {
     let name = &user.name;
     let password = match (user.has_password, user.invited_until_ms) {
         (false, Some(until)) => html! { (page.label("console-link-expires")) " " (time(until)) },
@@ -104,7 +104,7 @@ pub async fn account(page: Page) -> Response {
     page.respond(Content { title: &actor.name, main, ..Content::default() })
 }
 
-fn second_factor_part(page: &Page) -> Markup {
+fn second_factor_part(page: &Page) -> Html {
     let is_on = page
         .console
         .control
@@ -131,7 +131,7 @@ fn second_factor_part(page: &Page) -> Markup {
     card(page.label("console-second-factor"), change, body)
 }
 
-fn qr_code(text: &str) -> Markup {
+fn qr_code(text: &str) -> Html {
     let Ok(code) = qrcodegen::QrCode::encode_text(text, qrcodegen::QrCodeEcc::Medium) else {
         return html! {};
     };
@@ -162,7 +162,7 @@ pub(crate) async fn change_second_factor(form: Submission) -> Response {
     }
 }
 
-fn token_part(page: &Page) -> Markup {
+fn token_part(page: &Page) -> Html {
     let actor = &page.session.actor;
     let user = page.console.control.users.users().into_iter().find(|user| user.name == actor.name);
     let tokens = user.map(|user| user.tokens).unwrap_or_default();

@@ -1,13 +1,13 @@
 //! The part of a volume's page about its verification, and its unreadable or differing data.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::html::{cell, time};
 use super::layout::Page;
 use super::widgets::{card, facts, meter};
 use gemel_rpc::management::Verification;
 
-pub(crate) fn verification_part(page: &Page, own: &Verification) -> Markup {
+pub(crate) fn verification_part(page: &Page, own: &Verification) -> Html {
     let action = match own.running {
         true => page.button("verify_volume", "console-cancel-verify").hidden("cancel", true),
         false => page.button("verify_volume", "console-verify"),

@@ -1,7 +1,7 @@
 //! The list of volumes with its bulk actions, and the list of deleted volumes that can still be restored.
 
 use axum::response::Response;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use tonic::Request;
 
 use super::dialog::{Dialog, Field};
@@ -74,7 +74,7 @@ fn create_dialog(page: &Page) -> Dialog<'_> {
     ])
 }
 
-fn live_table(page: &Page, volumes: Vec<&Volume>) -> Markup {
+fn live_table(page: &Page, volumes: Vec<&Volume>) -> Html {
     let can_select = page.may(Role::Operator);
     let select_all =
         html! { input type="checkbox" hidden data-select-all aria-label=(page.label("console-select-all")); };
@@ -118,7 +118,7 @@ fn live_table(page: &Page, volumes: Vec<&Volume>) -> Markup {
 }
 
 /// A volume's policies, or whether it is protected without one.
-fn protection(page: &Page, volume: &Volume) -> Markup {
+fn protection(page: &Page, volume: &Volume) -> Html {
     match volume.protected {
         Some(false) => html! { (page.label("console-no")) },
         Some(true) if volume.policies.is_empty() => html! { (page.label("console-yes")) },
@@ -126,7 +126,7 @@ fn protection(page: &Page, volume: &Volume) -> Markup {
     }
 }
 
-fn deleted_table(page: &Page, volumes: &[Volume]) -> Markup {
+fn deleted_table(page: &Page, volumes: &[Volume]) -> Html {
     let columns: [Column<Volume>; 5] = [
         Column::by_text(page.label("console-name"), "name", |volume| &volume.name),
         Column::by_largest(page.label("console-size"), "size", |volume| volume.size_bytes),
@@ -157,7 +157,7 @@ fn deleted_table(page: &Page, volumes: &[Volume]) -> Markup {
 }
 
 /// The buttons reload the page with the selection in its query, and [`bulk_dialog`] then opens.
-fn bulk_buttons(page: &Page) -> Markup {
+fn bulk_buttons(page: &Page) -> Html {
     let actions = [
         ("snapshot", "console-snapshot-title", Role::Operator),
         ("group", "console-group-snapshot-title", Role::Operator),
@@ -182,7 +182,7 @@ fn bulk_buttons(page: &Page) -> Markup {
     }
 }
 
-fn bulk_dialog(page: &Page) -> Markup {
+fn bulk_dialog(page: &Page) -> Html {
     let (action, selected) = (page.query.get("bulk"), page.query.all("selected").collect::<Vec<_>>());
     if selected.is_empty() {
         return html! {};
@@ -214,7 +214,7 @@ fn bulk_dialog(page: &Page) -> Markup {
                 .dialog("attach_policy", "console-protect-title", "console-save")
                 .hidden("volumes", selected.join(","));
             let choice = Field::choice("name", "console-policy", names.iter().map(|name| (name, name)));
-            return dialog.field(choice).then(&page.link(&[])).open().render();
+            return dialog.field(choice).then(&page.link(&[])).open().to_html();
         }
         "move" => {
             let dialog = page.dialog("move_volume", "console-move-title", "console-move");
@@ -242,5 +242,5 @@ fn bulk_dialog(page: &Page) -> Markup {
         "volumes" => dialog.about(&subject).hidden(field, names),
         _ => dialog.about(&subject).hidden(EACH, names).hidden(EACH_FIELD, field),
     };
-    dialog.back(&page.link(&again), &page.link(&[])).open().render()
+    dialog.back(&page.link(&again), &page.link(&[])).open().to_html()
 }

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Request;
 
 use super::actions::SHOWN_LABELS;
@@ -79,7 +79,7 @@ pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
 }
 
 /// A volume's state, with the progress of a resync.
-pub fn state(page: &Page, volume: &Volume) -> Markup {
+pub fn state(page: &Page, volume: &Volume) -> Html {
     html! {
         (badge::<VolumeState>(page.language, volume.state))
         @if volume.mirrored == Some(false) { " " span.tag { (page.label("console-not-mirrored")) } }
@@ -94,7 +94,7 @@ pub fn state(page: &Page, volume: &Volume) -> Markup {
 }
 
 /// A volume's labels, each a link to the volumes that have it.
-pub fn labels(volume: &Volume) -> Markup {
+pub fn labels(volume: &Volume) -> Html {
     html! {
         @for label in label_texts(volume) {
             a.tag href={ "/volumes?search=" (form_urlencoded::byte_serialize(label.as_bytes()).collect::<String>()) } { (label) }
@@ -108,7 +108,7 @@ fn label_texts(volume: &Volume) -> Vec<String> {
     texts
 }
 
-fn details(page: &Page, volume: &Volume) -> Markup {
+fn details(page: &Page, volume: &Volume) -> Html {
     let language = page.language;
     let origin = html! {
         @if let Some((origin, snapshot)) = volume.origin.split_once('@') { (volume_link(origin)) "@" (snapshot) }
@@ -149,7 +149,7 @@ fn details(page: &Page, volume: &Volume) -> Markup {
     ])
 }
 
-fn compression(page: &Page, volume: &Volume) -> Markup {
+fn compression(page: &Page, volume: &Volume) -> Html {
     html! {
         (page.language.words().yes_or_no(volume.compress))
         @if let Some(ratio) = volume.compression_ratio_percent { " (" (gemel_rpc::pool::show_ratio(ratio)) ")" }
@@ -162,7 +162,7 @@ pub(crate) fn compression_field(page: &Page, label: &'static str, is_on: bool) -
 }
 
 /// What a host needs to find the volume.
-fn connection(page: &Page, volume: &Volume) -> Markup {
+fn connection(page: &Page, volume: &Volume) -> Html {
     let code = |text: &str| html! { @if !text.is_empty() { code { (text) } } };
     let portals = html! {
         @for node in serving_nodes(page, volume) {
@@ -188,7 +188,7 @@ pub(crate) fn serving_nodes<'a>(page: &'a Page, volume: &'a Volume) -> impl Iter
     page.status.nodes.iter().filter(|node| volume.mirrored != Some(false) || node.name == volume.primary)
 }
 
-fn access_table(page: &Page, access: &[AccessEntry]) -> Markup {
+fn access_table(page: &Page, access: &[AccessEntry]) -> Html {
     let row = |entry: &AccessEntry| {
         let whom =
             if entry.initiator == "*" { page.label("console-all-initiators") } else { &entry.initiator };
@@ -213,7 +213,7 @@ fn tier_policies(page: &Page) -> [(&'static str, &'static str); 3] {
 }
 
 /// A volume's tier policy, and why it has no effect, if so.
-fn tier_policy(page: &Page, volume: &Volume) -> Markup {
+fn tier_policy(page: &Page, volume: &Volume) -> Html {
     html! {
         @for (name, label) in tier_policies(page) { @if name == volume.tier { (label) } }
         @if !volume.tier_note.is_empty() {
@@ -252,7 +252,7 @@ fn dialog<'a>(
     page.dialog(call, opener, submit).acting_on("name", &volume.name)
 }
 
-fn describe_dialogs(page: &Page, volume: &Volume) -> Markup {
+fn describe_dialogs(page: &Page, volume: &Volume) -> Html {
     let labels = label_texts(volume).join(", ");
     html! {
         (dialog(page, volume, "set_volume", "console-describe-title", "console-save").hidden(SHOWN_LABELS, &labels).fields([
@@ -264,7 +264,7 @@ fn describe_dialogs(page: &Page, volume: &Volume) -> Markup {
     }
 }
 
-fn settings(page: &Page, volume: &Volume) -> Markup {
+fn settings(page: &Page, volume: &Volume) -> Html {
     let name = &volume.name;
     let others = node_choices(page, None).filter(|(node, _)| *node != volume.primary);
     html! {

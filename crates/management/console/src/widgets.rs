@@ -1,6 +1,6 @@
 //! Small elements that several pages use: cards, tabs, state badges, capacity bars and icons.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use super::html::day;
 use super::layout::Page;
@@ -11,19 +11,19 @@ use gemel_rpc::management::{NodeState, Pool};
 use gemel_rpc::size::show as size;
 
 /// A titled section, with buttons beside the title.
-pub(crate) fn card(title: impl Render, actions: impl Render, body: impl Render) -> Markup {
+pub(crate) fn card(title: impl ToHtml, actions: impl ToHtml, body: impl ToHtml) -> Html {
     html! { section.card { div.heading { h2 { (title) } div.actions { (actions) } } (body) } }
 }
 
 /// Names and values. A fact without a value is left out.
-pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Markup)>) -> Markup {
+pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Html)>) -> Html {
     html! {
-        dl { @for (name, value) in facts.into_iter().filter(|(_, value)| !value.0.is_empty()) { dt { (name) } dd { (value) } } }
+        dl { @for (name, value) in facts.into_iter().filter(|(_, value)| !value.clone().into_string().is_empty()) { dt { (name) } dd { (value) } } }
     }
 }
 
 /// Links to alternative views: the address, the text, and whether it is the current one.
-pub(crate) fn tabs<'a>(title: &str, tabs: impl IntoIterator<Item = (String, &'a str, bool)>) -> Markup {
+pub(crate) fn tabs<'a>(title: &str, tabs: impl IntoIterator<Item = (String, &'a str, bool)>) -> Html {
     html! {
         nav.tabs aria-label=(title) {
             @for (address, text, is_current) in tabs {
@@ -34,22 +34,22 @@ pub(crate) fn tabs<'a>(title: &str, tabs: impl IntoIterator<Item = (String, &'a 
 }
 
 /// The buttons of a table row.
-pub(crate) fn row_actions(buttons: impl Render) -> Markup {
+pub(crate) fn row_actions(buttons: impl ToHtml) -> Html {
     html! { div.actions { (buttons) } }
 }
 
 /// A state of the protocol, as a coloured badge.
-pub(crate) fn badge<E: Named>(language: Language, state: i32) -> Markup {
+pub(crate) fn badge<E: Named>(language: Language, state: i32) -> Html {
     html! { span class={ "state " (word::<E>(state)) } { (language.words().state_of::<E>(state)) } }
 }
 
 /// A node's name, with its state unless it is up.
-pub(crate) fn node_name(page: &Page, name: &str) -> Markup {
+pub(crate) fn node_name(page: &Page, name: &str) -> Html {
     let unusual = page.node(name).filter(|node| node.state() != NodeState::Up);
     html! { (name) @if let Some(node) = unusual { " " (badge::<NodeState>(page.language, node.state)) } }
 }
 
-pub(crate) fn volume_link(name: &str) -> Markup {
+pub(crate) fn volume_link(name: &str) -> Html {
     html! { a href={ "/volumes/" (name) } { (name) } }
 }
 
@@ -58,17 +58,17 @@ fn percent(part: u64, whole: u64) -> f64 {
 }
 
 /// A rectangle of a bar. The content security policy forbids inline styles, so bars are SVG.
-fn segment(class: &str, percent: f64) -> Markup {
+fn segment(class: &str, percent: f64) -> Html {
     html! { rect class=(class) width={ (format!("{:.1}", percent.min(100.0))) "%" } height="100%" {} }
 }
 
 /// A bar beside a text that states the same.
-pub(crate) fn meter(part: u64, whole: u64, text: impl Render) -> Markup {
+pub(crate) fn meter(part: u64, whole: u64, text: impl ToHtml) -> Html {
     html! { span.meter { svg.bar aria-hidden="true" { (segment("used", percent(part, whole))) } span { (text) } } }
 }
 
 /// A pool's use, and what its volumes could grow to. If that exceeds the pool, the bar extends beyond its end.
-pub fn capacity(language: Language, pool: &Pool, warning_percent: u8) -> Markup {
+pub fn capacity(language: Language, pool: &Pool, warning_percent: u8) -> Html {
     let (used, capacity, provisioned) = (pool.used_bytes, pool.capacity_bytes, pool.provisioned_bytes);
     let is_overcommitted = provisioned > capacity;
     // The pool keeps at least two thirds of the width.
@@ -99,7 +99,7 @@ pub fn capacity(language: Language, pool: &Pool, warning_percent: u8) -> Markup 
     }
 }
 
-pub(crate) fn logo() -> Markup {
+pub(crate) fn logo() -> Html {
     html! {
         strong.logo {
             svg viewBox="0 0 24 24" aria-hidden="true" {
@@ -112,7 +112,7 @@ pub(crate) fn logo() -> Markup {
 }
 
 /// A decorative icon, by the name of a page or an action.
-pub(crate) fn icon(name: &str) -> Markup {
+pub(crate) fn icon(name: &str) -> Html {
     let path = match name {
         "volumes" => "M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0",
         "hosts" => "M3 4h18v12H3zM8 20h8M12 16v4",
@@ -156,6 +156,6 @@ mod tests {
         let beyond = shown(90, 400);
         assert!(beyond.contains("400G provisioned (400 %), overcommitted"), "{beyond}");
         assert!(beyond.contains("class=\"used filling\" width=\"60.0%\""), "{beyond}");
-        assert!(!capacity(Language::English, &Pool::default(), 80).0.contains("NaN"));
+        assert!(!capacity(Language::English, &Pool::default(), 80).into_string().contains("NaN"));
     }
 }

@@ -208,7 +208,7 @@ async fn add_user(State(setup): State<Arc<Setup>>, headers: HeaderMap, body: Byt
     setup.order(Action::AddUser { name, host }).await
 }
 
-fn refused(page: maud::Markup) -> Response {
+fn refused(page: maud::Html) -> Response {
     (StatusCode::UNPROCESSABLE_ENTITY, page).into_response()
 }
 

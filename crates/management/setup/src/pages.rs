@@ -1,6 +1,6 @@
 //! The setup pages. They work without JavaScript, and their text is in `locales/*/setup.ftl`.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::plan::Plan;
 use super::steps::{Progress, Step};
@@ -12,7 +12,7 @@ use gemel_console::html::{confirmation_field, head, hidden, text};
 use gemel_console::visitor::Fields;
 use gemel_message::Message;
 
-fn page(reader: &Client, is_working: bool, main: &Markup) -> Markup {
+fn page(reader: &Client, is_working: bool, main: &Html) -> Html {
     let language = reader.language;
     let (other, name) = language.other();
     let refresh = html! { @if is_working { meta http-equiv="refresh" content="2"; } };
@@ -29,7 +29,7 @@ fn page(reader: &Client, is_working: bool, main: &Markup) -> Markup {
 }
 
 /// The first page: choose this machine's role and settings.
-pub fn ask(reader: &Client, setup: &Setup, form: &Fields, refusal: Option<&Message>) -> Markup {
+pub fn ask(reader: &Client, setup: &Setup, form: &Fields, refusal: Option<&Message>) -> Html {
     let is_first = form.get("kind").is_empty();
     let value = |name: &str, proposal: &str| match form.get(name) {
         "" if is_first => proposal.to_owned(),
@@ -88,12 +88,12 @@ pub fn ask(reader: &Client, setup: &Setup, form: &Fields, refusal: Option<&Messa
     page(reader, false, &main)
 }
 
-fn compression(reader: &Client, form: &Fields) -> Markup {
+fn compression(reader: &Client, form: &Fields) -> Html {
     let is_chosen = !form.get("compress").is_empty();
     html! { label.check { input type="checkbox" name="compress" value="on" checked[is_chosen]; (reader.label("setup-compress")) } }
 }
 
-fn on_this_machine(reader: &Client, setup: &Setup, form: &Fields) -> Markup {
+fn on_this_machine(reader: &Client, setup: &Setup, form: &Fields) -> Html {
     let is_first = form.get("kind").is_empty();
     let is_chosen = |disk: &str| form.all("disk").any(|chosen| chosen == disk);
     html! {
@@ -136,7 +136,7 @@ fn on_this_machine(reader: &Client, setup: &Setup, form: &Fields) -> Markup {
 }
 
 /// The summary to confirm.
-pub fn review(reader: &Client, form: &Fields, plan: &Plan) -> Markup {
+pub fn review(reader: &Client, form: &Fields, plan: &Plan) -> Html {
     let name = plan.name().as_str();
     let what = match (plan, plan.kind()) {
         (Plan::Make(init), _) if init.single => reader.label("setup-role-single"),
@@ -202,7 +202,7 @@ pub fn review(reader: &Client, form: &Fields, plan: &Plan) -> Markup {
 }
 
 /// The progress page, with the next action.
-pub fn progress(reader: &Client, progress: &Progress, is_mismatch: bool) -> Markup {
+pub fn progress(reader: &Client, progress: &Progress, is_mismatch: bool) -> Html {
     let is_node = progress.kind == SeatKind::Node;
     let steps = [
         (Step::Configure, true, reader.label("setup-step-configure")),
@@ -248,7 +248,7 @@ pub fn progress(reader: &Client, progress: &Progress, is_mismatch: bool) -> Mark
     page(reader, progress.is_working(), &main)
 }
 
-fn failed(reader: &Client, progress: &Progress, failure: &str) -> Markup {
+fn failed(reader: &Client, progress: &Progress, failure: &str) -> Html {
     html! {
         p.notice.bad role="alert" lang="en" { (failure) }
         @match progress.step {
@@ -272,7 +272,7 @@ fn failed(reader: &Client, progress: &Progress, failure: &str) -> Markup {
 }
 
 /// Instructions and join tokens for the other machines.
-fn others(reader: &Client, progress: &Progress) -> Markup {
+fn others(reader: &Client, progress: &Progress) -> Html {
     html! {
         h2 { (reader.label("setup-other-machines")) }
         p { (reader.label("setup-other-machines-help")) }
@@ -285,7 +285,7 @@ fn others(reader: &Client, progress: &Progress) -> Markup {
     }
 }
 
-fn members(reader: &Client, progress: &Progress) -> Markup {
+fn members(reader: &Client, progress: &Progress) -> Html {
     html! {
         h2 { (reader.label("setup-members")) }
         @if !progress.members_error.is_empty() { p lang="en" { (progress.members_error) } }

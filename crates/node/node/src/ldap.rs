@@ -202,7 +202,7 @@ impl LdapConfig {
         if taken == 0 {
             return Err(message!("ldap-authority-missing"));
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(gemel_service::crypto_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.map_err(Message::plain)?;
         Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))

@@ -103,7 +103,7 @@ impl Watcher {
     }
 
     async fn keep_open(self: Rc<Self>) {
-        for attempt in 0.. {
+        for attempt in 0..usize::MAX {
             let pause = sleep(RETRY);
             match Disk::open(&self.access, attempt, |found| self.check(found)).await {
                 Ok((disk, description)) => self.watch(Rc::new(disk), description).await,

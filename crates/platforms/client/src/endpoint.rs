@@ -100,7 +100,10 @@ mod tests {
     async fn an_untrusted_node_is_told_from_one_that_is_down() {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let server = rustls::ServerConfig::builder_with_provider(gemel_service::crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let server = server.with_single_cert(vec![made.cert.into()], key.into()).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();

@@ -42,7 +42,7 @@ pub fn system_trust() -> Arc<ClientConfig> {
 }
 
 fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(gemel_service::crypto_provider()));
     builder.with_safe_default_protocol_versions().expect("ring has the default versions")
 }
 
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn showing_the_pinned_authority_is_not_enough() {
         let (ours, other) = (authority(), authority());
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = gemel_service::crypto_provider().signature_verification_algorithms;
         let pinned = Pinned { fingerprint: Sha256::digest(ours.der()).into(), algorithms };
         let is_trusted = |certificate: CertificateDer<'_>, chain: &[CertificateDer<'_>]| {
             pinned

@@ -105,7 +105,10 @@ impl Contents {
     pub fn new(block_bytes: u32, seed: u64) -> Self {
         let (block_bytes, mut random) = (block_bytes as usize, Random(seed));
         let mut pool = vec![0; block_bytes.next_multiple_of(8) + (1 << 20)];
-        pool.chunks_exact_mut(8).for_each(|chunk| chunk.copy_from_slice(&random.next().to_le_bytes()));
+        pool.as_chunks_mut::<8>()
+            .0
+            .iter_mut()
+            .for_each(|chunk| chunk.copy_from_slice(&random.next().to_le_bytes()));
         Self { pool: Bytes::from(pool), block_bytes, next: 0 }
     }
 

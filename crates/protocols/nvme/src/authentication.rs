@@ -140,7 +140,7 @@ impl Authentication {
         self.transaction = message.u16_at(4);
         let unusable = |code| Failure::Protocol(code);
         (message[6] == 0).then_some(()).ok_or(unusable(CONCATENATION_MISMATCH))?;
-        let mut offers = message[8..].chunks_exact(64).take(message[7].into());
+        let mut offers = message[8..].as_chunks::<64>().0.iter().take(message[7].into());
         let offer = offers.find(|offer| offer[0] == 1).ok_or(unusable(PROTOCOL_UNUSABLE))?;
         let (hashes, groups) =
             (&offer[4..][..offer[2].min(30).into()], &offer[34..][..offer[3].min(30).into()]);

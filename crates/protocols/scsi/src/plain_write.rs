@@ -99,7 +99,7 @@ impl<D: BlockDevice + 'static, T> WriteBatch<D, T> {
         let Some(device) = device.filter(|_| !writes().any(|write| write.admitted.task.is_stopped())) else {
             return Written::Apart(self.writes);
         };
-        let data: smallvec::SmallVec<[SmallWrite<'_>; 1]> = writes()
+        let data: smallvec::SmallVec<SmallWrite<'_>, 1> = writes()
             .map(|write| (write.blocks.start, &write.command.data_out[..], &write.checksums))
             .collect();
         let result = device.write_together(&data).await;

@@ -43,7 +43,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let named = usize::from(u16::from_be_bytes([list[2], list[3]]));
         // A truncated descriptor is ignored (SBC-3 section 5.30.2).
         let available = (list.len() - UNMAP_HEADER_BYTES).min(named);
-        let descriptors = list[UNMAP_HEADER_BYTES..][..available].chunks_exact(16);
+        let descriptors = list[UNMAP_HEADER_BYTES..][..available].as_chunks::<16>().0.iter();
         if descriptors.len() > limits::UNMAP_DESCRIPTORS as usize {
             return Err(Sense::invalid_parameter(2).into());
         }

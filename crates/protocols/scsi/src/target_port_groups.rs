@@ -84,13 +84,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// One node serves, so exactly one group can be active/optimized. The others may be set to active/non-optimized or
     /// standby, and get whichever state their node can provide.
     fn wanted_group(&self, list: &[u8]) -> Result<Option<u16>, Sense> {
-        let descriptors = list.get(LIST_HEADER_BYTES..).unwrap_or_default().chunks_exact(DESCRIPTOR_BYTES);
-        if descriptors.len() == 0 && list.len() != LIST_HEADER_BYTES || !descriptors.remainder().is_empty() {
+        let (descriptors, rest) =
+            list.get(LIST_HEADER_BYTES..).unwrap_or_default().as_chunks::<DESCRIPTOR_BYTES>();
+        if descriptors.is_empty() && list.len() != LIST_HEADER_BYTES || !rest.is_empty() {
             return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH));
         }
         let mut named = Vec::new();
         let (mut wanted, mut is_change) = (None, false);
-        for (index, descriptor) in descriptors.enumerate() {
+        for (index, descriptor) in descriptors.iter().enumerate() {
             let at = LIST_HEADER_BYTES + index * DESCRIPTOR_BYTES;
             let portal_group = u16::from_be_bytes([descriptor[2], descriptor[3]]);
             let mut ports = self.identity().target_ports.iter();

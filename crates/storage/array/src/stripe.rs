@@ -100,7 +100,7 @@ impl Stripe {
         let count = self.layout.parity_columns();
         self.head = (head_rows > 0).then(|| buffers.get((1 + count) * head_rows * BLOCK_SIZE));
         let bodies = 0..if height > head_rows { count } else { 0 };
-        let mut body: SmallVec<[AlignedBuf; 2]> =
+        let mut body: SmallVec<AlignedBuf, 2> =
             bodies.map(|_| buffers.get((height - head_rows) * BLOCK_SIZE)).collect();
         self.sum_rows(&mut body, visit);
         let (pieces, mut body) = (Arc::make_mut(&mut self.pieces), body.into_iter());
@@ -115,9 +115,9 @@ impl Stripe {
     fn sum_rows(&mut self, body: &mut [AlignedBuf], visit: &mut dyn FnMut(usize, &[u8])) {
         let Self { height, head_rows, .. } = *self;
         // For each column: its next piece, and the rest of the current one.
-        let mut cursors: SmallVec<[(usize, &[u8]); 8]> =
+        let mut cursors: SmallVec<(usize, &[u8]), 8> =
             self.columns.iter().map(|column| (column.start, &[][..])).collect();
-        let mut blocks = SmallVec::<[&[u8]; 8]>::from_elem(&ZEROS.0, cursors.len());
+        let mut blocks: SmallVec<&[u8], 8> = smallvec::from_elem(&ZEROS.0, cursors.len());
         for row in 0..height {
             let columns = cursors.iter_mut().zip(blocks.iter_mut().rev()).enumerate();
             for (column, ((next, rest), block)) in columns.skip(usize::from(row < head_rows)) {

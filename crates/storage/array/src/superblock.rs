@@ -367,7 +367,7 @@ fn read_owner(reader: &mut Reader<'_>) -> Result<Option<Owner>, CutShort> {
 
 /// Appends a length byte and the text, truncated to fit that length.
 fn put_text(bytes: &mut Vec<u8>, text: &str) {
-    let length = (0..=MAX_REASON_BYTES).rfind(|length| text.is_char_boundary(*length)).unwrap_or(0);
+    let length = text.floor_char_boundary(MAX_REASON_BYTES);
     bytes.put_u8(length as u8);
     bytes.put(&text.as_bytes()[..length]);
 }

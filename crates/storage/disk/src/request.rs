@@ -136,7 +136,7 @@ impl Work {
 }
 
 /// The memory of a transfer. A list of more than one is on the heap, and keeps its address when it is moved.
-pub(super) type Segments = smallvec::SmallVec<[libc::iovec; 1]>;
+pub(super) type Segments = smallvec::SmallVec<libc::iovec, 1>;
 
 /// Whether an operation is complete.
 #[derive(Debug, PartialEq, Eq)]

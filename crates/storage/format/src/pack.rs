@@ -116,8 +116,10 @@ pub fn directories(header: &BatchHeader) -> impl Iterator<Item = (Location, Crc3
 /// The blocks that a directory of this batch lists; `None` if it is invalid.
 pub fn listed(header: &BatchHeader, directory: &Bytes) -> Option<Vec<Block>> {
     let (head, entries) = directory.split_at_checked(ENTRY_BYTES)?;
-    let (layout, used) =
-        (header.layout(), entries.chunks_exact(ENTRY_BYTES).take_while(|entry| entry[ENTRY_BYTES - 1] != 0));
+    let (layout, used) = (
+        header.layout(),
+        entries.as_chunks::<ENTRY_BYTES>().0.iter().take_while(|entry| entry[ENTRY_BYTES - 1] != 0),
+    );
     head.starts_with(&header.key.0).then_some(())?;
     used.map(|entry| read_entry(header, layout, Reader::new(entry)).ok()?).collect()
 }

@@ -169,12 +169,11 @@ impl Runs {
             && place == first.down(*count)
         {
             done = all.len().min(MAX_RUN_BLOCKS - checksums.len());
-            checksums.extend_from_slice(&all[..done]);
+            checksums.extend_from_slice_copy(&all[..done]);
             *count += done as u32;
         }
         for some in all[done..].chunks(MAX_RUN_BLOCKS) {
-            let source =
-                Source::Rows { place: place.down(done as u32), checksums: Checksums::from_slice(some) };
+            let source = Source::Rows { place: place.down(done as u32), checksums: Checksums::from(some) };
             self.all.push(Run { first: block.offset(done as u64), count: some.len() as u32, source });
             done += some.len();
         }

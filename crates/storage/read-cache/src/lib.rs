@@ -125,7 +125,7 @@ impl ReadCache {
         let queue = if is_repeated { MAIN } else { SMALL };
         let mut entry = Entry {
             data: data(),
-            checksums: Checksums::from_slice(checksums),
+            checksums: Checksums::from(checksums),
             generation,
             hits: Cell::new(0),
             queue,

@@ -12,7 +12,7 @@ use super::statistics::OperationKind;
 use gemel_store_api::{BlockStore, StoreError};
 
 /// A lone write takes no allocation.
-type PerWrite<T> = smallvec::SmallVec<[T; 1]>;
+type PerWrite<T> = smallvec::SmallVec<T, 1>;
 
 impl<S: BlockStore + 'static> Volume<S> {
     /// Implements [`BlockDevice::write_together`](super::device::BlockDevice::write_together).

@@ -149,7 +149,7 @@ impl Host {
         let (sectors, bytes) = (count as u32 * SECTORS as u32, (count * BLOCK_BYTES) as u32);
         let outcome = self.execute(|_| read_command(0, first * SECTORS, sectors, bytes));
         assert_eq!(outcome.data.len(), count * BLOCK_BYTES, "{}: blocks from {first} on", self.name);
-        for (number, data) in outcome.data.chunks_exact(BLOCK_BYTES).enumerate() {
+        for (number, data) in outcome.data.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
             let address = first + number as u64;
             let stamp = u64::from_le_bytes(data[..8].try_into().expect("eight bytes"));
             let possible = &self.blocks[block + number];
@@ -158,7 +158,7 @@ impl Host {
                 "{}: block {address} is {stamp}, not of {possible:?}",
                 self.name
             );
-            assert!(data == contents(stamp, address), "{}: block {address} is torn", self.name);
+            assert!(data[..] == contents(stamp, address), "{}: block {address} is torn", self.name);
             self.blocks[block + number] = vec![stamp];
         }
     }

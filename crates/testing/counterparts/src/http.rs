@@ -78,8 +78,7 @@ impl Http {
     }
 
     fn new(origin: String, roots: RootCertStore, clock: Arc<dyn TimeProvider>, timeout: Duration) -> Self {
-        let tls =
-            ClientConfig::builder_with_details(Arc::new(rustls::crypto::ring::default_provider()), clock);
+        let tls = ClientConfig::builder_with_details(Arc::new(gemel_service::crypto_provider()), clock);
         let tls = tls
             .with_safe_default_protocol_versions()
             .unwrap()

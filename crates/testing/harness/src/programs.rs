@@ -1,6 +1,6 @@
 //! The paths of the programs that Cargo built with the running test or benchmark.
 //!
-//! Only the root package is compiled with `CARGO_BIN_EXE_*`. Its tests and benchmarks are in `deps`, beside the programs.
+//! Only the root package is compiled with `CARGO_BIN_EXE_*`. Its tests and benchmarks are somewhere below the programs' folder.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -26,7 +26,8 @@ pub fn of_release(variable: &str) -> PathBuf {
 }
 
 fn find(name: &str) -> String {
-    let program = std::env::current_exe().unwrap().parent().unwrap().with_file_name(name);
-    assert!(program.exists(), "{} has not been built", program.display());
+    let running = std::env::current_exe().unwrap();
+    let program = running.ancestors().map(|folder| folder.join(name)).find(|path| path.is_file());
+    let program = program.unwrap_or_else(|| panic!("{name} has not been built with {}", running.display()));
     program.into_os_string().into_string().unwrap()
 }

@@ -700,8 +700,7 @@ impl Protocol {
                 voter.epoch = 0;
             }
         }
-        for node in 0..NODES {
-            let lease = &mut state.nodes[node].lease;
+        for (node, lease) in state.nodes.iter_mut().map(|node| &mut node.lease).enumerate() {
             let is_stopped = self.is(Mutant::LeaseFromArrival) && lease.stage != Stage::Held;
             if lease.stage == Stage::None || is_stopped {
                 continue;

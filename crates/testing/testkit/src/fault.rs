@@ -40,7 +40,7 @@ impl Fault {
     }
 
     fn strikes(&self, operation: Operation, range: &Range<u64>, random: &Random) -> bool {
-        let touched = |own: &Range<u64>| own.start < range.end && range.start < own.end;
+        let touched = |other: &Range<u64>| other.start < range.end && range.start < other.end;
         self.operation == operation
             && self.range.as_ref().is_none_or(touched)
             && match self.frequency {

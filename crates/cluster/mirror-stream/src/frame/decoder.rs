@@ -173,7 +173,7 @@ impl Decoder {
                     Part::Start { end }
                 }
             }
-            (Some(_), MESSAGE_POSITIONS) if self.positions.len() == self.positions.inline_size() => {
+            (Some(_), MESSAGE_POSITIONS) if self.positions.len() == super::Positions::inline_size() => {
                 return Err(malformed());
             }
             (Some(_), MESSAGE_POSITIONS) => Part::Position,

@@ -25,7 +25,7 @@ use gemel_peer::messages::{Hello, MirrorPosition, MirrorReceipt};
 pub(super) type Outbox = Queue<Outgoing>;
 
 /// A message has a position in its own volume, and in the volume whose blocks it shares.
-pub(super) type Positions = smallvec::SmallVec<[MirrorPosition; 2]>;
+pub(super) type Positions = smallvec::SmallVec<MirrorPosition, 2>;
 
 /// Something to send. The connection's thread encodes it.
 pub(super) enum Outgoing {
@@ -62,7 +62,7 @@ pub(super) struct Encoder {
 /// A part of a frame, which refers to the memory of its messages. No piece is empty.
 #[derive(Default)]
 pub(super) struct Pieces {
-    pieces: smallvec::SmallVec<[Bytes; 4]>,
+    pieces: smallvec::SmallVec<Bytes, 4>,
     /// The first piece that has not been consumed.
     next: usize,
     remaining: usize,

@@ -43,7 +43,7 @@ struct Entry {
     version: Version,
     writes: Vec<BlockWrite>,
     since: Instant,
-    wakers: smallvec::SmallVec<[Waker; 1]>,
+    wakers: smallvec::SmallVec<Waker, 1>,
 }
 
 /// An entry of the chain, ready to be sent.

@@ -136,7 +136,7 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
                 (BlockWrite::Hole { address: BlockAddress(address), count }, count)
             }
             UNREADABLE | UNKNOWN => {
-                let checksum = Some(Crc32(fields.u32()?)).filter(|_| tag == UNREADABLE);
+                let checksum = (tag == UNREADABLE).then_some(Crc32(fields.u32()?));
                 (BlockWrite::Unreadable { address: BlockAddress(address), checksum }, 1)
             }
             SHARED => {
@@ -166,7 +166,13 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
 fn read_extent(address: u64, fields: &mut Reader<'_>, data: &mut Bytes) -> Result<Extent, WireError> {
     let (mut listed, mut count) = ([Crc32(fields.u32()?); Extent::MAX_BLOCKS], 1);
     let rest = fields.bytes(fields.remaining())?;
-    for mut change in rest.chunks_exact(MIN_CHANGE_BYTES).take(Extent::MAX_BLOCKS - 1).map(Reader::new) {
+    for mut change in rest
+        .as_chunks::<MIN_CHANGE_BYTES>()
+        .0
+        .iter()
+        .take(Extent::MAX_BLOCKS - 1)
+        .map(|change| Reader::new(change))
+    {
         if (change.u8()?, change.u64()?) != (DATA, address + count as u64) {
             break;
         }

@@ -22,7 +22,7 @@ fn cluster(folder: &Path) -> ([Member; 3], ControlState) {
         let own = Member { name: name.parse().unwrap(), cluster: CLUSTER, directory: folder.join(name) };
         authority.issue(&own.name, &own.directory).unwrap();
         let (node, key) = (
-            Some(own.name.clone()).filter(|_| name != "w"),
+            (name != "w").then_some(own.name.clone()),
             Keys::load(&own.directory, CLUSTER).unwrap().own_key().clone(),
         );
         node.iter().for_each(|_| authority.save(&own.directory).unwrap());

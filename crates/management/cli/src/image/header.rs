@@ -95,8 +95,8 @@ fn vhdx_item(file: &ImageFile, id: u128) -> io::Result<[u8; 8]> {
     // Both tables have entries of 32 bytes: a GUID, then an offset.
     let find = |table_at: u64, header_bytes: usize, id: u128| {
         let table = file.bytes_at(table_at, 64 << 10)?;
-        let mut entries = table.get(header_bytes..).unwrap_or_default().chunks_exact(32);
-        entries.find(|entry| guid(entry) == id).map(|entry| field::<8>(entry, 16)).ok_or_else(damaged)
+        let mut entries = table.get(header_bytes..).unwrap_or_default().as_chunks::<32>().0.iter();
+        entries.find(|entry| guid(*entry) == id).map(|entry| field::<8>(entry, 16)).ok_or_else(damaged)
     };
     let region = u64::from_le_bytes(find(192 << 10, 16, VHDX_METADATA_REGION)?);
     let offset = u32::from_le_bytes(field(&find(region, 32, id)?, 0));

@@ -199,7 +199,7 @@ async fn attempt(
     }
     if !resumes && !arguments.in_place {
         let only = match &existing {
-            Some(known) => Some(known.primary.clone()).filter(|_| known.mirrored == Some(false)),
+            Some(known) => (known.mirrored == Some(false)).then_some(known.primary.clone()),
             None => arguments.primary.clone().filter(|_| arguments.local),
         };
         crate::impact::warn_of_import(client, &arguments.file, only).await;

@@ -84,7 +84,7 @@ impl NodeView<'_> {
         let is_untrusted =
             |peer: &PeerStatus| !peer.is_reachable && peer.reason.has_id("link-certificate-refused");
         let member = member_name(peer.kind, &peer.name);
-        if self.state.key_of(Some(&peer.name).filter(|_| peer.kind == SeatKind::Node)).is_none() {
+        if self.state.key_of((peer.kind == SeatKind::Node).then_some(&peer.name)).is_none() {
             message!("action-join-member", member)
         } else if peers.len() > 1 && peers.iter().all(is_untrusted) {
             // A member that was left out does not know that there was a rotation.

@@ -415,10 +415,10 @@ impl Model {
                 if !takes && (action_key == 0 || !self.keys.contains(&action_key)) {
                     return false;
                 }
-                for index in 0..3 {
-                    let named = action_key == 0 || self.keys[index] == action_key;
+                for (index, key) in self.keys.iter_mut().enumerate() {
+                    let named = action_key == 0 || *key == action_key;
                     if named && !(takes && index == actor) {
-                        self.keys[index] = 0;
+                        *key = 0;
                     }
                 }
                 if takes {

@@ -88,7 +88,7 @@ fn hosts_move_nothing_unless_they_may() {
     assert_eq!(sense_of(&set(&bench, &list(&[(0, 2)]))), (5, 0x2000));
     assert!(asked.borrow().is_empty());
     let supported = good(&bench.send(&[0xa3, 0x0c, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 0, 0]));
-    assert!(supported[4..].chunks_exact(8).all(|command| command[0] != 0xa4));
+    assert!(supported[4..].as_chunks::<8>().0.iter().all(|command| command[0] != 0xa4));
     assert_eq!(good(&bench.send(&REPORT))[4..6], [0x80, 0x8f], "the states change all the same");
 }
 

@@ -25,14 +25,14 @@ impl Cipher {
 
     /// Encrypts whole blocks of 4096 bytes in place. `first` is the number of the first block.
     pub fn conceal(&self, first: u64, blocks: &mut [u8]) {
-        for (number, block) in (first..).zip(blocks.chunks_exact_mut(BLOCK_SIZE)) {
+        for (number, block) in (first..).zip(blocks.as_chunks_mut::<BLOCK_SIZE>().0) {
             self.hctr2.encrypt(tweak(number), block);
         }
     }
 
     /// Decrypts blocks in place. All-zero blocks, which were never written or were discarded, are left unchanged.
     pub fn reveal(&self, first: u64, blocks: &mut [u8]) {
-        for (number, block) in (first..).zip(blocks.chunks_exact_mut(BLOCK_SIZE)) {
+        for (number, block) in (first..).zip(blocks.as_chunks_mut::<BLOCK_SIZE>().0) {
             if block.iter().any(|byte| *byte != 0) {
                 self.hctr2.decrypt(tweak(number), block);
             }

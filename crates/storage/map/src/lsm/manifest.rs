@@ -172,7 +172,7 @@ fn load_volume(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSh
     let mut snapshots = Vec::new();
     for _ in 0..reader.u32()? {
         let (snapshot, _, died) = (reader.version()?, reader.u32()?, reader.u32()?);
-        snapshots.extend(Some(snapshot).filter(|_| died == ALIVE));
+        snapshots.extend((died == ALIVE).then_some(snapshot));
     }
     if in_tables > MAX_COUNT {
         return Ok(false);

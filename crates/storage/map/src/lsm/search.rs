@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use gemel_base::units::{Version, VolumeId};
 
@@ -104,8 +104,8 @@ impl Searcher {
         (searched.volume, searched.blocks) = (Some(volume), blocks.clone());
         searched.tables.clear();
         searched.rows.clear();
-        let mut newest: SmallVec<[Option<Version>; MAX_BLOCKS]> =
-            smallvec![None; (blocks.end - blocks.start) as usize];
+        let mut newest: SmallVec<Option<Version>, MAX_BLOCKS> =
+            smallvec::from_elem(None, (blocks.end - blocks.start) as usize);
         let (first, end) = (ordinal((volume, blocks.start)), ordinal((volume, blocks.end)));
         for tables in runs {
             let later = tables[tables.partition_point(|table| ordinal(table.meta.last) < first)..].iter();

@@ -66,7 +66,7 @@ impl Defragmenter {
             let since = progress.through.get(&volume).copied().unwrap_or_default();
             let (first, through) =
                 progress.stopped_at.get(&volume).copied().unwrap_or((BlockAddress(0), newest));
-            let mut next = Some(first).filter(|_| since != through);
+            let mut next = (since != through).then_some(first);
             while let Some(at) = next {
                 let is_over = limit.map_or(sampler.is_over(self), |left| left == 0 || self.env.is_stopped());
                 if is_over || !has_room(&self.space) {
@@ -148,7 +148,7 @@ async fn run(mut sampler: WriteSampler, runtime: RuntimeHandle) {
         if is_due && !has_room(&defragmenter.space) {
             defragmenter.env.progress.notify();
         } else if is_due {
-            let limit = Some(sampler.begin_turn()).filter(|_| !is_idle);
+            let limit = (!is_idle).then_some(sampler.begin_turn());
             // After a read error, do not retry until new data has been written.
             if defragmenter.pass(&sampler, &mut progress, limit).await != Ok(false) {
                 progress.written = Some(sampler.written);

@@ -272,7 +272,7 @@ pub(super) fn options_with_tree() -> StoreOptions {
 /// A block that contains its address and version, to tell it from the zeros of a new disk.
 pub(super) fn block(address: u64, version: Version) -> BlockWrite {
     let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
-    for words in data.chunks_exact_mut(16) {
+    for words in data.as_chunks_mut::<16>().0 {
         words[..8].copy_from_slice(&(address + 1).to_le_bytes());
         words[8..].copy_from_slice(&version.sequence.to_le_bytes());
     }

@@ -70,7 +70,7 @@ impl Site {
                 self.clocks[node].cut(own.map(|member| (member.0, !fails())).collect(), now_ms)
             };
             self.delay().await;
-            let (held, sent) = (Some(cut(0)).filter(|_| !fails()), self.clocks[0].known());
+            let (held, sent) = ((!fails()).then_some(cut(0)), self.clocks[0].known());
             self.delay().await;
             self.clocks[1].learn(sent);
             drop(cut(1));

@@ -53,7 +53,7 @@ fn has_switch_promoted(step: &Step, cluster: Cluster) -> bool {
 
 /// The volume at the third site whose name keeps a policy from replicating.
 pub fn name_in_the_way<'a>(alert: &Value, view: &'a View) -> Option<&'a Volume> {
-    let mut text = Some(&alert["message_text"]).filter(|_| alert["kind"] == "policy-failed")?;
+    let mut text = (alert["kind"] == "policy-failed").then_some(&alert["message_text"])?;
     while text["id"] != "replica-name-taken" {
         text = text
             .list("arguments")

@@ -25,7 +25,7 @@ fn sealed(mut command: Command) -> Command {
 fn alert(token: &str) -> Command {
     let channel = Channel::Webhook {
         url: Secret::new("http://pager/its-path".to_owned()),
-        token: Some(Secret::new(token.to_owned())).filter(|_| !token.is_empty()),
+        token: (!token.is_empty()).then_some(Secret::new(token.to_owned())),
     };
     let target = AlertTarget { channel, least: Level::Error, repeat_hours: 0, summary_minute: None };
     Command::SetAlert { name: "pager".parse().unwrap(), target }

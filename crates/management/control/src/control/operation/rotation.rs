@@ -26,7 +26,7 @@ impl Operation {
         let known = state.authority();
         for peer in &pair.peers {
             let member = &peer.name;
-            let takes_part = state.key_of(Some(member).filter(|_| !peer.witness)).is_some()
+            let takes_part = state.key_of((!peer.witness).then_some(member)).is_some()
                 && known.rotation.as_ref().is_none_or(|rotation| rotation.members.contains_key(member));
             if takes_part && self.core.is_reachable(member) {
                 members.insert(member.clone());

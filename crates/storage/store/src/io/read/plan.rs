@@ -91,7 +91,7 @@ impl Plan {
                         Box::new(move |stored, buffers| frames.decode(stored, &key, buffers));
                     read_plan::Part::Encoded(read, rows as usize, decode)
                 }
-                source => read_plan::Part::OnDisk(read, key, Checksums::from_slice(source.checksums())),
+                source => read_plan::Part::OnDisk(read, key, Checksums::from(source.checksums())),
             });
         }
         Some(transfer)

@@ -43,7 +43,7 @@ impl BlockReader {
             Some(start..start + rows as usize * BLOCK_SIZE)
         };
         let expected =
-            |part: &&mut Part| Some((bytes_of(part)?, Checksums::from_slice(part.run.source.checksums())));
+            |part: &&mut Part| Some((bytes_of(part)?, Checksums::from(part.run.source.checksums())));
         let expected = group.iter().map(expected).collect::<Option<Vec<_>>>()?;
         let (array, key) = (self.env.array.clone(), self.env.array.block_key().clone());
         let is_good = move |rows: &mut [u8]| {

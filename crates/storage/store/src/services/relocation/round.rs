@@ -180,7 +180,7 @@ impl Relocator {
         let is_silent = self.env.array.is_silent().await;
         let found = victims.defer(victim, is_silent, self.env.runtime.now());
         // Writes do not count as stuck for a while after this, so the cleaner must look again then.
-        let last_look = Some(MAX_DEFERRAL).filter(|_| !mutant::is(Mutant::NoLookAfterDeferral));
+        let last_look = (!mutant::is(Mutant::NoLookAfterDeferral)).then_some(MAX_DEFERRAL);
         for pause in found.into_iter().chain(last_look) {
             let (progress, pause) = (self.env.progress.clone(), self.env.runtime.sleep(pause));
             self.env.runtime.spawn(Box::pin(async move {

@@ -129,8 +129,8 @@ impl Contents {
                     state.pending_clones.retain(|(clone, _)| *clone != volume);
                 }
                 if let Some(state) = self.volumes.get_mut(&volume) {
-                    state.parent = Some(View { volume: origin, at: snapshot })
-                        .filter(|_| !mutant::is(Mutant::CloneForgetsOrigin));
+                    state.parent = (!mutant::is(Mutant::CloneForgetsOrigin))
+                        .then_some(View { volume: origin, at: snapshot });
                 }
             }
             Content::Snapshot { length, .. } => {

@@ -56,7 +56,7 @@ impl World_ {
                 let ancestors = Self::ancestors(volumes, volume);
                 let covered = HoleContext { snapshots: &snapshots, ancestors: &ancestors };
                 tree.apply_hole(volume, address..address + count, version, &snapshots, counts);
-                let mut rest = Some((BlockAddress(address), count)).filter(|_| is_new);
+                let mut rest = is_new.then_some((BlockAddress(address), count));
                 while let Some((address, count)) = rest {
                     rest = model.apply_hole(volume, address, count, version, covered, &mut ignored);
                 }
@@ -74,7 +74,7 @@ impl World_ {
                 state.snapshots.remove(index);
                 let left = &state.snapshots;
                 tree.set_snapshots(volume, left);
-                let mut rest = Some(BlockAddress(0)).filter(|_| is_new);
+                let mut rest = is_new.then_some(BlockAddress(0));
                 while let Some(from) = rest {
                     rest = model.drop_snapshot(volume, version, from, left, &mut ignored);
                 }
