@@ -34,7 +34,6 @@ expansion-fast-tier = niveau rapide : de { $from } à { $to }
 expansion-restripes = { $size } de données existantes sont redistribués sur tous les disques en arrière-plan, à la priorité de reconstruction
 expansion-leaves-unused = { $size } restent inutilisés, car chaque disque n’est utilisé qu’à hauteur du plus petit
 expansion-moves-map = l’index passe de la mémoire aux disques, ce qui suspend les écritures pendant quelques secondes
-expansion-raises-format = les versions antérieures ne pourront plus ouvrir le pool
 expansion-is-permanent = les volumes restent en ligne et gardent leur redondance ; l’agrandissement ne peut pas être annulé
 
 ## Notes on a pool

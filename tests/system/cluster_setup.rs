@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::versions::{Protocol, SupportedVersions};
-use gemel_iscsi::initiator::{ChapSecret, LoginSettings};
+use gemel_iscsi::initiator::{ChapCredential, LoginSettings};
 use gemel_peer::authority::AuthorityKey;
 use gemel_peer::joining::token::{JoinToken, Secret};
 use gemel_peer::messages::control_frame::Content;
@@ -85,7 +85,7 @@ pub fn log_in_by_chap(site: &Site, node: &str) {
     let portal = format!("{}:3260", site.address(node)).parse().unwrap();
     let log_in = |secret: &[u8]| {
         let mut settings = LoginSettings::normal(HOST, "iqn.2026-11.io.gemel:main:data");
-        settings.chap = Some(ChapSecret { name: "host".to_owned(), secret: secret.to_vec() });
+        settings.chap = Some(ChapCredential { name: "host".to_owned(), secret: secret.to_vec() });
         Session::open(portal, settings).is_ok()
     };
     wait_until("the host can log in", || log_in(SECRET.as_bytes()));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use gemel_base::buffer::BufferPool;
 use gemel_base::dhchap_key::DhchapKey;
-use gemel_iscsi::initiator::{ChapSecret, Command, LoginSettings};
+use gemel_iscsi::initiator::{ChapCredential, Command, LoginSettings};
 use gemel_iscsi::pdu::Isid;
 use gemel_load::{Controller, Endpoint};
 use gemel_nvme::command::{Reply, Request};
@@ -68,11 +68,11 @@ impl Site {
         Some((admin, (1..=queues).map(|queue| association.connect_io(id, queue)).collect()))
     }
 
-    fn session(&self, node: &str, number: u8, chap: Option<ChapSecret>) -> Option<Session> {
+    fn session(&self, node: &str, number: u8, chap: Option<ChapCredential>) -> Option<Session> {
         Session::open(self.pair.portal_of(node), self.login(number, chap)).ok()
     }
 
-    fn login(&self, number: u8, chap: Option<ChapSecret>) -> LoginSettings {
+    fn login(&self, number: u8, chap: Option<ChapCredential>) -> LoginSettings {
         LoginSettings {
             chap,
             isid: Isid([0x80, 0, 0, 0, 0, number]),
@@ -148,7 +148,7 @@ fn a_former_key_is_accepted_until_every_path_uses_the_new_one() {
         String::from_utf8(output.stderr).unwrap()
     };
     let attempt = |node, byte| {
-        let chap = Some(ChapSecret { name: "h".to_owned(), secret: key(byte).into() });
+        let chap = Some(ChapCredential { name: "h".to_owned(), secret: key(byte).into() });
         let endpoint = Endpoint {
             initiator_name: NQN.to_owned(),
             chap: chap.clone(),

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use gemel_iscsi::initiator::{
-    ChapSecret, Command, Event, InitiatorError, Login, LoginProgress, LoginSettings,
+    ChapCredential, Command, Event, InitiatorError, Login, LoginProgress, LoginSettings,
 };
 use gemel_iscsi::pdu::framing::append_pdu;
 use gemel_iscsi::pdu::{
@@ -171,7 +171,7 @@ fn a_recorded_chap_login_cannot_be_replayed() {
     let secret_file = secret.to_str().expect("temporary folders have names in UTF-8");
     node.administer(&["access", "chap", "set", NAME, "--user", "host", "--secret-file", secret_file]);
     let mut settings = LoginSettings::normal(NAME, &target_name("v"));
-    settings.chap = Some(ChapSecret { name: "host".to_owned(), secret: b"open-sesame-0123".to_vec() });
+    settings.chap = Some(ChapCredential { name: "host".to_owned(), secret: b"open-sesame-0123".to_vec() });
 
     let (mut stream, mut login, mut recording) = (connect(&node), Login::new(settings), vec![]);
     loop {

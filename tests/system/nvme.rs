@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gemel_iscsi::initiator::LoginSettings;
-use gemel_load::{ChapSecret, Controller, Endpoint, LoadError, Status};
+use gemel_load::{ChapCredential, Controller, Endpoint, LoadError, Status};
 
 use crate::support::initiator::{Session, read_command};
 use crate::support::pair::Pair;
@@ -35,7 +35,7 @@ fn a_volume_is_used_by_one_protocol_at_a_time_through_both_nodes() {
     let connect = |node, name: &str, key: Option<&str>| {
         let endpoint = Endpoint {
             initiator_name: name.to_owned(),
-            chap: key.map(|key| ChapSecret { name: String::new(), secret: key.into() }),
+            chap: key.map(|key| ChapCredential { name: String::new(), secret: key.into() }),
             ..Endpoint::new(SocketAddr::new(pair.portal_of(node).ip(), port), subsystem.as_str().unwrap())
         };
         Controller::open(&endpoint, Duration::from_secs(60))
@@ -68,7 +68,7 @@ fn a_volume_is_used_by_one_protocol_at_a_time_through_both_nodes() {
         "{late:?}"
     );
     let target = pair.ask("b", &["access", "list", "db"])["target"].clone();
-    let chap = Some(ChapSecret { name: "h".to_owned(), secret: KEY.into() });
+    let chap = Some(ChapCredential { name: "h".to_owned(), secret: KEY.into() });
     let login = LoginSettings { chap, ..LoginSettings::normal(IQN, target.as_str().unwrap()) };
     let mut session = Session::open(pair.portal_of("b"), login).unwrap();
     wait_until("iSCSI has the data", || {
@@ -156,7 +156,7 @@ fn a_portal_on_ipv6_refuses_a_host_without_a_key_if_keys_are_required() {
     let file = pair.dir.join("key");
     std::fs::write(&file, KEY).unwrap();
     pair.list("b", &["access", "chap", "set", "host:h", "--secret-file", file.to_str().unwrap()]);
-    let mut controller = connect(Some(ChapSecret { name: String::new(), secret: KEY.into() })).unwrap();
+    let mut controller = connect(Some(ChapCredential { name: String::new(), secret: KEY.into() })).unwrap();
     wait_until("it reads", || controller.transfer((0, 1), 512, None).is_ok());
     pair.demo.interrupt();
 }

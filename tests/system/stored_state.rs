@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use gemel_cluster::state::format::NEWEST_FORMAT;
-use gemel_iscsi::initiator::{ChapSecret, LoginSettings};
+use gemel_iscsi::initiator::{ChapCredential, LoginSettings};
 use serde_json::Value;
 
 use crate::pool_expansion::format_of;
@@ -250,7 +250,8 @@ impl Fixture {
         let mut expected = fs::read(&file).unwrap();
         expected[..4096].iter_mut().for_each(|byte| *byte = byte.wrapping_add(1));
         let shown = self.run(node, &format!("volume show {volume}")).remove(0);
-        let chap = (node != "far").then(|| ChapSecret { name: "host-1".to_owned(), secret: SECRET.into() });
+        let chap =
+            (node != "far").then(|| ChapCredential { name: "host-1".to_owned(), secret: SECRET.into() });
         let login = LoginSettings { chap, ..LoginSettings::normal(HOST, text(&shown["target"])) };
         let mut session = Session::open(self.socket(node, 3260), login).unwrap();
         // Unit attentions come first.

@@ -10,8 +10,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".gemel.peer.v1.PairRequest",
         ])
         .bytes(".gemel.peer.v1.ReplicationFrame")
-        // Without the fields of sessions.
-        .extern_path(".gemel.peer.v1.MirrorMessage", "crate::mirror_message::MirrorMessage")
         .compile_fds(protox::compile(["peer.proto"], ["../../../proto"])?)?;
     Ok(())
 }

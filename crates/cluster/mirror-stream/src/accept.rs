@@ -26,12 +26,11 @@ use super::{
     ForwardHandler, Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorHandler, MirrorSetupError, Service,
     ServiceHandler,
 };
-use gemel_admission::Slots;
+use gemel_admission::{ConnectionLimiter, Slots};
 use gemel_base::buffer::BufferPool;
 use gemel_base::woken::when_woken;
 use gemel_message::{Message, message};
 use gemel_mirror::{FromReplica, ToReplica};
-use gemel_peer::incoming::ConnectionLimiter;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MIN_REDIAL_DELAY, root_cause};
 use gemel_peer::status;
 use gemel_peer::tls::until_authority_is_replaced;

@@ -16,8 +16,10 @@ use std::mem::offset_of;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use gemel_base::sync::Mutex;
 
 /// How much longer a connection may be silent after a flood, and the peer may take to answer.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
@@ -60,24 +62,24 @@ impl Congestion {
         if is_heavy(|packets| packets.retransmitted, |packets| packets.sent) && !is_repaired
             || is_heavy(|packets| packets.out_of_order, |packets| packets.received)
         {
-            self.seen().loss = Some(Instant::now());
+            self.0.lock().loss = Some(Instant::now());
         } else if now.round_trip >= LONG_ROUND_TRIP
             && now.delivered.wrapping_sub(before.delivered) >= MIN_DELIVERED_PACKETS
         {
-            self.seen().note_queue(Instant::now());
+            self.0.lock().note_queue(Instant::now());
         }
     }
 
     /// Notes that more than pings and heartbeats has arrived from `link`.
     pub(super) fn observe_data(&self, link: IpAddr) {
-        let mut seen = self.seen();
+        let mut seen = self.0.lock();
         seen.data.retain(|_, at| at.elapsed() < DATA_IS_RECENT);
         seen.data.insert(link, Instant::now());
     }
 
     /// Looks at a connection over `link` that has received nothing lately.
     pub(super) fn observe_silence(&self, link: IpAddr, packets: Packets) {
-        let mut seen = self.seen();
+        let mut seen = self.0.lock();
         let is_busy = seen.data.get(&link).is_some_and(|at| at.elapsed() < DATA_IS_RECENT);
         if is_busy && packets.unacknowledged > 0 && packets.since_acknowledgement >= LONG_SILENCE {
             seen.note_queue(Instant::now());
@@ -86,11 +88,7 @@ impl Congestion {
 
     /// Whether the link was flooded lately, at most [`GRACE`] ago.
     pub(super) fn is_recent(&self) -> bool {
-        self.seen().is_flooded(Instant::now())
-    }
-
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().is_flooded(Instant::now())
     }
 }
 
@@ -175,7 +173,7 @@ mod tests {
         let is_noticed = |delivered, milliseconds| {
             let (congestion, round_trip) = (Congestion::default(), Duration::from_millis(milliseconds));
             congestion.observe(Packets::default(), Packets { delivered, round_trip, ..Packets::default() });
-            congestion.seen().queue.is_some()
+            congestion.0.lock().queue.is_some()
         };
         assert!(is_noticed(14, 400));
         assert!(!is_noticed(0, 2000), "it was cut since");
@@ -199,10 +197,14 @@ mod tests {
             let (congestion, since_acknowledgement) =
                 (Congestion::default(), Duration::from_millis(milliseconds));
             // In the future, so that it stays recent however slowly this test runs.
-            congestion.seen().data.insert([10, 0, busy, 1].into(), Instant::now() + Duration::from_secs(600));
+            congestion
+                .0
+                .lock()
+                .data
+                .insert([10, 0, busy, 1].into(), Instant::now() + Duration::from_secs(600));
             let packets = Packets { unacknowledged, since_acknowledgement, ..Packets::default() };
             congestion.observe_silence([10, 0, 1, 1].into(), packets);
-            congestion.seen().queue.is_some()
+            congestion.0.lock().queue.is_some()
         };
         assert!(is_noticed(1, 2, 450));
         assert!(!is_noticed(2, 2, 450), "this link is cut, and the other one works");

@@ -4,9 +4,10 @@
 //! loop, so that items cross in batches. Left to the producer: limiting the queue, with [`Queue::has_room`].
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use gemel_base::sync::Mutex;
 use gemel_threads::Thread;
 
 /// Items with their sizes in bytes. Clones refer to the same queue. A lock because the ends may be on two threads.
@@ -31,7 +32,7 @@ struct Waiter {
 impl<T> Queue<T> {
     /// Appends an item, or drops it if the queue is closed.
     pub(super) fn push(&self, item: T, bytes: usize) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if !state.is_closed {
             state.items.push_back((item, bytes));
             state.bytes += bytes;
@@ -45,7 +46,7 @@ impl<T> Queue<T> {
         context: &Context<'_>,
         is_due: impl FnOnce(&T) -> bool,
     ) -> Poll<Option<(T, usize)>> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.items.front().is_some_and(|(item, _)| is_due(item)) {
             return Poll::Ready(state.pop());
         }
@@ -58,7 +59,7 @@ impl<T> Queue<T> {
 
     /// Appends items to `taken` until their size reaches `max_bytes`. If there are none, the next one wakes the task.
     pub(super) fn take(&self, context: &Context<'_>, max_bytes: usize, taken: &mut Vec<T>) {
-        let (mut state, mut taken_bytes) = (self.lock(), 0);
+        let (mut state, mut taken_bytes) = (self.0.lock(), 0);
         if state.items.is_empty() {
             state.consumer.register(context);
         }
@@ -72,7 +73,7 @@ impl<T> Queue<T> {
 
     /// Whether the queue holds at most `max_bytes`, or is closed. If not, the task is woken when that may have changed.
     pub(super) fn has_room(&self, context: &Context<'_>, max_bytes: usize) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let has_room = state.bytes <= max_bytes || state.is_closed;
         if !has_room {
             state.producer.register(context);
@@ -81,19 +82,15 @@ impl<T> Queue<T> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.lock().items.is_empty()
+        self.0.lock().items.is_empty()
     }
 
     /// Accepts no more items. Those already queued can still be taken.
     pub(super) fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.is_closed = true;
         state.consumer.wake();
         state.producer.wake();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

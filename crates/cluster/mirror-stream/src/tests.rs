@@ -467,11 +467,13 @@ async fn call_with(
 
 #[test]
 fn an_invalid_frame_ends_the_connection_with_a_reason() {
-    use gemel_peer::messages::MirrorFrame;
-    use gemel_peer::mirror_message::MirrorMessage;
+    use gemel_peer::messages::{MirrorFrame, MirrorMessage};
     let room = Room::new();
     let hello = MirrorFrame { hello: Some(introduction("b").hello(Protocol::Mirror)), messages: vec![] };
-    let with = |pieces: Vec<Bytes>| MirrorFrame { hello: None, messages: vec![MirrorMessage::new(pieces)] };
+    let with = |pieces: Vec<Bytes>| MirrorFrame {
+        hello: None,
+        messages: vec![MirrorMessage { encoded: pieces.concat(), ..Default::default() }],
+    };
     let mut damaged = write(1, 1).encode();
     damaged[1] = Bytes::from(vec![2; 4096]);
     let mut version = hello.clone();

@@ -20,7 +20,7 @@ pub async fn carry_out_phase<S: SnapshotStore + 'static>(
     let is_current = state.volume_by_id(volume.id()).is_some_and(|record| record.epoch == epoch);
     let id = state.group_rollback_of(volume.id()).filter(|_| is_current).ok_or(SnapshotError::Closed)?;
     let rollback = &state.group_rollbacks()[&id];
-    let to: Version = rollback.plan.targets[&volume.id()].into();
+    let to: Version = rollback.plan.targets[&volume.id()];
     let before = SnapshotRecord {
         id,
         name: rollback.plan.undo_name.clone(),

@@ -15,7 +15,7 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::role::Preconditions;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::history::CommonPoint;
-use gemel_cluster::state::volume::{Transition, VolumeRecord, Watermark};
+use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_mirror::{Coverage, ReplicaFailure, Requirement, ResyncError};
 use gemel_store_api::LocalStore;
@@ -72,7 +72,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let _guard = self.transition_lock.lock().await;
         let Ok(held) = node.replicas.end(self.id).await else { return false };
         let has = records.coverage(self.id).complete_through(held.latest);
-        let is_same_pool = Version::from(*kept).is_covered_by(has) && held.latest > Version::default();
+        let is_same_pool = kept.is_covered_by(has) && held.latest > Version::default();
         is_same_pool && node.replicas.adopt(self.id).await
     }
 
@@ -368,7 +368,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             volume: self.id,
             expected_epoch: proposed.expected_epoch,
             primary: proposed.primary,
-            kept_through: kept.into(),
+            kept_through: kept,
             forced_unix_ms: 0,
         });
         Ok(())
@@ -534,7 +534,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             let preconditions = Preconditions { is_drained: true, ..Preconditions::default() };
             if transition == Transition::Stop {
                 // Record the watermark so that disks that lose these writes are detected, whichever node starts.
-                let watermarks = BTreeMap::from([(self.id, Watermark::from(mirror.acknowledged()))]);
+                let watermarks = BTreeMap::from([(self.id, mirror.acknowledged())]);
                 node.services.cluster.propose(Command::RecordWatermarks { watermarks });
             }
             self.propose_as_primary(node, transition, preconditions, reason);
@@ -621,10 +621,10 @@ impl CatchingUp {
 
 /// The last version that a replica, complete through `newest`, shares with the volume's history.
 fn common_point(record: &VolumeRecord, newest: Version) -> Version {
-    match record.common_point(newest.into()) {
+    match record.common_point(newest) {
         _ if mutant::is(Mutant::CommonPointIgnored) => newest,
         CommonPoint::Everything => newest,
-        CommonPoint::Through(kept) => kept.into(),
+        CommonPoint::Through(kept) => kept,
         CommonPoint::Unknown => Version::default(),
     }
 }

@@ -388,13 +388,13 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     pub(super) fn watermark(&self) -> Option<Watermark> {
         let (record, serving) = (self.record.borrow(), self.serving.borrow());
         let acknowledged = serving.as_ref().filter(|serving| serving.is_attached)?.mirror.acknowledged();
-        let watermark = Watermark::from(acknowledged);
+        let watermark = acknowledged;
         (watermark.epoch <= record.epoch && watermark > record.watermark).then_some(watermark)
     }
 
     /// Describes the acknowledged writes that this node's disks have lost, if any.
     pub(super) fn lost_writes(&self, record: &VolumeRecord, held: StoredVersions) -> Option<Message> {
-        let mark = Version::from(record.watermark);
+        let mark = record.watermark;
         if held.latest >= mark {
             return None;
         }

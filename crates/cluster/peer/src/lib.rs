@@ -19,7 +19,6 @@ pub mod joining;
 pub mod key_files;
 pub mod link;
 pub mod log_file;
-pub mod mirror_message;
 mod probe;
 pub mod quorum;
 pub mod remote;

@@ -81,7 +81,7 @@ impl<S: Site> Replicator<S> {
             return Ok(Holding { name: Some(name), has_cut: false, takes_large_groups: true });
         };
         let mut snapshots = self.site.volume(id)?.snapshots().await?;
-        snapshots.retain(|(version, _)| *version <= shown.version.into());
+        snapshots.retain(|(version, _)| *version <= shown.version);
         let is_there = snapshots.last().is_some_and(|(_, snapshot)| snapshot.name == shown.name);
         // The source may not have learnt that a later cut has arrived too.
         let has_cut =

@@ -149,7 +149,7 @@ impl<S: Site> Replicator<S> {
         if theirs.size_bytes > record.size_bytes {
             self.site.grow(id, theirs.size_bytes).await?;
         }
-        let at = Version::from(their_record.shown().ok_or_else(superseded)?.version);
+        let at = their_record.shown().ok_or_else(superseded)?.version;
         let (own, offered) = (points::settled_snapshots(&volume).await?, source.snapshots().await?);
         let (_, point) = offered.iter().find(|(version, _)| *version == at).ok_or(SnapshotError::Unknown)?;
         let common =

@@ -12,7 +12,6 @@ use super::receiver::replica_in;
 use super::runs::{Changes, QUERY_BLOCKS, Run};
 use super::{BLOCK_BYTES, Failure, Replicator, Site, SiteVolume};
 use gemel_base::runtime::Instant;
-use gemel_base::units::Version;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::{Cut, ReceivedPoint};
 use gemel_cluster::state::volume::VolumeRecord;
@@ -87,7 +86,7 @@ impl<S: Site> Replicator<S> {
         volume: &S::Volume,
         point: Option<ReceivedPoint>,
     ) -> Result<(), Failure> {
-        let Some(version) = point.map(|point| Version::from(point.version)) else { return Ok(()) };
+        let Some(version) = point.map(|point| point.version) else { return Ok(()) };
         for snapshot in volume.snapshots().await?.iter().filter(|(at, _)| *at == version) {
             volume.drop_snapshot(snapshot).await?;
         }

@@ -60,7 +60,7 @@ impl<S: Site> Replicator<S> {
         // A promotion may just have chosen an earlier point.
         let is_needed =
             |version| own.needs(version) || self.record(id).is_ok_and(|(_, now)| now.needs(version));
-        for snapshot in surplus.into_iter().filter(|(version, _)| !is_needed((*version).into())) {
+        for snapshot in surplus.into_iter().filter(|(version, _)| !is_needed(*version)) {
             volume.drop_snapshot(snapshot).await?;
         }
         Ok(())
@@ -71,7 +71,7 @@ impl<S: Site> Replicator<S> {
         if !is_awaited && self.discard_copy(id).await.is_ok() {
             return Ok(());
         }
-        let Some(shown) = self.record(id)?.1.shown().map(|shown| shown.version.into()) else { return Ok(()) };
+        let Some(shown) = self.record(id)?.1.shown().map(|shown| shown.version) else { return Ok(()) };
         for old in snapshots.iter().filter(|(version, point)| is_recovery_point(point) && *version < shown) {
             self.site.volume(id)?.drop_snapshot(old).await?;
         }
@@ -234,7 +234,7 @@ pub(super) fn as_received((version, snapshot): &Snapshot) -> Option<ReceivedPoin
     let name = is_recovery_point(snapshot).then_some(&snapshot.name)?;
     let (source_ms, cut) = parse_received(name)?;
     let unix_ms = source_ms.min(snapshot.taken_unix_ms);
-    Some(ReceivedPoint { name: name.clone(), version: (*version).into(), cut: Some(cut), unix_ms })
+    Some(ReceivedPoint { name: name.clone(), version: *version, cut: Some(cut), unix_ms })
 }
 
 /// The source's time and the cut in the name of a recovery point.

@@ -9,7 +9,7 @@ use super::receiver::replica_in;
 use super::records::superseded;
 use super::runs::{Changes, QUERY_BLOCKS, Run};
 use super::{BLOCK_BYTES, Event, Failure, Replicator, Site, SiteVolume};
-use gemel_base::units::{Version, VolumeId};
+use gemel_base::units::VolumeId;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::replication::{
     ReceivedPoint, ReplicaState, Replication, ReplicationCommand, ReplicationRole,
@@ -86,7 +86,7 @@ impl<S: Site> Replicator<S> {
         let unsent = has_unsent
             .then(|| Command::from(ThirdSiteCommand::Unsent(id, Some((name.clone(), is_unexpected)))));
         let cut = sent.filter(|_| history.is_handed_over).map(|cut| cut.id);
-        let shown = Some(ReceivedPoint { name, version: version.into(), cut, unix_ms: own.since_unix_ms });
+        let shown = Some(ReceivedPoint { name, version, cut, unix_ms: own.since_unix_ms });
         let replica = ReplicaState { shown, ..ReplicaState::default() };
         self.site.state(|state| self.check_served(state, &record))?;
         if unsent.is_none()
@@ -123,7 +123,7 @@ impl<S: Site> Replicator<S> {
             && points::is_unchanged(
                 &volume,
                 &record,
-                snapshots.iter().find(|(version, _)| *version == point.version.into()),
+                snapshots.iter().find(|(version, _)| *version == point.version),
             )
             .await?
             && self.site.state(|state| self.check_served(state, &record)).is_ok()
@@ -136,7 +136,7 @@ impl<S: Site> Replicator<S> {
                 self.check_served(state, &record)?;
                 let own = group.get_mut(&id).ok_or_else(superseded)?;
                 let ReplicationRole::Promoting(point) = &own.role else { return Err(superseded()) };
-                let version = Version::from(point.version);
+                let version = point.version;
                 if promotes {
                     own.role = ReplicationRole::Promoted;
                 }

@@ -389,7 +389,7 @@ impl<S: Site> Session<'_, S> {
     async fn publish(&self, (version, snapshot): &Snapshot) -> Result<(), Failure> {
         let cut = Some(self.point.cut);
         let unix_ms = self.point.unix_ms.min(self.replicator.now_ms());
-        let point = ReceivedPoint { name: snapshot.name.clone(), version: (*version).into(), cut, unix_ms };
+        let point = ReceivedPoint { name: snapshot.name.clone(), version: *version, cut, unix_ms };
         let retired = self.replicator.runtime.random();
         let publish = |group: &mut Group| {
             let (own, mut abandoned) = (replica_in(group, self.record.id)?, None);

@@ -123,7 +123,7 @@ fn correct_times(arrivals: &mut [Arrival], now_ms: u64) {
 }
 
 fn intervals(arrivals: &[Arrival]) -> Vec<Interval> {
-    let versions = || arrivals.iter().map(|arrival| Version::from(arrival.point.version));
+    let versions = || arrivals.iter().map(|arrival| arrival.point.version);
     versions().zip([None].into_iter().chain(versions().map(Some))).collect()
 }
 

@@ -16,7 +16,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
-use super::{Slot, Slots};
+use super::{ConnectionPermit, Slot, Slots};
 
 /// Applies the limits for guests to those `connections` whose certificates fail `is_known`.
 pub fn limit_guests<S: Connected<ConnectInfo = TlsConnectInfo<TcpConnectInfo>>>(
@@ -30,7 +30,7 @@ pub fn limit_guests<S: Connected<ConnectInfo = TlsConnectInfo<TcpConnectInfo>>>(
         let address = info.get_ref().remote_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |from| from.ip());
         let is_known = move || info.peer_certs().is_some_and(|certificates| is_known(&certificates));
         let guest = (!is_known()).then(|| Guest::new(slots.take(address, GUEST_TIMEOUT), is_known));
-        Admitted { stream, guest }
+        Admitted { stream, guest, _permit: None }
     })
 }
 
@@ -38,6 +38,7 @@ pub fn limit_guests<S: Connected<ConnectInfo = TlsConnectInfo<TcpConnectInfo>>>(
 pub struct Admitted<S> {
     stream: S,
     guest: Option<Guest>,
+    _permit: Option<ConnectionPermit>,
 }
 
 struct Guest {
@@ -51,6 +52,11 @@ struct Guest {
 }
 
 impl<S> Admitted<S> {
+    /// A connection that only counts toward its address's limit, until it is dropped.
+    pub fn counted(stream: S, permit: ConnectionPermit) -> Self {
+        Self { stream, guest: None, _permit: Some(permit) }
+    }
+
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let Some(guest) = &self.guest else { return Ok(()) };
         let is_within = guest.received_bytes <= MAX_GUEST_BYTES && guest.calls <= MAX_GUEST_CALLS;
@@ -174,7 +180,11 @@ mod tests {
 
     fn guest<S>(stream: S, timeout: Duration, is_known: &Arc<AtomicBool>) -> Admitted<S> {
         let (slot, is_known) = (Slots::new(1).take(Ipv4Addr::LOCALHOST.into(), timeout), is_known.clone());
-        Admitted { stream, guest: Some(Guest::new(slot, move || is_known.load(Ordering::Relaxed))) }
+        Admitted {
+            stream,
+            guest: Some(Guest::new(slot, move || is_known.load(Ordering::Relaxed))),
+            _permit: None,
+        }
     }
 
     /// A preface and `count` frames. Their payload looks like frame types.

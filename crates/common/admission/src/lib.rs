@@ -6,11 +6,13 @@
 //! Left to each port: authentication itself, and the limits on authenticated clients.
 
 mod guests;
+mod limiter;
 mod shares;
 mod slots;
 
 pub use guests::{Admitted, limit_guests};
-pub use shares::Shares;
+pub use limiter::{ConnectionLimiter, ConnectionPermit, MAX_OF_ONE_ADDRESS};
+pub use shares::{Shares, network};
 pub use slots::{Slot, Slots};
 
 #[cfg(test)]

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
 use super::Shares;
+use gemel_base::sync::Mutex;
 
 /// The slots of a port. Clones share them.
 #[derive(Clone)]
@@ -70,9 +71,9 @@ impl Slot {
 
     /// Ready once the deadline has passed or the connection has been displaced.
     pub fn poll_lost(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut holder = lock(&self.0);
+        let mut holder = self.0.lock();
         if let Some(number) = holder.number {
-            let mut table = lock(&holder.slots.0);
+            let mut table = holder.slots.0.lock();
             if !table.shares.contains(number) {
                 return Poll::Ready(());
             }
@@ -85,25 +86,25 @@ impl Slot {
 
     /// Moves the deadline, if there is one, to `timeout` from now.
     pub fn set_timeout(&self, timeout: Duration) {
-        if let Some(deadline) = &mut lock(&self.0).deadline {
+        if let Some(deadline) = &mut self.0.lock().deadline {
             deadline.as_mut().reset(Instant::now() + timeout);
         }
     }
 
     /// Removes the deadline while the client waits for the server. The connection can still be displaced.
     pub fn clear_deadline(&self) {
-        lock(&self.0).deadline = None;
+        self.0.lock().deadline = None;
     }
 
     /// Frees the slot of a client that has authenticated. The connection has no limits until [`Self::renew`].
     pub fn release(&self) {
-        lock(&self.0).release();
+        self.0.lock().release();
     }
 
     /// Makes this the newest connection, for at most `timeout`. A displaced connection stays displaced.
     pub fn renew(&self, timeout: Duration) {
-        let holder = &mut *lock(&self.0);
-        let mut table = lock(&holder.slots.0);
+        let holder = &mut *self.0.lock();
+        let mut table = holder.slots.0.lock();
         if let Some(number) = holder.number {
             if !table.shares.contains(number) {
                 return;
@@ -135,7 +136,7 @@ impl Holder {
     fn release(&mut self) {
         self.deadline = None;
         if let Some(number) = self.number.take() {
-            lock(&self.slots.0).remove(number);
+            self.slots.0.lock().remove(number);
         }
     }
 }
@@ -144,10 +145,6 @@ impl Drop for Holder {
     fn drop(&mut self) {
         self.release();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -178,7 +175,7 @@ mod tests {
             kept.renew(HOUR);
             assert!(is_lost(&kept) && !is_lost(&second));
             drop((kept, second));
-            let table = lock(&slots.0);
+            let table = slots.0.lock();
             assert_eq!((table.shares.count(), table.wakers.len()), (0, 0));
         });
     }

@@ -65,6 +65,20 @@ impl<'a> Reader<'a> {
         Ok(Version { epoch: self.u32()?, sequence: self.u64()? })
     }
 
+    /// A number in groups of seven bits, the lowest first (LEB128). It ends after `max_bytes` at the latest.
+    #[inline]
+    pub fn varint(&mut self, max_bytes: u32) -> Result<u128, CutShort> {
+        let mut value = 0;
+        for index in 0..max_bytes {
+            let byte = self.u8()?;
+            value |= u128::from(byte & 0x7f) << (7 * index);
+            if byte < 0x80 {
+                break;
+            }
+        }
+        Ok(value)
+    }
+
     /// How many bytes are left.
     #[inline]
     pub fn remaining(&self) -> usize {
@@ -95,6 +109,16 @@ pub trait Writer {
     /// Appends eight bytes.
     fn put_u64(&mut self, value: u64) {
         self.put(&value.to_le_bytes());
+    }
+
+    /// Appends what [`Reader::varint`] reads.
+    fn put_varint(&mut self, value: impl Into<u128>) {
+        let mut value = value.into();
+        while value >= 0x80 {
+            self.put_u8(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.put_u8(value as u8);
     }
 
     /// Writes the epoch, then the sequence number.

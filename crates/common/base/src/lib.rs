@@ -19,6 +19,7 @@ pub mod read_plan;
 pub mod runtime;
 pub mod signal;
 pub mod slots;
+pub mod stream_machine;
 pub mod sync;
 pub mod units;
 pub mod woken;

@@ -23,7 +23,8 @@ impl BlockAddress {
 }
 
 /// Orders the writes of a volume: compared by epoch first, then by sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Version {
     /// Epoch of the configuration under which the write was accepted.
     pub epoch: u32,

@@ -1,14 +1,11 @@
 //! Service state notifications for systemd (the sd_notify protocol). Nothing is sent unless `NOTIFY_SOCKET` is set.
 //!
-//! The `sd-notify` crate sends them, with two exceptions that it does not support: abstract socket addresses, and
-//! watchdog pings, which must not block.
+//! The `sd-notify` crate cannot send them: it lacks abstract socket addresses, and its watchdog pings can block.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
-
-use sd_notify::NotifyState;
 
 /// The service has started.
 pub const READY: &str = "READY=1";
@@ -20,7 +17,6 @@ pub const WATCHDOG: &str = "WATCHDOG=1";
 /// The interval between [`WATCHDOG`] pings: a quarter of the watchdog timeout, because a ping may be lost. `None` if
 /// the watchdog is disabled.
 pub fn watchdog_period() -> Option<Duration> {
-    // Not `sd_notify::watchdog_enabled`, which requires `WATCHDOG_PID`. That variable is optional in the protocol.
     let limit_us: u64 = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
     (limit_us > 0).then(|| Duration::from_micros(limit_us) / 4)
 }
@@ -33,17 +29,12 @@ pub fn extend_start(reason: &str, longer: Duration) {
 /// Sends `state`. A failure is logged and does not stop the service.
 pub fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    let sent = if state == WATCHDOG || socket.as_bytes().starts_with(b"@") {
-        send_directly(socket.as_bytes(), state)
-    } else {
-        sd_notify::notify(&[NotifyState::Custom(state)])
-    };
-    if let Err(error) = sent {
+    if let Err(error) = send(socket.as_bytes(), state) {
         tracing::warn!(%error, state, "cannot notify the service manager");
     }
 }
 
-fn send_directly(socket: &[u8], state: &str) -> std::io::Result<()> {
+fn send(socket: &[u8], state: &str) -> std::io::Result<()> {
     let address = match socket.strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(socket))?,
@@ -63,7 +54,7 @@ mod tests {
     fn an_abstract_socket_is_notified() {
         let name = format!("gemel-notify-test-{}", std::process::id());
         let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-        send_directly(format!("@{name}").as_bytes(), READY).unwrap();
+        send(format!("@{name}").as_bytes(), READY).unwrap();
         let mut received = [0; 64];
         let length = manager.recv(&mut received).unwrap();
         assert_eq!(&received[..length], b"READY=1");
@@ -74,7 +65,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
-        let error = (0..100_000).find_map(|_| send_directly(path.as_os_str().as_bytes(), WATCHDOG).err());
+        let error = (0..100_000).find_map(|_| send(path.as_os_str().as_bytes(), WATCHDOG).err());
         assert_eq!(error.unwrap().kind(), std::io::ErrorKind::WouldBlock);
         let mut received = [0; 64];
         let length = manager.recv(&mut received).unwrap();

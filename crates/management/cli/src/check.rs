@@ -55,7 +55,7 @@ pub async fn run(arguments: &CheckArguments, output: Output) -> Result<u8, CliEr
 }
 
 async fn ask(arguments: &CheckArguments) -> Result<Checks, ApiError> {
-    let (settings, asked_ms) = (arguments.api.settings_with_timeout(DEFAULT_TIMEOUT_SECONDS)?, now_ms());
+    let (settings, asked_ms) = (arguments.api.settings(DEFAULT_TIMEOUT_SECONDS)?, now_ms());
     let client = Client::new(&settings)?;
     // A node without quorum must be able to say so.
     let answer = client.request(Method::GET, "checks").may_be_stale().send::<Checks>();

@@ -24,12 +24,6 @@ pub async fn run(client: &mut Client, output: Output, arguments: ExpandArguments
         node: node.unwrap_or_default(),
     };
     let plan = client.expand_pool(request.clone()).await?.into_inner();
-    if parity == Some(2) && plan.parity_after != 2 {
-        return Err(CliError::Local(format!(
-            "node {} does not support double parity: upgrade it first",
-            plan.node
-        )));
-    }
     let text = plan_text(&plan, &request);
     if dry_run {
         return output.one(&plan, |_| format!("{text}Dry run: nothing was changed.\n"));

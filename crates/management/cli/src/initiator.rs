@@ -162,7 +162,8 @@ async fn run_with_token(
     verb: &TokenVerb,
     output: Output,
 ) -> Result<(), CliError> {
-    let (settings, machine) = (arguments.api.settings().map_err(api_error)?, Machine::at("/"));
+    let (settings, machine) =
+        (arguments.api.settings(gemel_client::TIMEOUT_SECONDS).map_err(api_error)?, Machine::at("/"));
     if matches!(verb, TokenVerb::Repair) && !machine.has_sessions() {
         return output.done_with_text("repaired", "", "no volume is attached");
     }
@@ -214,7 +215,8 @@ async fn run_with_token(
 
 /// Runs `gemel api`. With `--json`, a refusal is printed too, so that a script can read its code.
 pub async fn call(arguments: &ApiArguments, output: Output) -> Result<(), CliError> {
-    let client = Client::new(&arguments.api.settings().map_err(api_error)?).map_err(api_error)?;
+    let client = Client::new(&arguments.api.settings(gemel_client::TIMEOUT_SECONDS).map_err(api_error)?)
+        .map_err(api_error)?;
     let method = Method::from_bytes(arguments.method.to_ascii_uppercase().as_bytes()).unwrap_or_default();
     let mut request = client.request(method, arguments.path.trim_start_matches("/api/v1"));
     if let Some(body) = &arguments.body {

@@ -5,23 +5,15 @@ use std::time::{Duration, Instant};
 use super::client::{Client, Endpoints};
 use crate::error::CliError;
 use gemel_base::dhchap_key::DhchapKey;
-use gemel_iscsi::initiator::ChapSecret;
+pub use gemel_client::Protocol;
+use gemel_iscsi::initiator::ChapCredential;
 use gemel_rpc::management::{
-    AllowAccessRequest, ChangeHostRequest, ChapCredential, ClearChapRequest, RemoveHostRequest,
-    SetChapRequest,
+    AllowAccessRequest, ChangeHostRequest, ClearChapRequest, RemoveHostRequest, SetChapRequest,
 };
 use gemel_service::program::StopSignals;
 
-/// The protocol of a test host.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Protocol {
-    #[default]
-    Iscsi,
-    Nvme,
-}
-
 /// Generates a unique name for a test volume, and the test host's name and secret.
-pub fn names(prefix: &str, protocol: Protocol) -> Result<(String, ChapSecret), CliError> {
+pub fn names(prefix: &str, protocol: Protocol) -> Result<(String, ChapCredential), CliError> {
     let random: [u8; 36] = crate::cluster::init::random()?;
     let volume = format!("{prefix}-{}", hex::encode(&random[..4]));
     let (kind, secret) = match protocol {
@@ -29,24 +21,24 @@ pub fn names(prefix: &str, protocol: Protocol) -> Result<(String, ChapSecret), C
         Protocol::Nvme => ("nqn", DhchapKey { hash: 1, bytes: random[4..].to_vec() }.to_text()),
     };
     let name = format!("{kind}.2026-11.io.gemel:{volume}");
-    Ok((volume, ChapSecret { name, secret: secret.into_bytes() }))
+    Ok((volume, ChapCredential { name, secret: secret.into_bytes() }))
 }
 
 /// The host's entry in an access list.
-pub fn entry(host: &ChapSecret) -> String {
+pub fn entry(host: &ChapCredential) -> String {
     host_name(host).map_or_else(|| host.name.clone(), |name| format!("host:{name}"))
 }
 
 /// An NVMe host needs a name, because only then it has a subsystem.
-fn host_name(host: &ChapSecret) -> Option<String> {
+fn host_name(host: &ChapCredential) -> Option<String> {
     host.name.strip_prefix("nqn.2026-11.io.gemel:").map(str::to_owned)
 }
 
 /// Sets the host's secret, which the cluster may require (`iscsi.require_chap`), and gives it access to `volume`. Returns the
 /// target or subsystem that has the volume as LUN 0.
-pub async fn allow(client: &mut Client, host: &ChapSecret, volume: &str) -> Result<String, CliError> {
+pub async fn allow(client: &mut Client, host: &ChapCredential, volume: &str) -> Result<String, CliError> {
     let (initiator, secret) = (host.name.clone(), String::from_utf8_lossy(&host.secret).into_owned());
-    let incoming = Some(ChapCredential { user: initiator.clone(), secret });
+    let incoming = Some(gemel_rpc::management::ChapCredential { user: initiator.clone(), secret });
     client.set_chap(SetChapRequest { initiator, incoming, ..SetChapRequest::default() }).await?;
     let mut request =
         AllowAccessRequest { volume: volume.to_owned(), initiator: entry(host), ..Default::default() };
@@ -64,7 +56,11 @@ pub async fn allow(client: &mut Client, host: &ChapSecret, volume: &str) -> Resu
 }
 
 /// Removes a host that has no access any more, with its secret.
-pub async fn remove(endpoints: Endpoints<'_>, timeout: Duration, host: &ChapSecret) -> Result<(), CliError> {
+pub async fn remove(
+    endpoints: Endpoints<'_>,
+    timeout: Duration,
+    host: &ChapCredential,
+) -> Result<(), CliError> {
     retry_request(endpoints, timeout, async |mut client| {
         client.clear_chap(ClearChapRequest { initiator: host.name.clone() }).await.map(drop)
     })
@@ -77,7 +73,7 @@ pub async fn remove(endpoints: Endpoints<'_>, timeout: Duration, host: &ChapSecr
 }
 
 /// The commands that do the same.
-pub(crate) fn removal(host: &ChapSecret) -> String {
+pub(crate) fn removal(host: &ChapCredential) -> String {
     let named = host_name(host).map(|name| format!("; gemel host remove {name}"));
     format!("gemel access chap clear {}{}", host.name, named.unwrap_or_default())
 }

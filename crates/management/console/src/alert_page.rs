@@ -9,7 +9,7 @@ use super::event_page::severities;
 use super::html::{cell, time};
 use super::layout::{Content, Page, Unavailable};
 use super::widgets::{card, row_actions};
-use super::words::Words;
+use super::words::Language;
 use gemel_message::{Message, message};
 use gemel_rpc::json::name as word;
 use gemel_rpc::management::management_server::Management;
@@ -34,19 +34,18 @@ pub async fn alerts(page: Page) -> Result<Response, Unavailable> {
             Field::secret("alert.webhook.token", "console-webhook-token", "off").optional(),
         ]).fields(when_fields(&page)))
     };
-    let words = page.language.words();
+    let language = page.language;
     let main = html! {
-        (card(words.attention, "", active_alerts(&page.status.attention, MAX_ALERTS, words)))
+        (card(language.label("console-active-alerts"), "", active_alerts(&page.status.attention, MAX_ALERTS, language)))
         (card(page.label("console-alert-recipients"), buttons, page.table(&head, rows)))
     };
     Ok(page.respond(Content::live(page.label("console-alerts"), main)))
 }
 
 /// The first `most` alerts, each with its cause, what is safe, and what to do.
-pub(crate) fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Html {
-    let language = words.language;
+pub(crate) fn active_alerts(alerts: &[Attention], most: usize, language: Language) -> Html {
     html! {
-        @if alerts.is_empty() { p.empty { (words.none) } }
+        @if alerts.is_empty() { p.empty { (language.label("console-none")) } }
         ul.matters {
             @for alert in alerts.iter().take(most) {
                 li class=(word::<Severity>(alert.severity)) data-key={ (alert.kind) " " (alert.about) " " (alert.node) } {
@@ -54,11 +53,11 @@ pub(crate) fn active_alerts(alerts: &[Attention], most: usize, words: &Words) ->
                     dl {
                         @for event in &alert.why {
                             // An event without a number is derived from the control state, and is not in the log.
-                            dt { @if event.sequence == 0 { (words.why) } @else { a href={ "/events?search=" (event.kind) "&node=" (alert.node) } { (words.why) } } }
+                            dt { @if event.sequence == 0 { (language.label("console-cause")) } @else { a href={ "/events?search=" (event.kind) "&node=" (alert.node) } { (language.label("console-cause")) } } }
                             dd { @if event.time_ms > 0 { (time(event.time_ms)) " " } (language.render_field(&event.message, &event.message_text)) }
                         }
-                        @if !alert.safe.is_empty() { dt { (words.what_is_safe) } dd { (language.render(&what_is_safe(alert))) } }
-                        dt { (words.to_do) } dd { (with_code(&language.render_field(&alert.action, &alert.action_text))) }
+                        @if !alert.safe.is_empty() { dt { (language.label("console-what-is-safe")) } dd { (language.render(&what_is_safe(alert))) } }
+                        dt { (language.label("console-action")) } dd { (with_code(&language.render_field(&alert.action, &alert.action_text))) }
                     }
                 }
             }
@@ -126,7 +125,7 @@ fn recipient_row(page: &Page, alert: &Alert) -> Vec<Html> {
         (0, "") => cell(page.label("console-never-sent")),
         (at, "") => time(at),
         (_, trouble) => html! {
-            span.state.error { (page.language.words().term("failed")) }
+            span.state.error { (page.language.term("failed")) }
             small.long { (page.language.render_field(trouble, &alert.trouble_text)) }
         },
     };
@@ -134,11 +133,5 @@ fn recipient_row(page: &Page, alert: &Alert) -> Vec<Html> {
         (page.button("test_alerts", "console-send-test").hidden("name", name))
         (page.dialog("remove_alert", "console-remove-title", "console-remove").for_administrators().acting_on("name", name))
     });
-    vec![
-        cell(name),
-        cell(to),
-        cell(page.language.words().state_of::<Severity>(alert.severity)),
-        delivery,
-        buttons,
-    ]
+    vec![cell(name), cell(to), cell(page.language.state_of::<Severity>(alert.severity)), delivery, buttons]
 }

@@ -30,7 +30,7 @@ impl<T> Series<'_, T> {
                     [_, .., last] => div.chart data-names=(json!(names)) data-values=(json!(columns)) {
                         p { @for (name, value) in lines { span { (name) " " (rounded(value(last))) } " " } }
                     },
-                    _ => p.empty { (self.language.words().nothing_yet) },
+                    _ => p.empty { (self.language.label("console-no-samples")) },
                 }
             }
         }

@@ -174,7 +174,7 @@ pub async fn events(Query(mut query): Query<EventQuery>, page: Page) -> Response
 
 /// The severities, for a drop-down list.
 pub(crate) fn severities(language: Language) -> [(&'static str, &'static str); 3] {
-    ["info", "warning", "error"].map(|severity| (severity, language.words().term(severity)))
+    ["info", "warning", "error"].map(|severity| (severity, language.term(severity)))
 }
 
 fn event_row(language: Language, event: &Event) -> Vec<Html> {

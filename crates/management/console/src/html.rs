@@ -50,12 +50,12 @@ const ICON: &str = "data:image/svg+xml,%3Csvg xmlns='http%3A%2F%2Fwww.w3.org/200
     %3Crect x='2' y='3' width='9' height='18' rx='3' fill='%233d8bf2'/%3E\
     %3Crect x='13' y='3' width='9' height='18' rx='3' fill='%2343c59e'/%3E%3C/svg%3E";
 
-/// A field in which the user types a name to confirm. It is optional where only some changes need confirmation.
-pub fn confirmation_field(label: &str, name: &str, is_required: bool) -> Html {
+/// A field in which the user types a name to confirm.
+pub fn confirmation_field(label: &str, name: &str) -> Html {
     html! {
         label {
             (label) " " code { (name) }
-            input name="confirm" required[is_required] autocomplete="off" autocapitalize="none" spellcheck="false";
+            input name="confirm" required autocomplete="off" autocapitalize="none" spellcheck="false";
         }
     }
 }
@@ -95,7 +95,7 @@ pub fn hidden(name: &str, value: &str) -> Html {
 /// A table, or "None" if it has no rows.
 pub fn table(view: View<'_>, head: &[&str], rows: &[Vec<Html>]) -> Html {
     if rows.is_empty() {
-        return html! { p.empty { (view.language.words().none) } };
+        return html! { p.empty { (view.language.label("console-none")) } };
     }
     html! {
         div.wide tabindex="0" role="region" aria-label=(head.join(", ")) {

@@ -120,7 +120,7 @@ impl Page {
 
     /// The choices yes and no, in this order.
     pub fn switch(&self, order: [bool; 2]) -> [(&'static str, &'static str); 2] {
-        order.map(|on| (if on { "true" } else { "false" }, self.language.words().yes_or_no(Some(on))))
+        order.map(|on| (if on { "true" } else { "false" }, self.language.yes_or_no(Some(on))))
     }
 
     pub fn may(&self, least: Role) -> bool {
@@ -194,7 +194,7 @@ impl Page {
     }
 
     fn bar(&self, with_alerts: bool) -> Html {
-        let words = self.language.words();
+        let language = self.language;
         let is_active = |alert: &&Attention| with_alerts && alert.severity() >= Severity::Warning;
         let alerts: Vec<_> = self.status.attention.iter().filter(is_active).collect();
         let more = alerts.len().saturating_sub(ALERTS_IN_BAR);
@@ -203,7 +203,7 @@ impl Page {
                 strong { (self.status.cluster) }
                 @for node in &self.status.nodes {
                     a class={ "state " (word::<NodeState>(node.state)) } href="/nodes" data-key=(node.name) {
-                        (words.node) " " (node.name) " · " (words.state_of::<NodeState>(node.state))
+                        (language.label("console-node")) " " (node.name) " · " (language.state_of::<NodeState>(node.state))
                     }
                 }
             }
@@ -234,7 +234,7 @@ pub fn frame(
     source: &str,
     content: &Content<'_>,
 ) -> Html {
-    let words = view.language.words();
+    let language = view.language;
     let notice = view.session.notice.as_ref().filter(|_| has_notice);
     let scripts = html! {
         // Not deferred, so that the chosen theme applies before the first paint.
@@ -250,13 +250,13 @@ pub fn frame(
     };
     html! {
         (DOCTYPE)
-        html lang=(words.code) {
+        html lang=(language.code()) {
             (head(content.title, scripts))
             body.app {
                 a.skip href="#content" { (view.label("console-skip-to-content")) }
                 aside.side { (logo()) (menu(view, path)) (corner(view)) }
                 div.work {
-                    p #stale role="alert" hidden { (words.stale) " " time {} "." }
+                    p #stale role="alert" hidden { (language.label("console-no-response-since")) " " time {} "." }
                     (bar)
                     main #content tabindex="-1" {
                         div.heading { h1 { (content.title) } div.actions { (content.actions) } }

@@ -70,7 +70,6 @@ use gemel_api::calls::Calls;
 use gemel_control::accounts::Accounts;
 use gemel_control::control::Control;
 use gemel_node::config::OpenMetrics;
-use gemel_node::event_log::EventLog;
 
 gemel_message::catalog!("console");
 
@@ -81,7 +80,6 @@ pub struct Console {
     pub control: Arc<Control>,
     /// Runs management calls, with role checks and auditing.
     pub calls: Arc<Calls>,
-    pub log: EventLog,
     /// Users and their sessions.
     pub accounts: Arc<Accounts>,
     /// The TLS certificate; `None` without TLS.

@@ -18,9 +18,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
-use gemel_admission::{Slot, Slots};
-use gemel_peer::incoming::{ConnectionLimiter, ConnectionPermit};
+use gemel_admission::{ConnectionLimiter, ConnectionPermit, Slot, Slots};
 
 /// The maximum number of connections, apart from those with an authenticated request in progress.
 const MAX_CONNECTIONS: usize = 256;
@@ -58,10 +58,7 @@ pub struct Connection {
     _permit: ConnectionPermit,
 }
 
-enum Stream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
+type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 impl ConsoleListener {
     /// Accepts connections on `listener`, including TLS connections if `tls` is given.
@@ -102,7 +99,7 @@ async fn accept_all(
         tokio::spawn(async move {
             // A failed handshake is not worth logging.
             if let Some(Ok(stream)) = slot.run(begin(stream, tls)).await {
-                let is_tls = matches!(stream, Stream::Tls(_));
+                let is_tls = matches!(stream, Either::Right(_));
                 slot.set_timeout(REQUEST_TIMEOUT);
                 let connection = Connection { stream, slot, is_idle: false, _permit: permit };
                 let _ = sender.send((connection, Peer { address, is_tls })).await;
@@ -118,8 +115,8 @@ async fn begin(stream: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Stream
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     match tls.filter(|_| first[0] == HANDSHAKE_RECORD) {
-        Some(tls) => Ok(Stream::Tls(Box::new(tls.accept(stream).await?))),
-        None => Ok(Stream::Plain(stream)),
+        Some(tls) => Ok(Either::Right(Box::new(tls.accept(stream).await?))),
+        None => Ok(Either::Left(stream)),
     }
 }
 
@@ -166,10 +163,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let polled = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-        };
+        let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
         if polled.is_ready() && std::mem::take(&mut self.is_idle) {
             self.slot.set_timeout(REQUEST_TIMEOUT);
         }
@@ -183,10 +177,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let polled = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-        };
+        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
         if polled.is_ready() {
             self.is_idle = true;
             self.slot.set_timeout(IDLE_TIMEOUT);
@@ -195,18 +186,12 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
-        };
+        let polled = Pin::new(&mut self.stream).poll_flush(context);
         self.watched(context, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-        };
+        let polled = Pin::new(&mut self.stream).poll_shutdown(context);
         self.watched(context, polled)
     }
 }
@@ -215,7 +200,7 @@ impl AsyncWrite for Connection {
 mod tests {
     use super::*;
     use axum::serve::Listener;
-    use gemel_peer::incoming::MAX_OF_ONE_ADDRESS;
+    use gemel_admission::MAX_OF_ONE_ADDRESS;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
@@ -241,7 +226,7 @@ mod tests {
             connection.slot.run(std::future::pending::<()>()).await;
             for is_first in [true, false] {
                 caller.write_all(b"G").await.unwrap();
-                let Stream::Plain(stream) = &connection.stream else { panic!("TLS") };
+                let Either::Left(stream) = &connection.stream else { panic!("TLS") };
                 stream.peek(&mut [0]).await.unwrap();
                 assert_eq!(connection.read(&mut [0; 8]).await.unwrap(), 1);
                 let next = futures::poll!(std::pin::pin!(connection.read_u8()));

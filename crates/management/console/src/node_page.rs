@@ -67,15 +67,15 @@ pub async fn nodes(page: Page) -> Result<Response, Unavailable> {
 /// What is known of any member, node or witness.
 fn member_facts(page: &Page, cluster: &Cluster, name: &str, room: &str) -> Vec<(&'static str, Html)> {
     let Some(member) = cluster.members.iter().find(|member| member.name == name) else { return Vec::new() };
-    let words = page.language.words();
+    let language = page.language;
     let votes = html! {
-        (words.yes_or_no(Some(member.votes)))
+        (language.yes_or_no(Some(member.votes)))
         @if member.name == cluster.leader { " " span.tag { (page.label("console-leader")) } }
     };
     vec![
         (page.label("console-reason"), page.language.render_field(&member.reason, &member.reason_text)),
         (page.label("console-room"), cell(room)),
-        (page.label("console-reachable"), cell(words.yes_or_no(Some(member.reachable)))),
+        (page.label("console-reachable"), cell(language.yes_or_no(Some(member.reachable)))),
         (page.label("console-voting"), votes),
         (page.label("console-version"), cell(&member.version)),
     ]

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use super::words::Words;
+use super::words::Language;
 use gemel_control::control::attention::Kind;
 use gemel_rpc::in_room;
 use gemel_rpc::management::{DiskState, Node, NodeState, PoolState, Status, VolumeState};
@@ -22,7 +22,7 @@ const DISKS_PER_ROW: usize = 9;
 const ROOM_CHARACTERS: usize = 32;
 
 /// The diagram as SVG.
-pub(crate) fn draw(status: &Status, words: &Words) -> String {
+pub(crate) fn draw(status: &Status, language: Language) -> String {
     let mut shapes = String::new();
     let mut described = Vec::new();
     let nodes: Vec<_> = status.nodes.iter().take(2).collect();
@@ -42,22 +42,22 @@ pub(crate) fn draw(status: &Status, words: &Words) -> String {
             );
         }
         let class = outline(is_up);
-        shapes += &link("witness", words);
+        shapes += &link("witness", language);
         let _ = write!(
             shapes,
             "<rect class=\"box {class}\" x=\"{}\" y=\"10\" width=\"120\" height=\"40\" rx=\"8\"/>\
              <text x=\"{}\" y=\"35\" text-anchor=\"middle\">{} {}</text></a>",
             WIDTH / 2 - 60,
             WIDTH / 2,
-            words.witness,
+            language.label("console-witness"),
             mark(is_up)
         );
         shapes += &room([WIDTH / 2 + 70, 35], "start", &witness.room);
         described.push(format!(
             "{}{} {}",
-            words.witness,
+            language.label("console-witness"),
             in_room(&escape(&witness.room)),
-            screen_reader_state(is_up, words)
+            screen_reader_state(is_up, language)
         ));
     }
     if nodes.len() == 2 {
@@ -72,7 +72,7 @@ pub(crate) fn draw(status: &Status, words: &Words) -> String {
         };
         let y = TOP + height / 2;
         let (from, to) = (center(0, 2) + NODE / 2, center(1, 2) - NODE / 2);
-        shapes += &link("link", words);
+        shapes += &link("link", language);
         let _ = write!(shapes, "<line class=\"{class}\" x1=\"{from}\" y1=\"{y}\" x2=\"{to}\" y2=\"{y}\"/>");
         // A line is too thin to click.
         let _ =
@@ -90,21 +90,27 @@ pub(crate) fn draw(status: &Status, words: &Words) -> String {
         let left = center(index, nodes.len()) - NODE / 2;
         let served = status.volumes.iter().filter(|volume| volume.primary == node.name).count();
         let name = escape(&node.name);
-        shapes += &link(&format!("node:{}", node.name), words);
+        shapes += &link(&format!("node:{}", node.name), language);
         let _ = write!(
             shapes,
             "<rect class=\"box {class}\" x=\"{left}\" y=\"{TOP}\" width=\"{NODE}\" height=\"{height}\" rx=\"10\"/>\
              <text x=\"{}\" y=\"{}\">{} {name} {}</text><text x=\"{}\" y=\"{}\">{}: {served}</text></a>",
             left + 12,
             TOP + 24,
-            words.node,
+            language.label("console-node"),
             mark(is_up),
             left + 12,
             TOP + 44,
-            words.volumes,
+            language.label("console-volumes"),
         );
         if is_up.is_none() {
-            let _ = write!(shapes, "<text x=\"{}\" y=\"{}\">{}</text>", left + 12, TOP + 64, words.unseen);
+            let _ = write!(
+                shapes,
+                "<text x=\"{}\" y=\"{}\">{}</text>",
+                left + 12,
+                TOP + 64,
+                language.label("console-state-unknown")
+            );
         }
         for (place, disk) in pool.iter().flat_map(|pool| &pool.disks).enumerate() {
             let class = match disk.state() {
@@ -114,10 +120,10 @@ pub(crate) fn draw(status: &Status, words: &Words) -> String {
             };
             let x = left + 12 + DISK[1] * (place % DISKS_PER_ROW) as u32;
             let y = TOP + 56 + DISK[1] * (place / DISKS_PER_ROW) as u32;
-            let title = escape(&format!("{} {}", disk.path, words.state_of::<DiskState>(disk.state)));
+            let title = escape(&format!("{} {}", disk.path, language.state_of::<DiskState>(disk.state)));
             // A spare's failure changes nothing.
             let (open, close) = match disk.slot {
-                Some(slot) => (link(&format!("disk:{}:{slot}", node.name), words), "</a>"),
+                Some(slot) => (link(&format!("disk:{}:{slot}", node.name), language), "</a>"),
                 None => (String::new(), ""),
             };
             let _ = write!(
@@ -130,9 +136,9 @@ pub(crate) fn draw(status: &Status, words: &Words) -> String {
         shapes += &room([center(index, nodes.len()), TOP + height + 18], "middle", &node.room);
         described.push(format!(
             "{} {name}{} {}",
-            words.node,
+            language.label("console-node"),
             in_room(&escape(&node.room)),
-            screen_reader_state(is_up, words)
+            screen_reader_state(is_up, language)
         ));
     }
     format!(
@@ -143,9 +149,8 @@ pub(crate) fn draw(status: &Status, words: &Words) -> String {
 }
 
 /// Opens a link to what the failure of a part would do.
-fn link(part: &str, words: &Words) -> String {
-    let title =
-        escape(&words.language.translate(&gemel_message::message!("console-if-failed", parts = part)));
+fn link(part: &str, language: Language) -> String {
+    let title = escape(&language.translate(&gemel_message::message!("console-if-failed", parts = part)));
     let part = String::from_iter(form_urlencoded::byte_serialize(part.as_bytes()));
     format!("<a href=\"/if?part={part}\" aria-label=\"{title}\">")
 }
@@ -211,13 +216,12 @@ fn mark(is_up: Option<bool>) -> &'static str {
     }
 }
 
-fn screen_reader_state(is_up: Option<bool>, words: &Words) -> &'static str {
-    if is_up.is_none() { words.unseen } else { mark(is_up) }
+fn screen_reader_state(is_up: Option<bool>, language: Language) -> &'static str {
+    if is_up.is_none() { language.label("console-state-unknown") } else { mark(is_up) }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::Language;
     use super::*;
     use gemel_rpc::management::Witness;
 
@@ -230,10 +234,7 @@ mod tests {
             ..Node::default()
         };
         let nodes = vec![node("a", NodeState::Up, own), node("b", state, other)];
-        draw(
-            &Status { nodes, witness: Some(Witness::default()), ..Status::default() },
-            Language::English.words(),
-        )
+        draw(&Status { nodes, witness: Some(Witness::default()), ..Status::default() }, Language::English)
     }
 
     #[test]
@@ -257,7 +258,7 @@ mod tests {
         let node = |name: &str, room: &str| Node { name: name.into(), room: room.into(), ..Node::default() };
         let nodes = vec![node("a", "Building <A>"), node("b", &"é".repeat(33))];
         let witness = Some(Witness { room: "attic".into(), ..Witness::default() });
-        let picture = draw(&Status { nodes, witness, ..Status::default() }, Language::English.words());
+        let picture = draw(&Status { nodes, witness, ..Status::default() }, Language::English);
         let long = format!(">{}…<title>{}</title>", "é".repeat(31), "é".repeat(33));
         for part in
             [">attic<", "Witness (attic) ", ">Building &lt;A&gt;<", "Node a (Building &lt;A&gt;) ", &long]

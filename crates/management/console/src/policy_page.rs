@@ -11,7 +11,7 @@ use super::widgets::{card, facts, row_actions, volume_link};
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{ListPoliciesRequest, Policy};
-use gemel_rpc::time::show_duration;
+use gemel_rpc::time::{show_duration, show_full_duration};
 
 /// `GET /policies`
 pub async fn policies(page: Page) -> Result<Response, Unavailable> {
@@ -44,14 +44,12 @@ fn schedule_fields() -> [Field; 5] {
 }
 
 fn rule_fields(page: &Page, policy: &Policy) -> [Field; 6] {
-    let words = page.language.words();
+    let language = page.language;
     let remotes: Vec<String> =
         page.console.control.core.state().remotes().map(|(name, _)| name.to_string()).collect();
-    let remotes = [("none", words.yes_or_no(Some(false)))]
+    let remotes = [("none", language.yes_or_no(Some(false)))]
         .into_iter()
         .chain(remotes.iter().map(|name| (name.as_str(), name.as_str())));
-    let exact =
-        |seconds: u64| humantime::format_duration(std::time::Duration::from_secs(seconds)).to_string();
     [
         Field::text("time_zone", "console-time-zone-field").optional().value(&policy.time_zone),
         Field::choice("consistent", "console-policy-consistent", page.switch([false, true]))
@@ -59,11 +57,11 @@ fn rule_fields(page: &Page, policy: &Policy) -> [Field; 6] {
         Field::text("group_by", "console-policy-group-field").optional().value(&policy.group_by),
         Field::text("retention_seconds", "console-retention-field")
             .optional()
-            .value(exact(policy.retention_seconds)),
+            .value(show_full_duration(policy.retention_seconds)),
         Field::choice("remote", "console-policy-remote", remotes).value(&policy.remote),
         Field::text("replication_every_seconds", "console-policy-replication-field")
             .optional()
-            .value(policy.replication_every_seconds.map(exact).unwrap_or_default()),
+            .value(policy.replication_every_seconds.map(show_full_duration).unwrap_or_default()),
     ]
 }
 
@@ -119,7 +117,7 @@ fn policy_part(page: &Page, policy: &Policy) -> Html {
             (page.label("console-volumes"), cell(policy.volume_count.to_string())),
             (page.label("console-time-zone"), cell(&policy.time_zone)),
             (page.label("console-next-snapshot"), policy.next_ms.map(time).unwrap_or_default()),
-            (page.label("console-policy-consistent"), cell(page.language.words().yes_or_no(Some(policy.consistent)))),
+            (page.label("console-policy-consistent"), cell(page.language.yes_or_no(Some(policy.consistent)))),
             (page.label("console-policy-group"), cell(&policy.group_by)),
             (page.label("console-point-in-time-recovery"), cell(window.unwrap_or_default())),
             (page.label("console-policy-remote"), cell(&policy.remote)),

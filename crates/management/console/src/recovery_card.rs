@@ -147,7 +147,7 @@ fn row(page: &Page, machine: &RecoveryMachine, disk: &RecoveryDisk) -> Vec<Html>
         "blocked" => page.label("console-recovery-blocked"),
         "not-sent" => page.label("console-recovery-not-sent"),
         "deleted" | "replaced" => page.label("console-recovery-deleted"),
-        other => page.language.words().term(other),
+        other => page.language.term(other),
     };
     let is_ready = matches!(disk.state.as_str(), "ready" | "cloned");
     let is_bad = disk.missing || is_ready && machine.late;

@@ -11,7 +11,7 @@ use super::widgets::{card, meter, row_actions, volume_link};
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{ListRemotesRequest, Remote, Replication};
 use gemel_rpc::size::show as size;
-use gemel_rpc::time::show_duration;
+use gemel_rpc::time::{show_duration, show_interval};
 
 /// `GET /replication`
 pub async fn replication(page: Page) -> Result<Response, Unavailable> {
@@ -77,7 +77,7 @@ pub fn state(page: &Page, own: &Replication) -> Html {
         _ => "",
     };
     html! {
-        span class={ "state " (class) } { (page.language.words().term(&own.state)) }
+        span class={ "state " (class) } { (page.language.term(&own.state)) }
         @if let Some(transfer) = own.transfer {
             small { (meter(transfer.percent.into(), 100, format!("{} %, {}", transfer.percent, size(transfer.data_bytes)))) }
         }
@@ -92,7 +92,7 @@ pub(crate) fn direction(page: &Page, own: &Replication) -> Html {
         "replica" => " ← ",
         _ => " · ",
     };
-    html! { (page.language.words().term(&own.role)) (arrow) (own.remote) ":" (own.remote_volume) }
+    html! { (page.language.term(&own.role)) (arrow) (own.remote) ":" (own.remote_volume) }
 }
 
 fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Html> {
@@ -155,7 +155,7 @@ fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Html> {
 }
 
 fn remote_row(page: &Page, remote: &Remote) -> Vec<Html> {
-    let (name, words) = (&remote.name, page.language.words());
+    let (name, language) = (&remote.name, page.language);
     let dialog =
         |call, opener, submit| page.dialog(call, opener, submit).for_administrators().acting_on("name", name);
     let bandwidth = if remote.bandwidth.is_empty() { "none" } else { &remote.bandwidth };
@@ -170,14 +170,14 @@ fn remote_row(page: &Page, remote: &Remote) -> Vec<Html> {
     let (class, state) = if remote.connected { ("ok", "connected") } else { ("error", "disconnected") };
     vec![
         html! { (name) small.long { (remote.addresses.join(", ")) } },
-        html! { span class={ "state " (class) } { (words.term(state)) } },
+        html! { span class={ "state " (class) } { (language.term(state)) } },
         match remote.quota_bytes {
             0 => cell(size(remote.used_bytes)),
             quota => {
                 meter(remote.used_bytes, quota, format!("{} / {}", size(remote.used_bytes), size(quota)))
             }
         },
-        cell(exact(remote.keep_seconds)),
+        cell(show_interval(remote.keep_seconds)),
         cell(&remote.bandwidth),
         buttons,
     ]
@@ -194,7 +194,7 @@ fn addresses() -> Field {
 fn limits(remote: Option<&Remote>) -> [Field; 2] {
     // A token's fields are empty, so that pairing again keeps the limits.
     let (quota, keep) = remote
-        .map(|remote| (super::volume_page::exact(remote.quota_bytes), exact(remote.keep_seconds)))
+        .map(|remote| (super::volume_page::exact(remote.quota_bytes), show_interval(remote.keep_seconds)))
         .unwrap_or_default();
     [
         Field::text("quota_bytes", "console-remote-quota").optional().value(quota),
@@ -206,19 +206,11 @@ fn schedule(own: Option<&Replication>) -> [Field; 2] {
     let objective = own.filter(|replication| replication.objective_seconds != 2 * replication.every_seconds);
     [
         Field::text("every_seconds", "console-replicate-every")
-            .value(exact(own.map_or(900, |replication| replication.every_seconds))),
-        Field::text("objective_seconds", "console-objective-field")
-            .optional()
-            .value(objective.map(|replication| exact(replication.objective_seconds)).unwrap_or_default()),
+            .value(show_interval(own.map_or(900, |replication| replication.every_seconds))),
+        Field::text("objective_seconds", "console-objective-field").optional().value(
+            objective.map(|replication| show_interval(replication.objective_seconds)).unwrap_or_default(),
+        ),
     ]
-}
-
-/// A duration in the largest unit that keeps it exact.
-fn exact(seconds: u64) -> String {
-    let units = [(86_400, "d"), (3600, "h"), (60, "m")];
-    let (unit_seconds, unit) =
-        units.into_iter().find(|(unit, _)| seconds.is_multiple_of(*unit)).unwrap_or((1, "s"));
-    format!("{}{unit}", seconds / unit_seconds)
 }
 
 /// Volumes that need attention come first. `gemel replication list` shows all.

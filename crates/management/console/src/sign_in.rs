@@ -96,7 +96,7 @@ fn refused(error: &SignInError, page: Html) -> Response {
 fn start_session(console: &Console, key: &str, language: Language, next: &str) -> Response {
     let next = super::actions::own_page(next);
     let session = session_cookie_text(console.is_tls(), key, MAX_SESSION_AGE.as_secs());
-    let language = language_cookie(language.words().code);
+    let language = language_cookie(language.code());
     let cookies =
         axum::response::AppendHeaders([(header::SET_COOKIE, session), (header::SET_COOKIE, language)]);
     (cookies, Redirect::to(next)).into_response()
@@ -165,7 +165,7 @@ fn signed_out_page(
     let (code, name) = language.other();
     html! {
         (DOCTYPE)
-        html lang=(language.words().code) {
+        html lang=(language.code()) {
             (head(title, ""))
             body.outside {
                 header {

@@ -1,7 +1,5 @@
 //! The parts of a volume's page about its past: snapshots, their schedules, and the retention window.
 
-use std::time::Duration;
-
 use maud::{Html, html};
 use tonic::Request;
 
@@ -15,6 +13,7 @@ use gemel_api::management::PEER_QUERY_TIMEOUT;
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{ListSnapshotsRequest, Snapshot, Volume};
+use gemel_rpc::time::show_full_duration;
 
 /// The snapshots of a volume, oldest first. `None` if the volume is offline or its primary does not respond in time.
 pub(crate) async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapshot>> {
@@ -99,11 +98,7 @@ fn row(page: &Page, volume: &str, snapshot: &Snapshot) -> Row {
     let cells = vec![
         time(snapshot.taken_ms),
         cell(name),
-        cell(if snapshot.policy.is_empty() {
-            page.language.words().term(&snapshot.kind)
-        } else {
-            &snapshot.policy
-        }),
+        cell(if snapshot.policy.is_empty() { page.language.term(&snapshot.kind) } else { &snapshot.policy }),
         cell(snapshot.unique_bytes.map(gemel_rpc::size::show).unwrap_or_default()),
         snapshot.protected_until_ms.map(time).unwrap_or_default(),
         html! { @for clone in &snapshot.clones { (volume_link(clone)) " " } },
@@ -115,13 +110,14 @@ fn row(page: &Page, volume: &str, snapshot: &Snapshot) -> Row {
 fn schedule_part(page: &Page, volume: &Volume) -> Html {
     let name = &volume.name;
     let schedules = &volume.snapshot_schedules;
-    let protection =
-        |seconds| if seconds == 0 { page.label("console-no").to_owned() } else { length(seconds) };
+    let protection = |seconds| {
+        if seconds == 0 { page.label("console-no").to_owned() } else { show_full_duration(seconds) }
+    };
     let rows = schedules.iter().map(|schedule| {
         let remove = page.button("set_snapshot_schedule", "console-remove").for_administrators();
         let remove = remove.hidden("volume", name).hidden("every_seconds", schedule.every_seconds);
         vec![
-            cell(length(schedule.every_seconds)),
+            cell(show_full_duration(schedule.every_seconds)),
             cell(schedule.keep.to_string()),
             cell(protection(schedule.protect_seconds)),
             row_actions(remove),
@@ -134,7 +130,7 @@ fn schedule_part(page: &Page, volume: &Volume) -> Html {
     let rows = rows.chain(of_policies.map(|(policy, schedule)| {
         let source = page.language.render(&message!("console-from-policy", policy = policy.name));
         vec![
-            cell(format!("{} {} {}", length(schedule.every_seconds), schedule.days, schedule.at)),
+            cell(format!("{} {} {}", show_full_duration(schedule.every_seconds), schedule.days, schedule.at)),
             cell(schedule.keep.to_string()),
             cell(protection(schedule.protect_seconds)),
             html! { a href="/policies" { (source) } },
@@ -156,7 +152,7 @@ fn schedule_part(page: &Page, volume: &Volume) -> Html {
 fn window_part(page: &Page, volume: &Volume) -> Html {
     let name = &volume.name;
     let is_on = volume.retention_seconds > 0;
-    let window = if is_on { length(volume.retention_seconds) } else { String::new() };
+    let window = if is_on { show_full_duration(volume.retention_seconds) } else { String::new() };
     let set =
         page.dialog("set_retention_window", "console-retention-title", "console-save").for_administrators();
     let set =
@@ -176,8 +172,4 @@ fn window_part(page: &Page, volume: &Volume) -> Html {
         }
     };
     card(page.label("console-point-in-time-recovery"), set, body)
-}
-
-fn length(seconds: u64) -> String {
-    humantime::format_duration(Duration::from_secs(seconds)).to_string()
 }

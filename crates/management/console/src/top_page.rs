@@ -73,16 +73,19 @@ pub fn latency(microseconds: u64) -> String {
 }
 
 fn charts(page: &Page, samples: &[IoLoad]) -> Html {
-    let words = page.language.words();
+    let language = page.language;
     let series = Series { language: page.language, samples, time_ms: |sample| sample.time_ms };
     let chart = |title, unit: f64, values: fn(&IoLoad) -> [u64; 2]| {
         let [reads, writes] = [0, 1].map(|kind| move |sample: &IoLoad| values(sample)[kind] as f64 / unit);
-        series.chart(title, &[(words.reads, &reads), (words.writes, &writes)])
+        series.chart(
+            title,
+            &[(language.label("console-reads"), &reads), (language.label("console-writes"), &writes)],
+        )
     };
     html! {
         div.charts {
-            (chart(words.operations, 1.0, |load| [load.read_iops, load.write_iops]))
-            (chart(words.throughput, f64::from(1 << 20), |load| [load.read_bytes_per_second, load.write_bytes_per_second]))
+            (chart(language.label("console-iops"), 1.0, |load| [load.read_iops, load.write_iops]))
+            (chart(language.label("console-throughput"), f64::from(1 << 20), |load| [load.read_bytes_per_second, load.write_bytes_per_second]))
             (chart(page.label("console-mean-latency"), 1000.0, |load| [load.read_latency_us, load.write_latency_us]))
         }
     }

@@ -18,8 +18,7 @@ use gemel_rpc::management::{ListScopesRequest, TokenScope, User};
 /// The roles up to this one.
 fn role_field(page: &Page, most: Role) -> Field {
     let roles = Role::ALL.into_iter().filter(|role| *role <= most).map(Role::as_str);
-    Field::choice("role", "console-role", roles.map(|role| (role, page.language.words().term(role))))
-        .value("viewer")
+    Field::choice("role", "console-role", roles.map(|role| (role, page.language.term(role)))).value("viewer")
 }
 
 /// `GET /users`
@@ -70,7 +69,7 @@ fn user_row(page: &Page, user: &User) -> Vec<Html> {
     let name = &user.name;
     let password = match (user.has_password, user.invited_until_ms) {
         (false, Some(until)) => html! { (page.label("console-link-expires")) " " (time(until)) },
-        (has_password, _) => cell(page.language.words().yes_or_no(Some(has_password))),
+        (has_password, _) => cell(page.language.yes_or_no(Some(has_password))),
     };
     let tokens: Vec<&str> = user.tokens.iter().map(|token| token.name.as_str()).collect();
     let buttons = row_actions(html! {
@@ -81,13 +80,13 @@ fn user_row(page: &Page, user: &User) -> Vec<Html> {
         (page.dialog("remove_user", "console-remove-title", "console-remove").acting_on("name", name)
             .danger(name, "console-remove-user-warning"))
     });
-    vec![cell(name), cell(page.language.words().term(&user.role)), password, cell(tokens.join(", ")), buttons]
+    vec![cell(name), cell(page.language.term(&user.role)), password, cell(tokens.join(", ")), buttons]
 }
 
 /// `GET /account`
 pub async fn account(page: Page) -> Response {
     let actor = &page.session.actor;
-    let role = facts([(page.label("console-role"), cell(page.language.words().term(actor.role.as_str())))]);
+    let role = facts([(page.label("console-role"), cell(page.language.term(actor.role.as_str())))]);
     let change =
         page.dialog("", "console-change-password-title", "console-change-password").role(Role::Viewer);
     let change = change.posting_to("/account/password").fields([
@@ -172,7 +171,7 @@ fn token_part(page: &Page) -> Html {
         let remove = row_actions(remove.hidden("user", &actor.name).hidden("name", &token.name));
         vec![
             html! { (token.name) @if !token.scope.is_empty() { " " span.tag { (token.scope) } } },
-            cell(page.language.words().term(&token.role)),
+            cell(page.language.term(&token.role)),
             time(token.created_ms),
             until,
             remove,

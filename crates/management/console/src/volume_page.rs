@@ -136,7 +136,7 @@ fn details(page: &Page, volume: &Volume) -> Html {
             page.label("console-bandwidth-in-force"),
             limit(volume.bytes_per_second_limit, throughput(volume.bytes_per_second_limit)),
         ),
-        (page.label("console-mirrored"), cell(language.words().yes_or_no(volume.mirrored))),
+        (page.label("console-mirrored"), cell(language.yes_or_no(volume.mirrored))),
         (page.label("console-primary-node"), node_name(page, &volume.primary)),
         (page.label("console-home-node"), cell(&volume.home)),
         (page.label("console-last-change"), language.render_field(&volume.reason, &volume.reason_text)),
@@ -151,7 +151,7 @@ fn details(page: &Page, volume: &Volume) -> Html {
 
 fn compression(page: &Page, volume: &Volume) -> Html {
     html! {
-        (page.language.words().yes_or_no(volume.compress))
+        (page.language.yes_or_no(volume.compress))
         @if let Some(ratio) = volume.compression_ratio_percent { " (" (gemel_rpc::pool::show_ratio(ratio)) ")" }
     }
 }

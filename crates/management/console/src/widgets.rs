@@ -40,7 +40,7 @@ pub(crate) fn row_actions(buttons: impl ToHtml) -> Html {
 
 /// A state of the protocol, as a coloured badge.
 pub(crate) fn badge<E: Named>(language: Language, state: i32) -> Html {
-    html! { span class={ "state " (word::<E>(state)) } { (language.words().state_of::<E>(state)) } }
+    html! { span class={ "state " (word::<E>(state)) } { (language.state_of::<E>(state)) } }
 }
 
 /// A node's name, with its state unless it is up.

@@ -125,7 +125,6 @@ impl Services {
         let console = Console {
             control: control.clone(),
             calls,
-            log: known.clone(),
             accounts: Accounts::new(control.clone(), events.clone(), config.ldap.clone()),
             certificate: is_served.then(|| certificate::open_or_substitute(config)).transpose()?,
             open_metrics: config.console.open_metrics,

@@ -1,61 +1,9 @@
 //! The events that cause and clear each kind of alert. An event never stands in for a condition: each warning or error either
-//! marks the beginning of one, or records an act that is over.
+//! marks the beginning of one, or records an act that is over. A project check (`documents.rs`) holds that.
 
 use crate::attention::Kind;
 
 impl Kind {
-    /// The kind that shows the state which a warning or an error reports, for as long as that lasts.
-    pub fn lasting_after(event: &str) -> Option<Self> {
-        let other = match event {
-            "alert-not-delivered" | "authority-key-missing" | "replication-port-unavailable" => {
-                Self::FeatureUnavailable
-            }
-            "block-lost" | "rebuild-damage" | "map-damaged" | "pool-not-renewed" | "volume-verified" => {
-                Self::DataUnrecoverable
-            }
-            "disk-book" => Self::StateUnwritable,
-            "disk-not-retired" => Self::DiskFailing,
-            "fast-tier-suspended" => Self::DiskOutOfService,
-            "pool-key-trouble" => Self::StartBlocked,
-            "pool-map-lost" => Self::PoolOffline,
-            "volume-mirror" => Self::NotRedundant,
-            "window-closed" | "window-stuck" | "window-lost" => Self::WindowInterrupted,
-            _ => {
-                return Self::named(event)
-                    .or_else(|| Self::ALL.into_iter().find(|kind| kind.is_caused_by(event)));
-            }
-        };
-        Some(other)
-    }
-
-    /// The warnings and errors that record an act which is over.
-    pub const ACTS: &[&str] = &[
-        "access-allowed",
-        "administrator-revoked",
-        "block-from-peer",
-        "clock-ahead",
-        "discovery-empty",
-        "disk-retired",
-        "duplicate-initiator",
-        "hosts-warned",
-        "join-refused",
-        "last-path",
-        "member-removed",
-        "power-stop",
-        "rehearsal-failed",
-        "replica-adopted",
-        "replica-differs",
-        "replica-lost",
-        "replica-reversed",
-        "replication-snapshots-released",
-        "sign-in-refused",
-        "snapshot-set-aside",
-        "spare-used",
-        "volume-renamed",
-        "volume-rolled-back",
-        "volumes-recovered",
-    ];
-
     /// Whether events of kind `event` can cause an alert of this kind.
     pub fn is_caused_by(self, event: &str) -> bool {
         self.events().0.contains(&event)

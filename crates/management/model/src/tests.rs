@@ -459,7 +459,7 @@ fn the_advice_for_a_quota_names_a_deleted_clone() {
         name: "look".parse().unwrap(),
         origin: record.id,
         expected_epoch: record.epoch,
-        snapshot: gemel_base::units::Version { epoch: 1, sequence: 1 }.into(),
+        snapshot: gemel_base::units::Version { epoch: 1, sequence: 1 },
         snapshot_name: "moment".to_owned(),
         created_unix_ms: 1,
     };

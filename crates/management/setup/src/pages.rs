@@ -18,7 +18,7 @@ fn page(reader: &Client, is_working: bool, main: &Html) -> Html {
     let refresh = html! { @if is_working { meta http-equiv="refresh" content="2"; } };
     html! {
         (DOCTYPE)
-        html lang=(language.words().code) {
+        html lang=(language.code()) {
             (head(reader.label("setup-title"), refresh))
             body {
                 header { strong { "gemel" } a href={ "/?lang=" (other) } lang=(other) { (name) } }
@@ -193,7 +193,7 @@ pub fn review(reader: &Client, form: &Fields, plan: &Plan) -> Html {
         p { (reader.label("setup-used-disks-note")) }
         form.act method="post" action="/go" {
             @for (field, value) in form.request() { (hidden(field, value)) }
-            (confirmation_field(reader.label("setup-type-name"), name, true))
+            (confirmation_field(reader.label("setup-type-name"), name))
             button { (reader.label("setup-start")) }
         }
         p { a href="/" { (reader.label("setup-start-over")) } }
@@ -262,7 +262,7 @@ fn failed(reader: &Client, progress: &Progress, failure: &str) -> Html {
                     form.act method="post" action="/again" {
                         (hidden("force", "on"))
                         p.danger { (reader.label("setup-erase-warning")) }
-                        (confirmation_field(reader.label("setup-type-to-confirm"), progress.name.as_str(), true))
+                        (confirmation_field(reader.label("setup-type-to-confirm"), progress.name.as_str()))
                         button.danger { (reader.label("setup-erase")) }
                     }
                 }

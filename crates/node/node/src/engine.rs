@@ -22,6 +22,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_cluster::state::volume_settings::VolumeSettings;
+pub use gemel_iscsi::policy::{ChapCredential, Credentials};
 use gemel_jobs::damage::VerifiedPart;
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror_stream::DirectionStatus;
@@ -87,16 +88,7 @@ pub struct ChapRule {
     /// The initiator's iSCSI name.
     pub initiator: String,
     /// `None` if this node cannot decrypt the secrets. The initiator is then refused.
-    pub secrets: Option<ChapSecrets>,
-}
-
-/// CHAP user names and secrets.
-#[derive(Clone, PartialEq, Eq)]
-pub struct ChapSecrets {
-    /// Credentials that authenticate the initiator.
-    pub incoming: (String, Vec<u8>),
-    /// Credentials that authenticate the target (mutual CHAP).
-    pub outgoing: Option<(String, Vec<u8>)>,
+    pub secrets: Option<Credentials>,
 }
 
 impl std::fmt::Debug for ChapRule {

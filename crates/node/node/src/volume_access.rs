@@ -54,7 +54,7 @@ struct Restrictions {
 impl Restrictions {
     fn of(state: &ControlState, record: &VolumeRecord) -> Self {
         let replication = state.replication(record.id);
-        let pinned = replication.and_then(|replication| Some(replication.shown()?.version.into()));
+        let pinned = replication.and_then(|replication| Some(replication.shown()?.version));
         let has_no_point =
             replication.is_some_and(|replication| replication.is_read_only()) && pinned.is_none();
         let is_leaving = state.is_closed_by_switch(record.id);

@@ -26,7 +26,7 @@ pub fn volume_spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
             quota_bytes: state.quota_in_effect(record),
             reserved_bytes: limits.reserved_bytes,
         },
-        tier: record.tier.into(),
+        tier: record.tier,
         origin: record
             .inherited_origin()
             .map(|origin| (origin.volume, origin.version()))

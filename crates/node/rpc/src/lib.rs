@@ -57,8 +57,7 @@ pub mod management {
 
     impl std::fmt::Display for SnapshotSchedule {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            let length =
-                |seconds| humantime::format_duration(std::time::Duration::from_secs(seconds)).to_string();
+            let length = crate::time::show_full_duration;
             write!(f, "one every {}, {} kept", length(self.every_seconds), self.keep)?;
             match self.protect_seconds {
                 0 => Ok(()),

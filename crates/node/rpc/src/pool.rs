@@ -35,7 +35,6 @@ impl PoolExpansion {
             lines.push(message!("expansion-leaves-unused", size = size(self.unused_bytes)));
         }
         lines.extend(self.moves_map.then(|| message!("expansion-moves-map")));
-        lines.extend(self.raises_format.then(|| message!("expansion-raises-format")));
         lines.push(message!("expansion-is-permanent"));
         lines.extend(self.limit_note());
         lines
@@ -214,7 +213,6 @@ mod tests {
             restripe_bytes: 2 << 40,
             unused_bytes: 200 << 30,
             moves_map: true,
-            raises_format: true,
             limiting_node: "b".to_owned(),
             limiting_capacity_bytes: 3 << 40,
             ..PoolExpansion::default()
@@ -229,7 +227,6 @@ mod tests {
                 "2T of existing data is restriped across all disks in the background, at the rebuild priority",
                 "200G stays unused, because each disk is used only up to the size of the smallest",
                 "the map moves from memory to the disks, which pauses writes for a few seconds",
-                "older releases cannot open the pool afterwards",
                 "volumes stay online and keep their redundancy; the expansion cannot be cancelled",
                 "the pool on node b limits mirrored volumes to 3T: expand it with `gemel pool expand DISK… --node b`",
             ]

@@ -30,6 +30,19 @@ pub fn show_duration(seconds: u64) -> String {
     }
 }
 
+/// Formats a duration in all its units, such as `1h 30m`.
+pub fn show_full_duration(seconds: u64) -> String {
+    humantime::format_duration(Duration::from_secs(seconds)).to_string()
+}
+
+/// Formats a duration in the largest unit that keeps it exact, such as `90m`.
+pub fn show_interval(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3600, "h"), (60, "m")];
+    let (unit_seconds, unit) =
+        units.into_iter().find(|(unit, _)| seconds.is_multiple_of(*unit)).unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / unit_seconds)
+}
+
 /// The time of day to assume for a date without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefaultTime {

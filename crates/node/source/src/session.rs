@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use crate::address::{Portal, portal};
 use crate::{Initiator, timed_out};
 use gemel_iscsi::initiator::{
-    ChapSecret, Command, Connection, Event, InitiatorError, LoginProgress, LoginSettings, Outcome,
+    ChapCredential, Command, Connection, Event, InitiatorError, LoginProgress, LoginSettings, Outcome,
     foreign_login, parse_keys_lossy,
 };
 use gemel_iscsi::pdu::AsynchronousEvent;
@@ -48,7 +48,7 @@ impl Session {
         target: Option<&str>,
         mut portal: Portal,
     ) -> Result<Self, Message> {
-        let secret = |(name, secret): (String, String)| ChapSecret { name, secret: secret.into_bytes() };
+        let secret = |(name, secret): (String, String)| ChapCredential { name, secret: secret.into_bytes() };
         let mut settings = LoginSettings {
             target_name: target.map(str::to_owned),
             chap: initiator.chap.clone().map(secret),

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::endpoint::{ConnectError, Endpoint};
 use self::http::{Connection, HttpError};
-pub use self::options::{ApiOptions, Protocol, Settings};
+pub use self::options::{ApiOptions, Protocol, Settings, TIMEOUT_SECONDS};
 use gemel_service::small_file;
 
 /// The API of one cluster.

@@ -41,7 +41,6 @@ pub struct Volumes {
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct Allocation {
-    pub blank: bool,
     pub formatting: bool,
 }
 

@@ -60,20 +60,12 @@ pub struct Settings {
 }
 
 impl ApiOptions {
-    /// Completes the options from the file and the defaults.
+    /// Completes the options from the file and the defaults. The timeout is in seconds.
     ///
     /// # Errors
     /// If the file is needed, and is missing or invalid.
-    pub fn settings(&self) -> Result<Settings, ApiError> {
-        self.settings_with_timeout(30)
-    }
-
-    /// The same with another default for the timeout.
-    ///
-    /// # Errors
-    /// As [`Self::settings`].
-    pub fn settings_with_timeout(&self, seconds: u16) -> Result<Settings, ApiError> {
-        self.settings_with(Path::new(SETTINGS_FILE), seconds)
+    pub fn settings(&self, default_timeout: u16) -> Result<Settings, ApiError> {
+        self.settings_with(Path::new(SETTINGS_FILE), default_timeout)
     }
 
     fn settings_with(&self, file: &Path, default_timeout: u16) -> Result<Settings, ApiError> {
@@ -113,6 +105,8 @@ impl ApiOptions {
     }
 }
 
+/// The usual default of `--timeout`.
+pub const TIMEOUT_SECONDS: u16 = 30;
 const SETTINGS_FILE: &str = "/etc/gemel/api.toml";
 const TOKEN_FILE: &str = "/etc/gemel/api.token";
 

@@ -87,7 +87,7 @@ type Failure = Box<dyn std::error::Error>;
 type Answer<T> = Result<Response<T>, Status>;
 
 async fn serve(arguments: Arguments) -> Result<(), Failure> {
-    let settings = arguments.api.settings()?;
+    let settings = arguments.api.settings(gemel_client::TIMEOUT_SECONDS)?;
     let client = Client::new(&settings)?;
     let controller = arguments.controller.then(|| Arc::new(Controller::new(client)));
     let node = arguments.node.map(|name| Arc::new(Node::new(settings, name, arguments.host_root)));

@@ -50,7 +50,6 @@ use gemel_client::{ApiError, Client, Method, Protocol, Settings, optional};
 pub struct Host {
     client: Client,
     machine: Machine,
-    caller: Caller,
     identity: Identity,
     protocol: Protocol,
     portals: Vec<String>,
@@ -115,17 +114,12 @@ impl Host {
         let caller: Caller = client.request(Method::GET, "caller").may_be_stale().send().await?;
         let identity = Identity::new(name, &caller, settings.protocol);
         let (portals, timeout) = (settings.portals.clone(), Duration::from_secs(settings.timeout_seconds));
-        Ok(Self { client, machine, caller, identity, protocol: settings.protocol, portals, timeout })
+        Ok(Self { client, machine, identity, protocol: settings.protocol, portals, timeout })
     }
 
     /// The client of the cluster's API.
     pub fn client(&self) -> &Client {
         &self.client
-    }
-
-    /// The token's name, role and scope.
-    pub fn caller(&self) -> &Caller {
-        &self.caller
     }
 
     /// The host's names in the cluster.

@@ -43,7 +43,7 @@ pub enum Authentication {
 }
 
 /// The credentials of both directions.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
     /// The initiator's.
     pub incoming: ChapCredential,
@@ -51,34 +51,17 @@ pub struct Credentials {
     pub outgoing: Option<ChapCredential>,
 }
 
-/// A CHAP name and secret.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A name and the secret that proves it (RFC 1994 and RFC 7143 section 12.1.3). The secret is never shown.
+#[derive(Clone, PartialEq, Eq)]
 pub struct ChapCredential {
     /// CHAP_N.
     pub name: String,
-    /// The shared secret.
-    pub secret: ChapSecret,
+    pub secret: Vec<u8>,
 }
 
-/// A CHAP secret. It is revealed only to the hash function.
-#[derive(Clone, PartialEq, Eq)]
-pub struct ChapSecret(Vec<u8>);
-
-impl ChapSecret {
-    /// Wraps a secret.
-    pub fn new(secret: impl Into<Vec<u8>>) -> Self {
-        Self(secret.into())
-    }
-
-    /// The bytes, for the hash.
-    pub(super) fn reveal(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl std::fmt::Debug for ChapSecret {
+impl std::fmt::Debug for ChapCredential {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ChapSecret(hidden)")
+        write!(f, "ChapCredential({})", self.name)
     }
 }
 

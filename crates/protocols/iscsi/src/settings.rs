@@ -38,7 +38,8 @@ pub struct TargetSettings {
 }
 
 /// How a digest is negotiated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum DigestOffer {
     /// The initiator's first choice is taken.
     Allow,

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 pub use gemel_base::histogram::Histogram;
-pub use gemel_iscsi::initiator::{ChapSecret, InitiatorError};
+pub use gemel_iscsi::initiator::{ChapCredential, InitiatorError};
 pub use gemel_nvme::status::Status;
 pub use generator::Load;
 pub use nvme::Controller;
@@ -32,7 +32,7 @@ pub struct Endpoint {
     pub lun: u8,
     pub initiator_name: String,
     /// The initiator's secret or key, if the target requires one.
-    pub chap: Option<ChapSecret>,
+    pub chap: Option<ChapCredential>,
 }
 
 impl Endpoint {

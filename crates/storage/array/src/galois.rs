@@ -21,9 +21,9 @@ pub(crate) fn divide(dividend: u8, divisor: u8) -> u8 {
     multiply(dividend, power(ORDER - logarithm(divisor)))
 }
 
-/// `target = target + source`
+/// `target = target + source`, which is their XOR. Both have the same length, a multiple of 8.
 #[multiversion(targets("x86_64+avx512f", "x86_64+avx2"))]
-pub(crate) fn add(target: &mut [u8], source: &[u8]) {
+pub fn add(target: &mut [u8], source: &[u8]) {
     update(target, [source], |target, source| target ^ source);
 }
 

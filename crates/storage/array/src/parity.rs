@@ -6,13 +6,9 @@
 use bytes::Bytes;
 
 use crate::galois;
+pub use crate::galois::add as xor_into;
 use crate::geometry::{MAX_SLOTS, Slot, StripeLayout};
 use gemel_base::units::BLOCK_SIZE;
-
-/// XORs `source` into `target`. Both have the same length, a multiple of 8.
-pub fn xor_into(target: &mut [u8], source: &[u8]) {
-    galois::add(target, source);
-}
 
 /// Writes the parity that `slot` holds, P or Q, summing each row from the last column to the first. A column is a list of
 /// pieces of whole blocks, and all columns have as many blocks as `parity`.

@@ -42,8 +42,6 @@ pub(super) struct Replacement {
 struct Spare {
     disk: Rc<dyn Disk>,
     uuid: Uuid,
-    /// Use it even if it is not blank.
-    overwrite_foreign: bool,
     tier: Tier,
 }
 
@@ -198,10 +196,10 @@ impl Array {
     /// The one at `path` may also take an empty slot, as in [`Self::replace`]. It stays a spare if only this slot cannot have it.
     pub async fn replace_with_spare(&self, slot: Slot, path: Option<&str>) -> Result<bool, ReplaceError> {
         let Some(spare) = self.take_spare(slot, path) else { return Ok(false) };
-        let Spare { disk, uuid, overwrite_foreign, tier } = spare.clone();
+        let Spare { disk, uuid, tier } = spare.clone();
         let begun = match path.is_some() && !self.live().contains(slot) {
-            true => self.replace(slot, disk, uuid, overwrite_foreign).await,
-            false => self.begin_replacement(slot, disk, uuid, overwrite_foreign).await,
+            true => self.replace(slot, disk, uuid, false).await,
+            false => self.begin_replacement(slot, disk, uuid, false).await,
         };
         let is_usable = match begun {
             Err(ReplaceError::Rebuilding | ReplaceError::InUse(_)) => true,
@@ -234,10 +232,9 @@ impl Array {
         tier: Tier,
         disk: Rc<dyn Disk>,
         uuid: Uuid,
-        overwrite_foreign: bool,
     ) -> Result<(), ReplaceError> {
-        self.refuse_unfit_for(tier, &disk, overwrite_foreign).await?;
-        self.replacement().spares.borrow_mut().push(Spare { disk, uuid, overwrite_foreign, tier });
+        self.refuse_unfit_for(tier, &disk, false).await?;
+        self.replacement().spares.borrow_mut().push(Spare { disk, uuid, tier });
         self.changed().notify();
         Ok(())
     }
@@ -293,7 +290,7 @@ impl Array {
         };
         let Some(spare) = self.take_spare(slot, None) else { return false };
         let path = spare.disk.properties().path.clone();
-        match self.replace(slot, spare.disk, spare.uuid, spare.overwrite_foreign).await {
+        match self.replace(slot, spare.disk, spare.uuid, false).await {
             Ok(()) => self.membership().emit(
                 Severity::Warning,
                 "spare-used",

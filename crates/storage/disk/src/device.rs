@@ -27,13 +27,7 @@ pub(super) fn size_bytes(device: &File) -> std::io::Result<u64> {
 
 /// The logical sector size, which is the unit of direct I/O.
 pub(super) fn sector_bytes(device: &File) -> std::io::Result<u32> {
-    let mut size: libc::c_int = 0;
-    // SAFETY: the ioctl writes one int.
-    let result = unsafe { libc::ioctl(device.as_raw_fd(), libc::BLKSSZGET, &raw mut size) };
-    if result != 0 {
-        return Err(std::io::Error::last_os_error());
-    }
-    u32::try_from(size).map_err(|_| std::io::Error::from_raw_os_error(libc::EINVAL))
+    Ok(rustix::fs::ioctl_blksszget(device)?)
 }
 
 /// The device's flush group: its own number, or its parent's if it is a partition.

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::FileExt;
 use std::rc::Rc;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 
 use slab::Slab;
@@ -18,6 +18,7 @@ use slab::Slab;
 use super::engine::park;
 use super::reply;
 use super::request::{DiscardMethod, OpenFile, Progress, Segments, Work};
+use gemel_base::sync::Mutex;
 
 /// The thread engine of one data-path thread.
 pub struct ThreadEngine {
@@ -100,7 +101,7 @@ impl Pool {
     }
 
     pub(super) fn push(&self, job: Job) {
-        lock(&self.shared.jobs).waiting.push_back(job);
+        self.shared.jobs.lock().waiting.push_back(job);
         self.shared.arrived.notify_one();
     }
 
@@ -110,7 +111,7 @@ impl Pool {
         let mut count = [0u8; 8];
         // SAFETY: the buffer has room for the eight bytes that an eventfd returns.
         unsafe { libc::read(self.event.as_raw_fd(), count.as_mut_ptr().cast(), count.len()) };
-        std::mem::take(&mut *lock(&self.shared.finished))
+        std::mem::take(&mut *self.shared.finished.lock())
     }
 
     /// Descriptor that is readable when jobs have finished.
@@ -121,7 +122,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        lock(&self.shared.jobs).closed = true;
+        self.shared.jobs.lock().closed = true;
         self.shared.arrived.notify_all();
         for thread in self.threads.drain(..) {
             // A thread that panicked has already reported that.
@@ -179,8 +180,8 @@ impl Shared {
     fn work(&self, event: &OwnedFd) {
         while let Some(mut job) = self.next_job() {
             job.outcome = execute(&job.file, &mut job.work);
-            lock(&self.jobs).end(job.file.descriptor());
-            let mut finished = lock(&self.finished);
+            self.jobs.lock().end(job.file.descriptor());
+            let mut finished = self.finished.lock();
             let first = finished.is_empty();
             finished.push(job);
             drop(finished);
@@ -194,7 +195,7 @@ impl Shared {
     }
 
     fn next_job(&self) -> Option<Job> {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         loop {
             if let Some(job) = jobs.take() {
                 return Some(job);
@@ -265,11 +266,6 @@ fn discard(file: &OpenFile, offset: u64, length: u64) -> std::io::Result<usize> 
 
 fn signed(number: u64) -> std::io::Result<i64> {
     i64::try_from(number).map_err(|_| std::io::Error::from_raw_os_error(libc::EINVAL))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The queues are consistent between any two statements, so a poisoned lock is safe to use.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Enough to keep a few disks busy. On a small machine, more threads cost more than they gain.

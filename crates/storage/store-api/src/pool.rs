@@ -19,7 +19,8 @@ pub enum RebuildPriority {
 }
 
 /// Where a volume's data is kept in a pool with a fast tier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum TierPolicy {
     /// New and often read data is on the fast tier, and the rest on the capacity tier.
     #[default]
@@ -28,6 +29,17 @@ pub enum TierPolicy {
     Fast,
     /// On the capacity tier.
     Capacity,
+}
+
+impl TierPolicy {
+    /// Its name in the API and on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Fast => "fast",
+            Self::Capacity => "capacity",
+        }
+    }
 }
 
 /// Damage to the on-disk map that parity cannot repair.

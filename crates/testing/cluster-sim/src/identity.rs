@@ -94,7 +94,7 @@ impl DataPlane {
             incarnation.world.sleep(micros(5000)).await;
             let describe = |(id, _, newest): (_, _, Version)| {
                 let is_partial = !self.is_whole(id);
-                let copy = StoredCopy { newest: newest.into(), is_partial, ..StoredCopy::default() };
+                let copy = StoredCopy { newest, is_partial, ..StoredCopy::default() };
                 (id, StoredVolume { label: None, is_replica: !self.is_local_copy(id), copy })
             };
             let volumes =

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
+use gemel_base::stream_machine::StreamMachine;
 use gemel_iscsi::budget::DataBudget;
 use gemel_iscsi::connection::{Command, Connection, ConnectionContext, Event, ScsiResult, TaskId};
 use gemel_iscsi::login::LoginRandom;
@@ -21,7 +22,7 @@ use gemel_iscsi::pdu::{
     Digests, InitiatorPdu, InitiatorTaskTag, RawPdu, SerialNumber, TargetPdu, TaskManagementResult,
 };
 use gemel_iscsi::policy::{
-    Authentication, Authorization, ChapCredential, ChapSecret, DiscoveredTarget, LoginPolicy, Portal,
+    Authentication, Authorization, ChapCredential, DiscoveredTarget, LoginPolicy, Portal,
 };
 use gemel_iscsi::sessions::{Admission, ConnectionId, Sessions};
 use gemel_iscsi::settings::TargetSettings;
@@ -273,10 +274,8 @@ impl LoginPolicy for Policy {
         if !self.with_chap {
             return Authentication::None;
         }
-        let credential = |name: &str, secret: &str| ChapCredential {
-            name: name.to_owned(),
-            secret: ChapSecret::new(secret),
-        };
+        let credential =
+            |name: &str, secret: &str| ChapCredential { name: name.to_owned(), secret: secret.into() };
         Authentication::Chap {
             incoming: credential("user", "incoming"),
             outgoing: Some(credential("us", "outgoing")),

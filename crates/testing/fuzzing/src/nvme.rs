@@ -14,6 +14,7 @@ use gemel_base::budget::DataBudget;
 use gemel_base::buffer::BufferPool;
 use gemel_base::dhchap_key::DhchapKey;
 use gemel_base::runtime::{Instant, RuntimeHandle};
+use gemel_base::stream_machine::StreamMachine;
 use gemel_base::units::VolumeId;
 use gemel_nvme::authentication::Keys;
 use gemel_nvme::command::{Reply, Request};
@@ -224,7 +225,7 @@ impl<D: BlockDevice + 'static> Link<D> {
             self.connection.transmit_slices(&mut slice);
             let count = slice[0].len();
             output.extend_from_slice(&slice[0]);
-            self.connection.handle_transmitted(count);
+            self.connection.handle_transmitted(count, self.runtime.now());
         }
         output
     }

@@ -103,7 +103,7 @@ impl PoolUnderTest {
             // This may fail: the disk's name may be that of a member, or the pool may go offline.
             let _ = store
                 .array()
-                .add_spare_for(gemel_array::Tier::Capacity, spare, self.spare_disks.identity(), false)
+                .add_spare_for(gemel_array::Tier::Capacity, spare, self.spare_disks.identity())
                 .await;
         }
         for _ in 0..random.below(5) {

@@ -30,7 +30,7 @@ pub struct Origin {
 impl Origin {
     /// The snapshot's version.
     pub fn version(&self) -> Version {
-        self.snapshot.into()
+        self.snapshot
     }
 
     /// Whether the volume `clone` may have this origin among `volumes`.

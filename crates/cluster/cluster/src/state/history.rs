@@ -46,7 +46,7 @@ impl VolumeRecord {
 
     /// Whether a force, or a failover recorded like one, discarded this version. It may have been acknowledged.
     pub fn has_given_up(&self, version: Version) -> bool {
-        self.forks_after(version.epoch).any(|kept| !version.is_covered_by((*kept).into()))
+        self.forks_after(version.epoch).any(|kept| !version.is_covered_by(*kept))
     }
 
     pub(super) fn forks_after(&self, epoch: u32) -> impl Iterator<Item = &Watermark> {

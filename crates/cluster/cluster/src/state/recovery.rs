@@ -291,7 +291,7 @@ impl ControlState {
         let copies = copies.ok_or_else(|| Rejection::BadTransition { volume: record.name.clone() })?;
         let epoch = record.epoch_after(&copies).saturating_add(EPOCHS_SKIPPED_BY_FORCE);
         record.epoch_starts = BTreeMap::from([(epoch, 0)]);
-        record.forks = BTreeMap::from([(epoch, Version::default().into())]);
+        record.forks = BTreeMap::from([(epoch, Version::default())]);
         record.reason = reason::FORCED_RECOVERY.to_owned();
         if !self.predates(Rule::ForcedRevision) {
             // A newer label would start another recovery.
@@ -364,7 +364,7 @@ impl VolumeRecord {
     /// Whether an administrator has forced the volume to use the copy on `node`, without any history. Even an empty
     /// copy then counts as complete.
     pub fn is_forced_onto(&self, node: &NodeName) -> bool {
-        let keeps_nothing = self.forks.get(&self.epoch) == Some(&Version::default().into());
+        let keeps_nothing = self.forks.get(&self.epoch) == Some(&Version::default());
         self.began_by == Some(Transition::Force) && self.primary == *node && keeps_nothing
     }
 

@@ -133,25 +133,7 @@ pub struct VolumeRecord {
 }
 
 /// A version that is known to be acknowledged, together with all earlier ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Watermark {
-    pub epoch: u32,
-    /// Sequence number.
-    pub sequence: u64,
-}
-
-impl From<Version> for Watermark {
-    fn from(Version { epoch, sequence }: Version) -> Self {
-        Self { epoch, sequence }
-    }
-}
-
-impl From<Watermark> for Version {
-    fn from(Watermark { epoch, sequence }: Watermark) -> Self {
-        Self { epoch, sequence }
-    }
-}
+pub type Watermark = Version;
 
 /// Whether a volume is on one node or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -238,7 +238,7 @@ mod tests {
             let mut frame = &sent[..];
             assert_eq!((frame.get_u8(), frame.get_u32() as usize), (0, frame.remaining()));
             let messages = MirrorFrame::decode(frame).unwrap().messages;
-            let messages: Vec<_> = messages.into_iter().map(|message| message.into_bytes()).collect();
+            let messages: Vec<_> = messages.into_iter().map(|message| message.encoded).collect();
             assert_eq!(messages, [&[b"head", &block[..], &block].concat()[..], b"", b"last"]);
         }
     }

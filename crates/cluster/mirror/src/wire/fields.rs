@@ -13,22 +13,13 @@ use gemel_store_api::{
     SnapshotEntry, StoreError,
 };
 
-pub(super) fn put_version(header: &mut Vec<u8>, version: Version) {
-    header.put_u32(version.epoch);
-    header.put_u64(version.sequence);
-}
-
-pub(super) fn read_version(fields: &mut Reader<'_>) -> Result<Version, CutShort> {
-    Ok(Version { epoch: fields.u32()?, sequence: fields.u64()? })
-}
-
 pub(super) fn put_optional_version(header: &mut Vec<u8>, version: Option<Version>) {
     header.put_u8(u8::from(version.is_some()));
-    put_version(header, version.unwrap_or_default());
+    header.put_version(version.unwrap_or_default());
 }
 
 pub(super) fn read_optional_version(fields: &mut Reader<'_>) -> Result<Option<Version>, WireError> {
-    let (is_there, version) = (read_flag(fields)?, read_version(fields)?);
+    let (is_there, version) = (read_flag(fields)?, fields.version()?);
     Ok(is_there.then_some(version))
 }
 
@@ -41,7 +32,7 @@ pub(super) fn put_snapshots(
     put_optional_version(header, after);
     put_optional_version(header, through);
     for entry in list {
-        put_version(header, entry.version);
+        header.put_version(entry.version);
         header.put_u16(entry.record.len() as u16);
         header.put(&entry.record);
     }
@@ -54,7 +45,7 @@ pub(super) fn read_snapshots(fields: &mut Reader<'_>) -> Result<SnapshotList, Wi
     let (after, through) = (read_optional_version(fields)?, read_optional_version(fields)?);
     let (mut list, mut newest) = (Vec::new(), after);
     while fields.remaining() > 0 {
-        let (version, length) = (read_version(fields)?, usize::from(fields.u16()?));
+        let (version, length) = (fields.version()?, usize::from(fields.u16()?));
         let ascends = newest.is_none_or(|newest| version > newest);
         let is_within = through.is_none_or(|through| version <= through);
         if !ascends || !is_within || length > MAX_SNAPSHOT_RECORD_BYTES {
@@ -95,7 +86,7 @@ pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) {
                 header.put_u32(blocks.source.0);
                 header.put_u64(blocks.from.0);
                 header.put_u64(blocks.count);
-                put_version(header, blocks.through);
+                header.put_version(blocks.through);
                 header.put_u32(blocks.digest.0);
             }
             BlockWrite::Snapshot { record } => {
@@ -105,7 +96,7 @@ pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) {
             }
             BlockWrite::SnapshotDropped { snapshot } => {
                 header.put_u8(SNAPSHOT_DROPPED);
-                put_version(header, *snapshot);
+                header.put_version(*snapshot);
             }
         }
     }
@@ -141,7 +132,7 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
             }
             SHARED => {
                 let (source, from) = (VolumeId(fields.u32()?), BlockAddress(fields.u64()?));
-                let (count, through) = (fields.u64()?, read_version(fields)?);
+                let (count, through) = (fields.u64()?, fields.version()?);
                 let digest = Crc32(fields.u32()?);
                 let is_within = from.0 <= MAX_BLOCKS && (1..=MAX_SHARED_BLOCKS).contains(&count);
                 if !is_within || !writes.is_empty() || fields.remaining() > 0 {
@@ -200,7 +191,7 @@ pub(super) fn read_snapshot(tag: u8, fields: &mut Reader<'_>) -> Result<Option<B
             }
             Some(BlockWrite::Snapshot { record: Bytes::copy_from_slice(fields.bytes(length)?) })
         }
-        SNAPSHOT_DROPPED => Some(BlockWrite::SnapshotDropped { snapshot: read_version(fields)? }),
+        SNAPSHOT_DROPPED => Some(BlockWrite::SnapshotDropped { snapshot: fields.version()? }),
         _ => None,
     })
 }
@@ -222,7 +213,7 @@ pub(super) fn put_coverage(header: &mut Vec<u8>, coverage: &Coverage) {
     };
     for step in steps {
         header.put_u64(step.end.0);
-        put_version(header, step.through);
+        header.put_version(step.through);
     }
 }
 
@@ -232,7 +223,7 @@ pub(super) fn read_coverage(fields: &mut Reader<'_>) -> Result<Coverage, WireErr
     }
     let mut steps = Vec::new();
     while fields.remaining() > 0 && steps.len() <= MAX_STEPS {
-        steps.push(CoverageStep { end: BlockAddress(fields.u64()?), through: read_version(fields)? });
+        steps.push(CoverageStep { end: BlockAddress(fields.u64()?), through: fields.version()? });
     }
     Coverage::of_steps(steps).ok_or(WireError::Malformed)
 }
@@ -243,7 +234,7 @@ pub(super) fn put_changes(header: &mut Vec<u8>, changes: &Changes) {
     for run in &changes.runs {
         header.put_u64(run.address.0);
         header.put_u64(run.count);
-        put_version(header, run.version);
+        header.put_version(run.version);
         header.put_u8(u8::from(run.is_mapped));
     }
 }
@@ -253,7 +244,7 @@ pub(super) fn read_changes(fields: &mut Reader<'_>) -> Result<Changes, WireError
     let mut changes = Changes { runs: Vec::new(), next: has_next.then_some(next) };
     while fields.remaining() > 0 {
         let (address, count) = (BlockAddress(fields.u64()?), fields.u64()?);
-        let (version, is_mapped) = (read_version(fields)?, read_flag(fields)?);
+        let (version, is_mapped) = (fields.version()?, read_flag(fields)?);
         changes.runs.push(ChangedRun { address, count, version, is_mapped });
     }
     Ok(changes)
@@ -282,15 +273,15 @@ pub(super) fn put_failure(header: &mut Vec<u8>, reason: &ReplicaFailure) {
         }
         ReplicaFailure::Gap { expected, found } => {
             header.put_u8(5);
-            put_version(header, *expected);
-            put_version(header, *found);
+            header.put_version(*expected);
+            header.put_version(*found);
         }
         ReplicaFailure::Records => header.put_u8(6),
         ReplicaFailure::Protocol => header.put_u8(7),
         ReplicaFailure::Store(StoreError::NoSuchSnapshot { volume, snapshot }) => {
             header.put_u8(8);
             header.put_u32(volume.0);
-            put_version(header, *snapshot);
+            header.put_version(*snapshot);
         }
         ReplicaFailure::Store(StoreError::TooManySnapshots(volume)) => {
             header.put_u8(9);
@@ -321,11 +312,11 @@ pub(super) fn read_failure(fields: &mut Reader<'_>) -> Result<ReplicaFailure, Wi
         }
         3 => StoreError::Offline.into(),
         4 => StoreError::NoSuchVolume(VolumeId(fields.u32()?)).into(),
-        5 => ReplicaFailure::Gap { expected: read_version(fields)?, found: read_version(fields)? },
+        5 => ReplicaFailure::Gap { expected: fields.version()?, found: fields.version()? },
         6 => ReplicaFailure::Records,
         7 => ReplicaFailure::Protocol,
         8 => {
-            let (volume, snapshot) = (VolumeId(fields.u32()?), read_version(fields)?);
+            let (volume, snapshot) = (VolumeId(fields.u32()?), fields.version()?);
             StoreError::NoSuchSnapshot { volume, snapshot }.into()
         }
         9 => StoreError::TooManySnapshots(VolumeId(fields.u32()?)).into(),

@@ -84,35 +84,35 @@ impl ToReplica {
         match self {
             Self::Begin { .. } | Self::Join { .. } | Self::Finish { .. } => {}
             Self::Write { version, previous, writes, .. } => {
-                put_version(header, *version);
-                put_version(header, *previous);
+                header.put_version(*version);
+                header.put_version(*previous);
                 changes = writes;
             }
             Self::Copy { number, version, writes, .. } | Self::History { number, version, writes, .. } => {
                 header.put_u64(*number);
-                put_version(header, *version);
+                header.put_version(*version);
                 changes = writes;
             }
             Self::Snapshots { after, through, list, .. } => put_snapshots(header, *after, *through, list),
             Self::Hash(request) => hashes::put_request(header, *request),
             Self::Report { since, at, from, .. } => {
-                put_version(header, *since);
+                header.put_version(*since);
                 put_optional_version(header, *at);
                 header.put_u64(from.0);
             }
             Self::Passed { cursor, .. } => header.put_u64(cursor.0),
-            Self::Settled { version, .. } => put_version(header, *version),
+            Self::Settled { version, .. } => header.put_version(*version),
             Self::Fetch { number, address, .. } => {
                 header.put_u64(*number);
                 header.put_u64(address.0);
             }
             Self::FetchAt { number, at, address, .. } => {
                 header.put_u64(*number);
-                put_version(header, *at);
+                header.put_version(*at);
                 header.put_u64(address.0);
             }
             Self::Repair { version, writes, .. } | Self::RepairAt { at: version, writes, .. } => {
-                put_version(header, *version);
+                header.put_version(*version);
                 changes = writes;
             }
         }
@@ -150,42 +150,42 @@ impl ToReplica {
             1 => Self::Begin { volume, stream },
             2 => Self::Join { volume, stream },
             3 => {
-                let (version, previous) = (read_version(fields)?, read_version(fields)?);
+                let (version, previous) = (fields.version()?, fields.version()?);
                 let writes = read_writes(fields, data)?;
                 Self::Write { volume, stream, version, previous, writes }
             }
             4 => {
-                let (number, version) = (fields.u64()?, read_version(fields)?);
+                let (number, version) = (fields.u64()?, fields.version()?);
                 let writes = read_writes(fields, data)?;
                 Self::Copy { volume, stream, number, version, writes }
             }
             5 => {
-                let (since, at) = (read_version(fields)?, read_optional_version(fields)?);
+                let (since, at) = (fields.version()?, read_optional_version(fields)?);
                 Self::Report { volume, stream, since, at, from: BlockAddress(fields.u64()?) }
             }
             6 => Self::Passed { volume, stream, cursor: BlockAddress(fields.u64()?) },
             7 => Self::Finish { volume, stream },
-            8 => Self::Settled { volume, stream, version: read_version(fields)? },
+            8 => Self::Settled { volume, stream, version: fields.version()? },
             9 => {
                 let (after, through, list) = read_snapshots(fields)?;
                 Self::Snapshots { volume, stream, after, through, list }
             }
             10 => {
-                let (number, version) = (fields.u64()?, read_version(fields)?);
+                let (number, version) = (fields.u64()?, fields.version()?);
                 Self::History { volume, stream, number, version, writes: read_writes(fields, data)? }
             }
             11 => Self::Fetch { volume, stream, number: fields.u64()?, address: BlockAddress(fields.u64()?) },
             12 => {
-                let version = read_version(fields)?;
+                let version = fields.version()?;
                 let writes = read_writes(fields, data)?;
                 Self::Repair { volume, stream, version, writes }
             }
             13 => {
-                let (number, at) = (fields.u64()?, read_version(fields)?);
+                let (number, at) = (fields.u64()?, fields.version()?);
                 Self::FetchAt { volume, stream, number, at, address: BlockAddress(fields.u64()?) }
             }
             14 => {
-                let at = read_version(fields)?;
+                let at = fields.version()?;
                 Self::RepairAt { volume, stream, at, writes: read_writes(fields, data)? }
             }
             32 => Self::Hash(HashRequest {
@@ -228,10 +228,10 @@ impl FromReplica {
         begin(header, kind, volume, stream);
         match self {
             Self::Ready { durable, coverage, .. } => {
-                put_version(header, *durable);
+                header.put_version(*durable);
                 put_coverage(header, coverage);
             }
-            Self::Durable { version, .. } => put_version(header, *version),
+            Self::Durable { version, .. } => header.put_version(*version),
             Self::Copied { number, .. } => header.put_u64(*number),
             Self::Reported { from, changes, .. } => {
                 header.put_u64(from.0);
@@ -250,7 +250,7 @@ impl FromReplica {
             }
             Self::Damaged { address, .. } => header.put_u64(address.0),
             Self::DamagedAt { at, address, .. } => {
-                put_version(header, *at);
+                header.put_version(*at);
                 header.put_u64(address.0);
             }
         }
@@ -266,10 +266,10 @@ impl FromReplica {
         let fields = &mut fields;
         let message = match kind {
             1 => {
-                let (durable, coverage) = (read_version(fields)?, read_coverage(fields)?);
+                let (durable, coverage) = (fields.version()?, read_coverage(fields)?);
                 Self::Ready { volume, stream, durable, coverage }
             }
-            2 => Self::Durable { volume, stream, version: read_version(fields)? },
+            2 => Self::Durable { volume, stream, version: fields.version()? },
             3 => Self::Copied { volume, stream, number: fields.u64()? },
             4 => {
                 let (from, changes) = (BlockAddress(fields.u64()?), read_changes(fields)?);
@@ -282,7 +282,7 @@ impl FromReplica {
             9 => Self::Fetched { volume, stream, number: fields.u64()?, block: read_block(fields)? },
             10 => Self::Damaged { volume, stream, address: BlockAddress(fields.u64()?) },
             11 => {
-                let at = read_version(fields)?;
+                let at = fields.version()?;
                 Self::DamagedAt { volume, stream, at, address: BlockAddress(fields.u64()?) }
             }
             _ => return Err(WireError::Malformed),

@@ -15,13 +15,13 @@ use super::{
     QuorumSetup, QuorumStatus, clock_ms, random, unix_ms,
 };
 use crate::hello::LocalIdentity;
-use crate::incoming::{ConnectionLimiter, Incoming};
+use crate::incoming::Incoming;
 use crate::link::{HANDSHAKE_TIMEOUT, InboundMessage, Link, LinkEvent, LinkFailure, Links};
 use crate::log_file::LogFile;
 use crate::probe;
 use crate::settings::PeerAddress;
 use crate::tls::Keys;
-use gemel_admission::limit_guests;
+use gemel_admission::{ConnectionLimiter, limit_guests};
 use gemel_cluster::lease::{LeaseTerms, StoreHealth};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::{Effect, PeerInfo, ProposalError, Quorum, SeatKind, Setup};

@@ -11,19 +11,20 @@ use std::time::Duration;
 
 use futures::Stream;
 use hyper_util::rt::TokioIo;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, DistinguishedName, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 use tonic::transport::{Channel, Endpoint, Server};
 
-use crate::incoming::{ConnectionLimiter, Incoming, LimitedConnection};
+use crate::incoming::Incoming;
 use crate::tls::{fingerprint, provider};
+use gemel_admission::{Admitted, ConnectionLimiter};
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_message::{Message, message};
 
@@ -107,7 +108,7 @@ impl Identity {
     pub fn accept(
         &self,
         listener: std::net::TcpListener,
-    ) -> Result<impl Stream<Item = io::Result<server::TlsStream<LimitedConnection>>> + use<>, Message> {
+    ) -> Result<impl Stream<Item = io::Result<server::TlsStream<Admitted<TcpStream>>>> + use<>, Message> {
         let builder =
             ServerConfig::builder_with_provider(Arc::new(provider())).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(unusable)?.with_client_cert_verifier(Verifier::new(None));
@@ -158,33 +159,6 @@ impl Verifier {
     }
 }
 
-/// The methods that both verifier traits have.
-macro_rules! verify_signatures {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            verify_tls12_signature(message, certificate, signature, &self.algorithms)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            verify_tls13_signature(message, certificate, signature, &self.algorithms)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.algorithms.supported_schemes()
-        }
-    };
-}
-
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
@@ -200,7 +174,7 @@ impl ServerCertVerifier for Verifier {
         }
     }
 
-    verify_signatures!();
+    gemel_service::verify_signatures!();
 }
 
 impl ClientCertVerifier for Verifier {
@@ -217,7 +191,7 @@ impl ClientCertVerifier for Verifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    verify_signatures!();
+    gemel_service::verify_signatures!();
 }
 
 const NAME: &str = "replication.gemel";

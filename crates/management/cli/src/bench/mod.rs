@@ -25,7 +25,7 @@ use super::error::CliError;
 use super::portals;
 use super::test_host::{self, Protocol};
 use crate::client::{Client, Endpoints};
-use gemel_load::{ChapSecret, Endpoint};
+use gemel_load::{ChapCredential, Endpoint};
 use gemel_rpc::management::{
     GetPerformanceRequest, GetStatusRequest, GetVolumeRequest, Health, Performance, Status, Volume,
     VolumeState,
@@ -66,7 +66,7 @@ struct Bench<'a> {
     volume: String,
     protocol: Protocol,
     /// The load generator's name and secret.
-    initiator: ChapSecret,
+    initiator: ChapCredential,
 }
 
 /// Runs the benchmark.

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 use gemel_base::sync::Mutex;
 use gemel_iscsi::initiator::{
-    ChapSecret, Command, Connection, Event, Login, LoginProgress, LoginSettings, Outcome,
+    ChapCredential, Command, Connection, Event, Login, LoginProgress, LoginSettings, Outcome,
 };
 use gemel_iscsi::pdu::Isid;
 use gemel_load::{Controller, Endpoint, LoadError};
@@ -44,7 +44,7 @@ impl Host {
     ///
     /// # Errors
     /// If the thread cannot be started.
-    pub fn start(target: String, initiator: ChapSecret, portals: Vec<SocketAddr>) -> io::Result<Self> {
+    pub fn start(target: String, initiator: ChapCredential, portals: Vec<SocketAddr>) -> io::Result<Self> {
         let (seen, ends) = (Arc::<Mutex<HostStatistics>>::default(), Arc::<AtomicBool>::default());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (paths, stamps, end) = (portals.iter().map(|_| None).collect(), BTreeMap::new(), ends.clone());
@@ -86,7 +86,7 @@ struct Session {
 
 struct Workload {
     target: String,
-    initiator: ChapSecret,
+    initiator: ChapCredential,
     portals: Vec<SocketAddr>,
     paths: Vec<Option<Path>>,
     active: usize,

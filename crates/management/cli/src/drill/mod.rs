@@ -23,7 +23,7 @@ use super::error::{CliError, Context};
 use super::portals;
 use super::test_host::{self, POLL_INTERVAL, Protocol};
 use crate::client::Endpoints;
-use gemel_iscsi::initiator::ChapSecret;
+use gemel_iscsi::initiator::ChapCredential;
 use gemel_rpc::management::{
     GetStatusRequest, GetVolumeRequest, MoveVolumeRequest, Node, SetMaintenanceRequest, Status, Volume,
 };
@@ -69,7 +69,7 @@ struct Drill<'a> {
     endpoints: Endpoints<'a>,
     volume: String,
     /// The test host's name and CHAP secret.
-    initiator: ChapSecret,
+    initiator: ChapCredential,
     nodes: Vec<String>,
     /// The nodes at the start, with the hosts that the administrator was warned of.
     warned: Vec<Node>,

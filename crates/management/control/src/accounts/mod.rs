@@ -11,6 +11,7 @@
 pub mod password;
 mod second_factor;
 
+use gemel_admission::network;
 use gemel_authentication::failures::{Failures, Logging};
 pub use gemel_authentication::key;
 use gemel_authentication::throttle;
@@ -430,17 +431,6 @@ impl Accounts {
 /// Sanitizes a user name from untrusted input, for storage and for events.
 fn sanitized(name: &str) -> String {
     name.chars().filter(|letter| !letter.is_control()).take(64).collect()
-}
-
-/// The address by which attempts are counted: an IPv4 address, or the /64 network of an IPv6 address.
-pub fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => {
-            let prefix = address.to_bits() >> 64 << 64;
-            IpAddr::V6(std::net::Ipv6Addr::from_bits(prefix))
-        }
-        address @ IpAddr::V4(_) => address,
-    }
 }
 
 impl From<Refusal> for SignInError {

@@ -18,7 +18,7 @@ use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials, InitiatorC
 use gemel_cluster::state::secret::SecretWithContext;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, message};
-use gemel_node::engine::{ChapRule, ChapSecrets};
+use gemel_node::engine::{ChapCredential, ChapRule, Credentials};
 use gemel_peer::sealing::seal;
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::CA_KEY_NAME;
@@ -143,7 +143,7 @@ impl Secrets {
     }
 
     /// The credentials of `owner`, if they can be opened.
-    pub(super) fn open_chap(&self, owner: &AllowedInitiator, chap: &InitiatorChap) -> Option<ChapSecrets> {
+    pub(super) fn open_chap(&self, owner: &AllowedInitiator, chap: &InitiatorChap) -> Option<Credentials> {
         let mut chap = chap.clone();
         chap.secrets_of(owner).into_iter().try_for_each(|placed| self.open(placed)).ok()?;
         secrets(&chap)
@@ -187,13 +187,13 @@ impl Secrets {
 }
 
 /// Credentials in the form that logins use. `None` if one of them is still sealed.
-fn secrets(chap: &InitiatorChap) -> Option<ChapSecrets> {
+fn secrets(chap: &InitiatorChap) -> Option<Credentials> {
     let pair = |credentials: &ChapCredentials| {
-        Some((credentials.user.clone(), credentials.secret.clear()?.as_bytes().to_vec()))
+        Some(ChapCredential { name: credentials.user.clone(), secret: credentials.secret.clear()?.into() })
     };
     let outgoing = match &chap.mutual {
         Some(mutual) => Some(pair(mutual)?),
         None => None,
     };
-    Some(ChapSecrets { incoming: pair(&chap.incoming)?, outgoing })
+    Some(Credentials { incoming: pair(&chap.incoming)?, outgoing })
 }

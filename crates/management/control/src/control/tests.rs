@@ -159,7 +159,7 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
                     drop(reply.send(Ok(())));
                 }
                 Request::Follow(state, _, reply) | Request::CatchUp(state, _, reply) => {
-                    policies.extend(state.volumes().map(|record| TierPolicy::from(record.tier)));
+                    policies.extend(state.volumes().map(|record| record.tier));
                     drop(reply.send(Ok(())));
                 }
                 Request::ExpandPool(.., reply) => {

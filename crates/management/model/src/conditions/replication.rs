@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn a_time_from_a_wrong_clock_is_never_within_the_objective() {
         let replica = |unix_ms| {
-            let version = gemel_base::units::Version::default().into();
+            let version = gemel_base::units::Version::default();
             let shown = Some(ReceivedPoint { name: String::new(), version, cut: Some(1), unix_ms });
             record(0, ReplicationRole::Replica(ReplicaState { shown, ..ReplicaState::default() }))
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gemel_base::nqn::is_nqn;
 use gemel_base::units::{Version, VolumeId};
-use gemel_node::engine::{AccessRules, ChapRule, ChapSecrets};
+use gemel_node::engine::{AccessRules, ChapRule, Credentials};
 use gemel_node::volume_access::VolumeAccess;
 use gemel_scsi::write_access::WriteAccess;
 
@@ -107,7 +107,7 @@ impl Access {
     }
 
     /// The replaced credentials that an initiator may still use, newest first.
-    pub(crate) fn former_chap(&self, initiator: &str) -> Vec<ChapSecrets> {
+    pub(crate) fn former_chap(&self, initiator: &str) -> Vec<Credentials> {
         self.chap
             .borrow()
             .get(initiator)

@@ -368,7 +368,7 @@ impl DiskPool {
             pages.spares.push(path.clone());
         });
         written.await?;
-        let added = self.store.array().add_spare_for(tier, disk, new_uuid()?, false).await;
+        let added = self.store.array().add_spare_for(tier, disk, new_uuid()?).await;
         if added.is_err() {
             let forgotten = self.registry.change(|pages| pages.spares.retain(|spare| *spare != path)).await;
             forgotten?;

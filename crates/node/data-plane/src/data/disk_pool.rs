@@ -161,7 +161,7 @@ impl DiskPool {
             let added = match encryption.renewed(spare, store.array().pool()).await {
                 Ok(spare) => store
                     .array()
-                    .add_spare_for(tier_for_spare(&store, &spare).await, spare, uuid, false)
+                    .add_spare_for(tier_for_spare(&store, &spare).await, spare, uuid)
                     .await
                     .map_err(|error| error.to_message()),
                 Err(refusal) => Err(refusal.to_message()),

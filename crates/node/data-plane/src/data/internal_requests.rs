@@ -83,7 +83,7 @@ impl DataThread {
                 let rollback = |id| {
                     let volume = self.volumes.get(id)?.unit.device()?;
                     if let Some((mark, cursor)) = state.saved_rollback(id) {
-                        volume.resume_rollback(mark.into(), cursor);
+                        volume.resume_rollback(mark, cursor);
                     }
                     let status = volume.rollback_status()?;
                     volume

@@ -132,13 +132,13 @@ impl VolumeRecords {
             let named = label.as_ref().and_then(|label| label.origin.as_ref());
             let snapshot_name = named.map_or("origin", |origin| &origin.snapshot_name).to_owned();
             let copy = StoredCopy {
-                newest: newest.into(),
+                newest,
                 is_partial: !replica.is_empty() && Coverage::decode(&replica) != Some(Coverage::Whole),
                 size_bytes: label.as_ref().map_or(0, |label| label.size_bytes),
                 revision: label.as_ref().map_or(0, |label| label.revision),
                 origin: self.store.origin(id).map(|(volume, at)| Origin {
                     volume,
-                    snapshot: at.into(),
+                    snapshot: at,
                     snapshot_name,
                 }),
             };

@@ -294,7 +294,7 @@ impl Volumes {
     /// Suspends the volumes of group rollbacks, and no others.
     pub(super) fn follow_group_rollbacks(&self, state: &ControlState) {
         let targets = state.group_rollbacks().values().flat_map(|rollback| &rollback.plan.targets);
-        let before = self.suspended.replace(targets.map(|(id, target)| (*id, (*target).into())).collect());
+        let before = self.suspended.replace(targets.map(|(id, target)| (*id, *target)).collect());
         let now = self.suspended.borrow();
         for served in before.keys().chain(now.keys()).filter_map(|id| self.get(*id)) {
             served.unit.set_suspended(now.contains_key(&served.id));

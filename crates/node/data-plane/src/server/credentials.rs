@@ -2,9 +2,8 @@
 
 use super::Server;
 use gemel_base::dhchap_key::DhchapKey;
-use gemel_iscsi::policy::{ChapCredential, ChapSecret, Credentials};
+use gemel_iscsi::policy::Credentials;
 use gemel_iscsi::sessions::ConnectionId;
-use gemel_node::engine::ChapSecrets;
 use gemel_node::sessions::Validity;
 use gemel_nvme::authentication::Keys;
 
@@ -25,23 +24,17 @@ impl Server {
         let pair = |credentials: Credentials| (credentials.incoming, credentials.outgoing);
         let used =
             self.attachments.borrow().get(&connection).and_then(|attachment| attachment.credentials.clone());
-        validity(used.map(pair), accepted.map(for_iscsi).map(pair))
+        validity(used.map(pair), accepted.map(pair))
     }
 }
 
-pub(super) fn for_iscsi(secrets: ChapSecrets) -> Credentials {
-    let credential =
-        |(name, secret): (String, Vec<u8>)| ChapCredential { name, secret: ChapSecret::new(secret) };
-    Credentials { incoming: credential(secrets.incoming), outgoing: secrets.outgoing.map(credential) }
-}
-
 /// `None` unless all are keys.
-pub(super) fn for_nvme(secrets: ChapSecrets) -> Option<Keys> {
+pub(super) fn for_nvme(secrets: Credentials) -> Option<Keys> {
     let controller = match secrets.outgoing {
-        Some((_, secret)) => Some(DhchapKey::parse(&secret)?),
+        Some(outgoing) => Some(DhchapKey::parse(&outgoing.secret)?),
         None => None,
     };
-    Some(Keys { host: DhchapKey::parse(&secrets.incoming.1)?, controller })
+    Some(Keys { host: DhchapKey::parse(&secrets.incoming.secret)?, controller })
 }
 
 /// As in a login, the first match of the host's secret selects the target's.

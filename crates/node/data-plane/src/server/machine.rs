@@ -1,6 +1,5 @@
 //! The iSCSI state machine as a transport half.
 
-use std::io::IoSlice;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -40,7 +39,6 @@ pub enum Instruction {
 
 impl Machine for Connection {
     type Task = TaskId;
-    type Event = Event;
     type Instruction = Instruction;
     type Portable = PortableConnection;
     type Policy = Rc<dyn LoginPolicy>;
@@ -74,46 +72,6 @@ impl Machine for Connection {
             Instruction::AskForLogout => self.begin_async_logout(now),
             Instruction::Drop(reason) => self.drop_connection(reason, now),
         }
-    }
-
-    fn poll_event(&mut self) -> Option<Event> {
-        Self::poll_event(self)
-    }
-
-    fn receive_buffer(&mut self) -> &mut [u8] {
-        Self::receive_buffer(self)
-    }
-
-    fn handle_received(&mut self, count: usize, now: Instant) {
-        Self::handle_received(self, count, now);
-    }
-
-    fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        Self::transmit_slices(self, slices)
-    }
-
-    fn handle_transmitted(&mut self, count: usize, now: Instant) {
-        Self::handle_transmitted(self, count, now);
-    }
-
-    fn is_flushed(&self) -> bool {
-        Self::is_flushed(self)
-    }
-
-    fn handle_wake(&mut self, now: Instant) {
-        Self::handle_wake(self, now);
-    }
-
-    fn next_timeout(&self) -> Option<Instant> {
-        Self::next_timeout(self)
-    }
-
-    fn handle_timeout(&mut self, now: Instant) {
-        Self::handle_timeout(self, now);
-    }
-
-    fn handle_disconnected(&mut self, now: Instant) {
-        Self::handle_disconnected(self, now);
     }
 
     fn needs_policy(&self) -> bool {

@@ -60,8 +60,8 @@ use gemel_iscsi::login::{LoginClaim, LoginFailure, LoginRandom, SessionKind, Ses
 use gemel_iscsi::pdu::login::LoginStatus;
 use gemel_iscsi::policy::{LoginPolicy, Portal};
 use gemel_iscsi::sessions::{Admission, ConnectionId, Sessions};
-use gemel_iscsi::settings::{DigestOffer, TargetSettings};
-use gemel_node::config::{Config, Digest, IscsiConfig};
+use gemel_iscsi::settings::TargetSettings;
+use gemel_node::config::{Config, IscsiConfig};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventReporter;
 use gemel_node::faults::Faults;
@@ -525,17 +525,12 @@ fn fill_random(bytes: &mut [u8]) {
 
 fn settings(config: &Config) -> TargetSettings {
     let iscsi = &config.iscsi;
-    let offer = |digest| match digest {
-        Digest::Allow => DigestOffer::Allow,
-        Digest::Prefer => DigestOffer::Prefer,
-        Digest::Refuse => DigestOffer::Refuse,
-    };
     TargetSettings {
         // Bounded by the configuration to 1024.
         queue_depth: iscsi.queue_depth.get() as u32,
         transfer_length: gemel_scsi::limits::TRANSFER_BYTES,
-        header_digest: offer(iscsi.header_digest),
-        data_digest: offer(iscsi.data_digest),
+        header_digest: iscsi.header_digest,
+        data_digest: iscsi.data_digest,
         login_timeout: config.login_timeout(),
         ping_interval: Duration::from_secs(iscsi.keepalive_interval_s.get()),
         ping_timeout: Duration::from_secs(iscsi.keepalive_timeout_s.get()),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::credentials::for_iscsi;
 use super::hosts::Hosts;
 use super::portals::Portals;
 use super::refusals::Refusals;
@@ -11,8 +10,7 @@ use super::targets::{Target, Targets};
 use gemel_base::units::VolumeId;
 use gemel_iscsi::names::IscsiName;
 use gemel_iscsi::policy::{
-    Authentication, Authorization, ChapCredential, ChapSecret, Credentials, DiscoveredTarget, LoginPolicy,
-    Portal,
+    Authentication, Authorization, ChapCredential, Credentials, DiscoveredTarget, LoginPolicy, Portal,
 };
 
 /// The policy of a node, from its access rules and volumes.
@@ -22,7 +20,7 @@ pub struct Policy {
     refusals: Rc<Refusals>,
     hosts: Rc<Hosts>,
     /// A random secret that makes CHAP fail for initiators that have no secret and must be rejected.
-    impossible: ChapSecret,
+    impossible: [u8; 32],
 }
 
 impl Policy {
@@ -34,14 +32,13 @@ impl Policy {
         hosts: Rc<Hosts>,
         random: [u8; 32],
     ) -> Self {
-        let impossible = ChapSecret::new(random);
-        Self { targets, portals, refusals, hosts, impossible }
+        Self { targets, portals, refusals, hosts, impossible: random }
     }
 }
 
 impl LoginPolicy for Policy {
     fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials> {
-        self.targets.access.former_chap(initiator.as_str()).into_iter().map(for_iscsi).collect()
+        self.targets.access.former_chap(initiator.as_str())
     }
 
     fn may_be_outdated(&self) -> bool {
@@ -52,11 +49,11 @@ impl LoginPolicy for Policy {
         let rule = self.targets.access.chap(initiator.as_str());
         let is_refused =
             rule.as_ref().map_or(self.targets.access.require_chap, |rule| rule.secrets.is_none());
-        match rule.and_then(|rule| rule.secrets).map(for_iscsi) {
+        match rule.and_then(|rule| rule.secrets) {
             Some(Credentials { incoming, outgoing }) => Authentication::Chap { incoming, outgoing },
             // Fail like a wrong secret, so as not to reveal which initiators have one.
             None if is_refused => Authentication::Chap {
-                incoming: ChapCredential { name: initiator.to_string(), secret: self.impossible.clone() },
+                incoming: ChapCredential { name: initiator.to_string(), secret: self.impossible.into() },
                 outgoing: None,
             },
             None => Authentication::None,

@@ -299,7 +299,7 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(60);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gemel_node::engine::ChapSecrets;
+    use gemel_node::engine::{ChapCredential, Credentials};
 
     fn after(minutes: u64) -> Instant {
         Instant(Duration::from_secs(minutes * 60).as_nanos() as u64)
@@ -344,7 +344,10 @@ mod tests {
     #[test]
     fn each_refusal_has_its_cause() {
         let rule = |has_secrets: bool| {
-            let secrets = ChapSecrets { incoming: ("host".to_owned(), Vec::new()), outgoing: None };
+            let secrets = Credentials {
+                incoming: ChapCredential { name: "host".to_owned(), secret: Vec::new() },
+                outgoing: None,
+            };
             ChapRule { initiator: "iqn.a".to_owned(), secrets: has_secrets.then_some(secrets) }
         };
         let cause = |fault: LoginFault, chap: Option<bool>| {

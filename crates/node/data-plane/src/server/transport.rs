@@ -24,13 +24,12 @@ use crate::clock;
 use gemel_base::buffer::BufferPool;
 use gemel_base::read_plan::Transfer;
 use gemel_base::runtime::Instant;
+use gemel_base::stream_machine::StreamMachine;
 
 /// The state machine of a protocol's connection.
-pub trait Machine: Sized + 'static {
+pub trait Machine: StreamMachine<Event: Send> + Sized + 'static {
     /// Identifies a command.
     type Task: Copy + Eq + Hash + Send + Unpin;
-    /// What it tells the session half.
-    type Event: Send;
     /// What the session half tells it.
     type Instruction: Send;
     /// The machine between two threads.
@@ -45,17 +44,6 @@ pub trait Machine: Sized + 'static {
     fn apply(&mut self, instruction: Self::Instruction, now: Instant);
     /// Applies [`Self::read_done`].
     fn complete_read(&mut self, task: Self::Task, data: &[Bytes], now: Instant);
-    fn poll_event(&mut self) -> Option<Self::Event>;
-    fn receive_buffer(&mut self) -> &mut [u8];
-    fn handle_received(&mut self, count: usize, now: Instant);
-    fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize;
-    fn handle_transmitted(&mut self, count: usize, now: Instant);
-    fn is_flushed(&self) -> bool;
-    fn handle_disconnected(&mut self, now: Instant);
-    /// Memory may have become available.
-    fn handle_wake(&mut self, now: Instant);
-    fn next_timeout(&self) -> Option<Instant>;
-    fn handle_timeout(&mut self, now: Instant);
     fn is_closing(&self) -> bool;
     fn is_disconnected(&self) -> bool;
     /// Whether it must be on the ordering thread to go on.

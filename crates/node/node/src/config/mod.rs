@@ -32,7 +32,7 @@ use gemel_peer::settings::PeerSettings;
 pub use gemel_service::config::ConfigError;
 use gemel_service::config::ConfigFile;
 
-pub use protocols::{Digest, IscsiConfig, NvmeConfig};
+pub use protocols::{IscsiConfig, NvmeConfig};
 pub use values::{Bounded, ByteSize};
 
 /// Default path of the configuration file.

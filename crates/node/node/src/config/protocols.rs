@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use serde::Deserialize;
 
 use super::{Bounded, ByteSize};
+use gemel_iscsi::settings::DigestOffer;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -13,8 +14,8 @@ pub struct IscsiConfig {
     pub portals: Vec<SocketAddr>,
     /// Maximum number of outstanding commands per session.
     pub queue_depth: Bounded<1, 1024>,
-    pub header_digest: Digest,
-    pub data_digest: Digest,
+    pub header_digest: DigestOffer,
+    pub data_digest: DigestOffer,
     /// Refuses initiators for which no CHAP secret is set.
     pub require_chap: bool,
     /// Maximum number of sessions, excluding discovery sessions. Without the key, the limit follows the memory.
@@ -48,25 +49,13 @@ pub struct NvmeConfig {
     pub portals: Vec<SocketAddr>,
 }
 
-/// How CRC-32C digests (RFC 7143 section 13.1) are negotiated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Digest {
-    /// Follow the initiator's preference.
-    Allow,
-    /// Use digests whenever the initiator supports them.
-    Prefer,
-    /// Never use digests.
-    Refuse,
-}
-
 impl Default for IscsiConfig {
     fn default() -> Self {
         Self {
             portals: vec![SocketAddr::from(([0u16; 8], 3260))],
             queue_depth: Bounded::new(128),
-            header_digest: Digest::Allow,
-            data_digest: Digest::Allow,
+            header_digest: DigestOffer::Allow,
+            data_digest: DigestOffer::Allow,
             require_chap: false,
             max_sessions: None,
             max_logins_in_progress: Bounded::new(64),

@@ -1,9 +1,9 @@
 //! Pings, text, logout and asynchronous messages in full feature phase.
 
 use super::Channel;
+use super::discovery;
 use super::event::{CloseReason, Event};
 use super::full_feature::{FullFeature, Ping};
-use super::{after, discovery};
 use crate::pdu::{
     AsynchronousEvent, AsynchronousMessage, InitiatorTaskTag, LogoutReason, LogoutRequest, LogoutResponse,
     LogoutResult, NopIn, NopOut, RejectReason, TargetTransferTag, TextRequest, TextResponse,
@@ -125,7 +125,7 @@ impl FullFeature {
             return;
         }
         let time = self.basis.settings.logout_timeout;
-        self.logout_deadline = Some(after(channel.now, time));
+        self.logout_deadline = Some(channel.now.after(time));
         let within_s = u16::try_from(time.as_secs().max(1)).unwrap_or(u16::MAX);
         self.send_asynchronous(channel, AsynchronousEvent::LogoutRequested { within_s });
     }

@@ -12,7 +12,7 @@ use super::management::PendingManagement;
 use super::receive::Destination;
 use super::task::{BoxedTask, Task, TaskStage, Tasks};
 use super::window::{Window, WindowPosition};
-use super::{Channel, Resources, after};
+use super::{Channel, Resources};
 use crate::login::{SessionKind, SessionRequest};
 use crate::pdu::login::LoginRequest;
 use crate::pdu::{
@@ -127,8 +127,8 @@ impl FullFeature {
         now: Instant,
     ) -> Self {
         let window = Window::new(command_sn, basis.settings.queue_depth);
-        let next_check = after(now, basis.settings.ping_interval);
-        let expiry = (session.kind == SessionKind::Discovery).then(|| after(now, DISCOVERY_TIME));
+        let next_check = now.after(basis.settings.ping_interval);
+        let expiry = (session.kind == SessionKind::Discovery).then(|| now.after(DISCOVERY_TIME));
         Self {
             basis,
             session,
@@ -341,7 +341,7 @@ impl FullFeature {
     }
 
     pub(super) fn next_timeout(&self) -> Instant {
-        let ping = self.ping.as_ref().map(|ping| after(ping.sent, self.basis.settings.ping_timeout));
+        let ping = self.ping.as_ref().map(|ping| ping.sent.after(self.basis.settings.ping_timeout));
         [ping, self.logout_deadline, self.expiry].into_iter().flatten().fold(self.next_check, Instant::min)
     }
 
@@ -367,7 +367,7 @@ impl FullFeature {
         if now < self.next_check {
             return;
         }
-        self.next_check = after(now, ping_interval);
+        self.next_check = now.after(ping_interval);
         let timeout = ping_interval + ping_timeout;
         if self.is_stalled(channel, timeout) {
             return channel.close(CloseReason::Stalled);

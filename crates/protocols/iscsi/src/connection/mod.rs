@@ -66,6 +66,7 @@ use super::sessions::Tsih;
 use super::settings::{DEFAULT_DATA_SEGMENT_LENGTH, Parameters, TargetSettings};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
+use gemel_base::stream_machine::StreamMachine;
 pub use response::complete_read;
 
 /// The dependencies of a new connection.
@@ -170,7 +171,7 @@ impl Connection {
             receptions: 0,
             last_transmitted: now,
         };
-        let deadline = after(now, settings.login_timeout);
+        let deadline = now.after(settings.login_timeout);
         let login =
             Login::new(LoginContext { settings: settings.clone(), policy, portal: portal.clone(), random });
         let basis = Resources {
@@ -186,61 +187,6 @@ impl Connection {
         };
         let phase = Phase::Login(Box::new(LoginPhase { login, deadline, basis }));
         Self { channel, phase, failed: None }
-    }
-
-    /// The buffer to read into. It is empty while reading is paused, and any other call may end the pause.
-    pub fn receive_buffer(&mut self) -> &mut [u8] {
-        if self.is_paused() { &mut [] } else { self.channel.receiver.buffer() }
-    }
-
-    /// Reports that `count` bytes were read into the start of the last [`Self::receive_buffer`]. Zero means that there
-    /// was nothing to read, not that the stream has ended, and releases the buffer.
-    ///
-    /// # Panics
-    /// If that buffer was shorter.
-    pub fn handle_received(&mut self, count: usize, now: Instant) {
-        self.channel.now = now;
-        if count > 0 {
-            self.channel.last_received = now;
-            self.channel.receptions += 1;
-            self.channel.receiver.filled(count);
-        }
-        self.advance();
-    }
-
-    /// The stream has ended or failed.
-    pub fn handle_disconnected(&mut self, now: Instant) {
-        self.channel.now = now;
-        self.close(CloseReason::Disconnected);
-        self.channel.transmitter.clear();
-    }
-
-    /// The next effect.
-    pub fn poll_event(&mut self) -> Option<Event> {
-        self.channel.events.pop_front()
-    }
-
-    /// Fills `slices` with the next bytes to send, and returns the number of slices used.
-    pub fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.channel.transmitter.slices(slices)
-    }
-
-    /// Reports that the first `count` bytes from [`Self::transmit_slices`] were sent.
-    ///
-    /// # Panics
-    /// If there were fewer bytes.
-    pub fn handle_transmitted(&mut self, count: usize, now: Instant) {
-        self.channel.now = now;
-        if count > 0 {
-            self.channel.last_transmitted = now;
-        }
-        self.channel.transmitter.advance(count);
-        self.advance();
-    }
-
-    /// Whether there is nothing to send.
-    pub fn is_flushed(&self) -> bool {
-        self.channel.transmitter.is_empty()
     }
 
     /// Whether the driver holds no command.
@@ -351,48 +297,6 @@ impl Connection {
             full.announce_drop(&mut self.channel);
         }
         self.close(reason);
-    }
-
-    /// Retries the commands that are waiting for memory.
-    pub fn handle_wake(&mut self, now: Instant) {
-        self.channel.now = now;
-        if let Phase::FullFeature(full) = &mut self.phase {
-            full.release_throttled(&mut self.channel);
-            full.handle_memory(&mut self.channel);
-        }
-        self.advance();
-    }
-
-    /// When to call [`Self::handle_timeout`] next.
-    pub fn next_timeout(&self) -> Option<Instant> {
-        if self.channel.closing.is_some() {
-            let is_flushed = self.channel.transmitter.is_empty();
-            return (!is_flushed).then(|| after(self.channel.closing_since, FLUSH_TIME));
-        }
-        match &self.phase {
-            Phase::Login(login) => Some(login.deadline),
-            Phase::FullFeature(full) => Some(full.next_timeout()),
-            Phase::Admission(admission) => Some(admission.deadline),
-            Phase::Ended => None,
-        }
-    }
-
-    /// Handles expired timers.
-    pub fn handle_timeout(&mut self, now: Instant) {
-        self.channel.now = now;
-        if self.channel.closing.is_some() {
-            if now >= after(self.channel.closing_since, FLUSH_TIME) {
-                self.channel.transmitter.clear();
-            }
-            return;
-        }
-        match &mut self.phase {
-            Phase::Login(login) if now >= login.deadline => self.close(CloseReason::LoginTimeout),
-            Phase::Admission(admission) if now >= admission.deadline => self.close(CloseReason::LoginTimeout),
-            Phase::FullFeature(full) => full.handle_timeout(&mut self.channel),
-            _ => {}
-        }
-        self.advance();
     }
 
     /// Whether the processing of received bytes is paused.
@@ -529,6 +433,90 @@ impl Connection {
     }
 }
 
+impl StreamMachine for Connection {
+    type Event = Event;
+
+    fn receive_buffer(&mut self) -> &mut [u8] {
+        if self.is_paused() { &mut [] } else { self.channel.receiver.buffer() }
+    }
+
+    fn handle_received(&mut self, count: usize, now: Instant) {
+        self.channel.now = now;
+        if count > 0 {
+            self.channel.last_received = now;
+            self.channel.receptions += 1;
+            self.channel.receiver.filled(count);
+        }
+        self.advance();
+    }
+
+    fn handle_disconnected(&mut self, now: Instant) {
+        self.channel.now = now;
+        self.close(CloseReason::Disconnected);
+        self.channel.transmitter.clear();
+    }
+
+    fn poll_event(&mut self) -> Option<Event> {
+        self.channel.events.pop_front()
+    }
+
+    fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        self.channel.transmitter.slices(slices)
+    }
+
+    fn handle_transmitted(&mut self, count: usize, now: Instant) {
+        self.channel.now = now;
+        if count > 0 {
+            self.channel.last_transmitted = now;
+        }
+        self.channel.transmitter.advance(count);
+        self.advance();
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.channel.transmitter.is_empty()
+    }
+
+    fn handle_wake(&mut self, now: Instant) {
+        self.channel.now = now;
+        if let Phase::FullFeature(full) = &mut self.phase {
+            full.release_throttled(&mut self.channel);
+            full.handle_memory(&mut self.channel);
+        }
+        self.advance();
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        if self.channel.closing.is_some() {
+            let is_flushed = self.channel.transmitter.is_empty();
+            return (!is_flushed).then(|| self.channel.closing_since.after(FLUSH_TIME));
+        }
+        match &self.phase {
+            Phase::Login(login) => Some(login.deadline),
+            Phase::FullFeature(full) => Some(full.next_timeout()),
+            Phase::Admission(admission) => Some(admission.deadline),
+            Phase::Ended => None,
+        }
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.channel.now = now;
+        if self.channel.closing.is_some() {
+            if now >= self.channel.closing_since.after(FLUSH_TIME) {
+                self.channel.transmitter.clear();
+            }
+            return;
+        }
+        match &mut self.phase {
+            Phase::Login(login) if now >= login.deadline => self.close(CloseReason::LoginTimeout),
+            Phase::Admission(admission) if now >= admission.deadline => self.close(CloseReason::LoginTimeout),
+            Phase::FullFeature(full) => full.handle_timeout(&mut self.channel),
+            _ => {}
+        }
+        self.advance();
+    }
+}
+
 impl Channel {
     /// Starts closing, unless that has already begun.
     fn close(&mut self, reason: CloseReason) {
@@ -561,11 +549,6 @@ impl Channel {
 fn largest_transfer(budget: &DataBudget) -> u32 {
     let power = (budget.largest_charge() / 2).checked_ilog2().unwrap_or(0);
     1u32.checked_shl(power).unwrap_or(u32::MAX)
-}
-
-/// The instant `duration` after `start`.
-fn after(start: Instant, duration: std::time::Duration) -> Instant {
-    Instant(start.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
 }
 
 /// Ring size during login. The largest login PDU fits.

@@ -10,7 +10,6 @@
 //! The driver moves the bytes: it fills [`Connection::receive_space`], sends the bytes from
 //! [`Connection::transmit_slices`], and polls events.
 
-mod challenge;
 mod connection;
 mod login;
 mod stream;
@@ -19,7 +18,7 @@ mod tests;
 
 use bytes::Bytes;
 
-pub use challenge::ChapSecret;
+pub use crate::policy::ChapCredential;
 pub use connection::{Connection, Serials};
 pub use login::{Login, LoginProgress, foreign_login, parse_keys, parse_keys_lossy};
 use stream::{ReceiveBuffer, TransmitQueue};
@@ -38,9 +37,9 @@ pub struct LoginSettings {
     /// Which session of this initiator it is.
     pub isid: Isid,
     /// The initiator's secret, if the target requires CHAP.
-    pub chap: Option<ChapSecret>,
+    pub chap: Option<ChapCredential>,
     /// Secret that the target has to prove (mutual CHAP).
-    pub mutual_chap: Option<ChapSecret>,
+    pub mutual_chap: Option<ChapCredential>,
     /// Digests to ask for; the target may refuse them.
     pub digests: Digests,
     /// MaxRecvDataSegmentLength that is declared, in bytes.

@@ -28,7 +28,7 @@ fn a_login_negotiates_downwards() {
 #[test]
 fn unusual_but_legal_answers_are_accepted() {
     let mut settings = LoginSettings::normal("iqn.i", "iqn.t");
-    settings.chap = Some(ChapSecret { name: "me".into(), secret: b"secret".into() });
+    settings.chap = Some(ChapCredential { name: "me".into(), secret: b"secret".into() });
     let mut progress = LoginProgress::Negotiating(foreign_login(settings, [1; 16]));
     let proof = hex::encode(crate::login::chap::Algorithm::Md5.response(16, b"secret", b"abc"));
     let operational = "FirstBurstLength=Irrelevant\0MaxBurstLength=0x10000\0HeaderDigest=CRC32C";
@@ -52,7 +52,7 @@ fn unusual_but_legal_answers_are_accepted() {
 
 #[test]
 fn a_target_cannot_skip_mutual_chap() {
-    let secret = Some(ChapSecret { name: "me".into(), secret: b"secret".into() });
+    let secret = Some(ChapCredential { name: "me".into(), secret: b"secret".into() });
     let mut settings = LoginSettings::normal("iqn.i", "iqn.t");
     (settings.chap, settings.mutual_chap) = (secret.clone(), secret);
     let (mut login, next) = (foreign_login(settings, [1; 16]), Some(Stage::Operational));

@@ -3,8 +3,6 @@
 use sha3::digest::Digest;
 use subtle::ConstantTimeEq;
 
-use crate::policy::ChapSecret;
-
 /// Longest challenge in bytes (section 12.1.3).
 pub(super) const MAXIMUM_CHALLENGE_LENGTH: usize = 1024;
 /// Longest response of any algorithm here, in bytes.
@@ -66,8 +64,8 @@ pub(super) struct Challenge {
 
 impl Challenge {
     /// Whether `response` is correct for `secret`. The comparison takes constant time.
-    pub(super) fn accepts(&self, secret: &ChapSecret, response: &[u8]) -> bool {
-        let expected = self.algorithm.response(self.identifier, secret.reveal(), &self.bytes);
+    pub(super) fn accepts(&self, secret: &[u8], response: &[u8]) -> bool {
+        let expected = self.algorithm.response(self.identifier, secret, &self.bytes);
         expected.ct_eq(response).into()
     }
 }
@@ -79,11 +77,10 @@ mod tests {
     #[test]
     fn responses_match_independent_vectors() {
         // Made with Python's hashlib from identifier 0x27, the secret and challenge below.
-        let secret = ChapSecret::new("a secret of some length");
+        let secret = b"a secret of some length";
         let challenge: Vec<u8> = (0..16).collect();
-        let response = |algorithm: Algorithm| {
-            crate::text::binary_text(&algorithm.response(0x27, secret.reveal(), &challenge))
-        };
+        let response =
+            |algorithm: Algorithm| crate::text::binary_text(&algorithm.response(0x27, secret, &challenge));
         assert_eq!(response(Algorithm::Md5), "0x572f18bd02f60f7050425e51ae526b4d");
         assert_eq!(response(Algorithm::Sha1), "0xb61f98cf58eed2c3f39b9ee0127391e84ab54f37");
         assert_eq!(
@@ -98,26 +95,28 @@ mod tests {
 
     #[test]
     fn only_the_right_response_is_accepted() {
-        let secret = ChapSecret::new("secret");
+        let secret = b"secret";
         for number in 5..=8 {
             let algorithm = Algorithm::of_number(number).unwrap();
             let challenge = Challenge { algorithm, identifier: 9, bytes: vec![7; 16] };
-            let right = algorithm.response(9, secret.reveal(), &[7; 16]);
+            let right = algorithm.response(9, secret, &[7; 16]);
             assert_eq!(right.len(), algorithm.length());
-            assert!(challenge.accepts(&secret, &right));
-            assert!(!challenge.accepts(&secret, &right[1..]));
-            assert!(!challenge.accepts(&secret, &[]));
-            assert!(!challenge.accepts(&ChapSecret::new("Secret"), &right));
+            assert!(challenge.accepts(secret, &right));
+            assert!(!challenge.accepts(secret, &right[1..]));
+            assert!(!challenge.accepts(secret, &[]));
+            assert!(!challenge.accepts(b"Secret", &right));
             for bit in 0..right.len() * 8 {
                 let mut wrong = right.clone();
                 wrong[bit / 8] ^= 1 << (bit % 8);
-                assert!(!challenge.accepts(&secret, &wrong));
+                assert!(!challenge.accepts(secret, &wrong));
             }
         }
     }
 
     #[test]
     fn a_secret_does_not_show_itself() {
-        assert!(!format!("{:?}", ChapSecret::new("topsecret")).contains("topsecret"));
+        let credential =
+            crate::policy::ChapCredential { name: "host".to_owned(), secret: b"topsecret".into() };
+        assert_eq!(format!("{credential:?}"), "ChapCredential(host)");
     }
 }

@@ -161,7 +161,7 @@ fn answer_challenge(
         // with our own responses (sections 9.2.1 and 12.1.3).
         return Err(LoginFault::Reflection.into());
     }
-    let response = challenge.algorithm.response(identifier, outgoing.secret.reveal(), &theirs);
+    let response = challenge.algorithm.response(identifier, &outgoing.secret, &theirs);
     reply.push("CHAP_N", &outgoing.name);
     reply.push("CHAP_R", &binary_text(&response));
     Ok(())

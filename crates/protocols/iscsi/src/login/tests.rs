@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::chap::Algorithm;
 use super::*;
-use crate::policy::{ChapCredential, ChapSecret, DiscoveredTarget};
+use crate::policy::{ChapCredential, DiscoveredTarget};
 use crate::text::binary_text;
 
 const HOST: &str = "iqn.2026-11.example:host";
@@ -25,7 +25,7 @@ impl LoginPolicy for Policy {
 }
 
 fn credential(name: &str, secret: &str) -> ChapCredential {
-    ChapCredential { name: name.to_owned(), secret: ChapSecret::new(secret) }
+    ChapCredential { name: name.to_owned(), secret: secret.into() }
 }
 
 fn chap(outgoing: Option<ChapCredential>) -> Authentication {

@@ -24,6 +24,7 @@ use gemel_base::budget::{Charge, ChargeKind, DataBudget, MemberBudget};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::checksum::Crc32c;
 use gemel_base::runtime::Instant;
+use gemel_base::stream_machine::StreamMachine;
 use gemel_throttle::{Permit, Throttle};
 use receive::{Received, Receiver};
 use throttling::Throttled;
@@ -156,36 +157,6 @@ impl Connection {
         }
     }
 
-    /// Where the next bytes go.
-    pub fn receive_buffer(&mut self) -> &mut [u8] {
-        if self.closing.is_some() { &mut [] } else { self.receiver.buffer() }
-    }
-
-    /// `count` bytes were written to [`Self::receive_buffer`]. Zero means that none were available.
-    pub fn handle_received(&mut self, count: usize, now: Instant) {
-        self.receiver.filled(count);
-        while self.closing.is_none() {
-            let handled = match self.receiver.poll(self.format.unwrap_or_default()) {
-                Ok(None) => break,
-                Ok(Some(Received::Header(lengths, header))) => self.handle_header(lengths, &header, now),
-                Ok(Some(Received::Data { id, buffer, is_intact })) => {
-                    self.handle_data(id, buffer, is_intact, now);
-                    Ok(())
-                }
-                Err(fault) => Err(fault),
-            };
-            if let Err(fault) = handled {
-                // A host repeats its writes on another path as soon as it learns of the fault. So a queue that may have writes
-                // is only closed, which waits until they have ended (I16).
-                if !self.is_admitted {
-                    self.put((pdu::CONTROLLER_TERMINATION, 0), &[fault as u8]);
-                }
-                self.close(CloseReason::Fault(fault), now);
-            }
-        }
-        self.receiver.rest();
-    }
-
     /// Completes a request.
     pub fn complete(&mut self, id: u16, reply: Reply) {
         self.complete_with(id, &reply, &reply.data);
@@ -211,58 +182,6 @@ impl Connection {
         if let Some(second) = self.tasks.remove(&id).and_then(|task| task.partner) {
             self.tasks.remove(&second);
         }
-    }
-
-    /// The next event.
-    pub fn poll_event(&mut self) -> Option<Event> {
-        self.events.pop_front()
-    }
-
-    /// Fills `slices` with the next bytes to send, and returns how many it has filled.
-    pub fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.transmitter.slices(slices)
-    }
-
-    /// `count` of those bytes were sent.
-    pub fn handle_transmitted(&mut self, count: usize) {
-        self.transmitter.advance(count);
-    }
-
-    /// Whether there is nothing to send.
-    pub fn is_flushed(&self) -> bool {
-        self.transmitter.is_empty()
-    }
-
-    /// Memory or a permit may have become available.
-    pub fn handle_wake(&mut self, now: Instant) {
-        self.release_throttled(now);
-        while let Some(id) = self.waiting.front().copied() {
-            // Its volume may have got a limit meanwhile.
-            if !self.hold_back(id, None, now) {
-                if !self.charge(id, ChargeKind::Waiting) {
-                    break;
-                }
-                self.proceed(id, now);
-            }
-            self.waiting.pop_front();
-            self.budget.stop_waiting();
-        }
-        if !self.waiting.is_empty() {
-            self.budget.wait();
-        }
-    }
-
-    /// When to call [`Self::handle_timeout`].
-    pub fn next_timeout(&self) -> Option<Instant> {
-        self.deadline.into_iter().chain(self.throttled.first().map(|held| held.deadline)).min()
-    }
-
-    /// Handles the deadlines that have passed.
-    pub fn handle_timeout(&mut self, now: Instant) {
-        if self.deadline.is_some_and(|deadline| deadline <= now) {
-            self.close(CloseReason::Timeout, now);
-        }
-        self.release_throttled(now);
     }
 
     /// Ends the connection. Requests that have not been polled are dropped.
@@ -525,6 +444,87 @@ impl Connection {
 
     fn task(&mut self, id: u16) -> &mut Task {
         self.tasks.get_mut(&id).expect("a task stays until it is completed")
+    }
+}
+
+impl StreamMachine for Connection {
+    type Event = Event;
+
+    fn receive_buffer(&mut self) -> &mut [u8] {
+        if self.closing.is_some() { &mut [] } else { self.receiver.buffer() }
+    }
+
+    fn handle_received(&mut self, count: usize, now: Instant) {
+        self.receiver.filled(count);
+        while self.closing.is_none() {
+            let handled = match self.receiver.poll(self.format.unwrap_or_default()) {
+                Ok(None) => break,
+                Ok(Some(Received::Header(lengths, header))) => self.handle_header(lengths, &header, now),
+                Ok(Some(Received::Data { id, buffer, is_intact })) => {
+                    self.handle_data(id, buffer, is_intact, now);
+                    Ok(())
+                }
+                Err(fault) => Err(fault),
+            };
+            if let Err(fault) = handled {
+                // A host repeats its writes on another path as soon as it learns of the fault. So a queue that may have writes
+                // is only closed, which waits until they have ended (I16).
+                if !self.is_admitted {
+                    self.put((pdu::CONTROLLER_TERMINATION, 0), &[fault as u8]);
+                }
+                self.close(CloseReason::Fault(fault), now);
+            }
+        }
+        self.receiver.rest();
+    }
+
+    fn handle_disconnected(&mut self, now: Instant) {
+        self.close(CloseReason::Disconnected, now);
+    }
+
+    fn poll_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        self.transmitter.slices(slices)
+    }
+
+    fn handle_transmitted(&mut self, count: usize, _: Instant) {
+        self.transmitter.advance(count);
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.transmitter.is_empty()
+    }
+
+    fn handle_wake(&mut self, now: Instant) {
+        self.release_throttled(now);
+        while let Some(id) = self.waiting.front().copied() {
+            // Its volume may have got a limit meanwhile.
+            if !self.hold_back(id, None, now) {
+                if !self.charge(id, ChargeKind::Waiting) {
+                    break;
+                }
+                self.proceed(id, now);
+            }
+            self.waiting.pop_front();
+            self.budget.stop_waiting();
+        }
+        if !self.waiting.is_empty() {
+            self.budget.wait();
+        }
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.deadline.into_iter().chain(self.throttled.first().map(|held| held.deadline)).min()
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            self.close(CloseReason::Timeout, now);
+        }
+        self.release_throttled(now);
     }
 }
 

@@ -158,9 +158,9 @@ impl Index {
         for (block, fence) in (0..).zip(&self.fences) {
             let ((volume, address), reach) = (self.fence(block), u128::from(fence & 3) << 1);
             if volume == before.0 && address >= before.1 {
-                put_varint(&mut fences, u128::from(address - before.1) << 3 | reach);
+                fences.put_varint(u128::from(address - before.1) << 3 | reach);
             } else {
-                put_varint(&mut fences, u128::from(address) << 3 | reach | 1);
+                fences.put_varint(u128::from(address) << 3 | reach | 1);
                 fences.put_u32(volume.0);
             }
             before = (volume, address);
@@ -190,7 +190,7 @@ impl Index {
 
 fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
     let mut reader = Reader::new(bytes);
-    let value = read_varint(&mut reader)?;
+    let value = reader.varint(MAX_VARINT_BYTES)?;
     let reach = (value >> 1 & 3) as u8;
     let number = (value >> 3) as u64;
     let key = match value & 1 {
@@ -200,26 +200,7 @@ fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
     Ok((Fence { key, reach }, &bytes[bytes.len() - reader.remaining()..]))
 }
 
-fn put_varint(bytes: &mut Vec<u8>, mut value: u128) {
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
-}
-
-fn read_varint(reader: &mut Reader<'_>) -> Result<u128, CutShort> {
-    let (mut value, mut shift) = (0u128, 0);
-    loop {
-        let byte = reader.u8()?;
-        value |= u128::from(byte & 0x7f) << shift;
-        shift += 7;
-        if byte < 0x80 || shift > 70 {
-            return Ok(value);
-        }
-    }
-}
-
+const MAX_VARINT_BYTES: u32 = 11;
 const MAX_DISTANCE: u64 = (1 << 30) - 1;
 const NO_KEY: Key = (VolumeId(0), 0);
 

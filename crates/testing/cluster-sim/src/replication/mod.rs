@@ -312,7 +312,7 @@ impl Sites {
         };
         let shown = |id| {
             let shown = self.state_of(is_third, |state| state.replication(id)?.shown().cloned());
-            shown.filter(|point| point.cut.is_some()).map(|point| (id, Some(point.version.into())))
+            shown.filter(|point| point.cut.is_some()).map(|point| (id, Some(point.version)))
         };
         let at = match [shown(one), shown(other)] {
             [None, None] => return Ok(None),

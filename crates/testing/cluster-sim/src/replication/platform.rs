@@ -42,7 +42,7 @@ pub(super) async fn live(sites: Rc<Sites>) -> Result<(), String> {
     sites.until_protected(false).await?;
     sites.hand_over(false).await?;
     for (id, version) in points {
-        sites.read_at(true, id, Some(version.into())).await?;
+        sites.read_at(true, id, Some(version)).await?;
     }
     if cluster.random.coin() {
         sites.make_home().await?;

@@ -136,7 +136,7 @@ impl Site for SimSite {
             name: name.clone(),
             origin,
             expected_epoch,
-            snapshot: snapshot.into(),
+            snapshot,
             snapshot_name,
             created_unix_ms: 1,
         };

@@ -167,7 +167,7 @@ impl Walk {
             let replica = self.sites.state_of(true, |state| {
                 let replica = state.volume(&own.remote_volume)?.id;
                 let theirs = state.replication(replica).filter(|theirs| theirs.id == own.id)?;
-                Some((replica, theirs.group, theirs.shown()?.version.into()))
+                Some((replica, theirs.group, theirs.shown()?.version))
             });
             let Some((replica, group, at)) = replica else { return false };
             if self.read(true, replica, Some(at)).await != self.read(false, id, None).await {

@@ -67,8 +67,7 @@ fn a_detach_ends_after_any_loss() {
     {
         run(is_unlinking, loss, async |cluster| {
             finish(cluster).await.unwrap();
-            let (snapshot, name) =
-                (cluster.take_snapshot(VOLUME).await.unwrap().into(), "clone".parse().unwrap());
+            let (snapshot, name) = (cluster.take_snapshot(VOLUME).await.unwrap(), "clone".parse().unwrap());
             let expected_epoch = cluster.record(VOLUME).unwrap().epoch;
             propose(
                 cluster,
@@ -111,7 +110,7 @@ fn a_group_rollback_ends_after_any_loss() {
                 discard: false,
             };
             for volume in VOLUMES {
-                plan.targets.insert(volume, cluster.take_snapshot(volume).await.unwrap().into());
+                plan.targets.insert(volume, cluster.take_snapshot(volume).await.unwrap());
             }
             propose(cluster, GroupCommand::Begin(1, plan).into_command()).await;
             reach(cluster, |state| state.group_rollbacks()[&1].phase == phase).await;

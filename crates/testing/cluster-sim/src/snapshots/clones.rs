@@ -89,7 +89,7 @@ impl Cluster {
             name: clone_name(known),
             origin: known.volume,
             expected_epoch: record.epoch,
-            snapshot: version.into(),
+            snapshot: version,
             snapshot_name: known.name.clone(),
             created_unix_ms: 1,
         };

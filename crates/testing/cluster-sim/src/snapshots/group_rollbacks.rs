@@ -54,7 +54,7 @@ impl Cluster {
             for blocks in self.used() {
                 self.read_snapshot(known, blocks).await.then_some(())?;
             }
-            targets.insert(volume, known.version.get()?.into());
+            targets.insert(volume, known.version.get()?);
             chosen.push(known.clone());
         }
         let (id, target_name) = (self.oracle.tick(), chosen[0].name.clone());

@@ -14,8 +14,8 @@ const FOLDERS: &[&str] =
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
     &["message"],
-    &["base", "service", "admission", "threads", "protocol-model"],
-    &["throttle", "version"],
+    &["base", "service", "threads", "protocol-model"],
+    &["throttle", "version", "admission"],
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "initiator", "counterparts", "migration"],
     &["map"],

@@ -107,10 +107,61 @@ fn every_warning_and_error_is_a_condition_or_an_act_and_is_in_the_runbook() {
     };
     let missing: Vec<_> = kinds.iter().filter(is_missing).collect();
     assert!(missing.is_empty(), "{missing:?}");
-    let is_unclear =
-        |kind: &&String| Kind::lasting_after(kind).is_some() == Kind::ACTS.contains(&kind.as_str());
+    let is_unclear = |kind: &&String| lasting_after(kind).is_some() == ACTS.contains(&kind.as_str());
     assert_eq!(Vec::from_iter(kinds.iter().filter(is_unclear)), [""; 0]);
 }
+
+/// The kind that shows the state which a warning or an error reports, for as long as that lasts.
+fn lasting_after(event: &str) -> Option<Kind> {
+    let other = match event {
+        "alert-not-delivered" | "authority-key-missing" | "replication-port-unavailable" => {
+            Kind::FeatureUnavailable
+        }
+        "block-lost" | "rebuild-damage" | "map-damaged" | "pool-not-renewed" | "volume-verified" => {
+            Kind::DataUnrecoverable
+        }
+        "disk-book" => Kind::StateUnwritable,
+        "disk-not-retired" => Kind::DiskFailing,
+        "fast-tier-suspended" => Kind::DiskOutOfService,
+        "pool-key-trouble" => Kind::StartBlocked,
+        "pool-map-lost" => Kind::PoolOffline,
+        "volume-mirror" => Kind::NotRedundant,
+        "window-closed" | "window-stuck" | "window-lost" => Kind::WindowInterrupted,
+        _ => {
+            return Kind::named(event)
+                .or_else(|| Kind::ALL.into_iter().find(|kind| kind.is_caused_by(event)));
+        }
+    };
+    Some(other)
+}
+
+/// The warnings and errors that record an act which is over.
+const ACTS: &[&str] = &[
+    "access-allowed",
+    "administrator-revoked",
+    "block-from-peer",
+    "clock-ahead",
+    "discovery-empty",
+    "disk-retired",
+    "duplicate-initiator",
+    "hosts-warned",
+    "join-refused",
+    "last-path",
+    "member-removed",
+    "power-stop",
+    "rehearsal-failed",
+    "replica-adopted",
+    "replica-differs",
+    "replica-lost",
+    "replica-reversed",
+    "replication-snapshots-released",
+    "sign-in-refused",
+    "snapshot-set-aside",
+    "spare-used",
+    "volume-renamed",
+    "volume-rolled-back",
+    "volumes-recovered",
+];
 
 #[test]
 fn the_runbook_says_of_every_event_what_is_safe_and_what_to_do() {

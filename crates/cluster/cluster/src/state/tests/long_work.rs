@@ -116,7 +116,7 @@ fn a_clone_from_before_the_repair_of_a_migration_keeps_its_errors() {
         name: name.parse().unwrap(),
         origin: volume,
         expected_epoch,
-        snapshot: gemel_base::units::Version { epoch: 1, sequence }.into(),
+        snapshot: gemel_base::units::Version { epoch: 1, sequence },
         snapshot_name: name.to_owned(),
         created_unix_ms: 1,
     };

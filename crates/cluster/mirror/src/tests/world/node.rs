@@ -153,7 +153,7 @@ impl ReplicaMetadata for Node {
         snapshot: Version,
         record: &SnapshotRecord,
     ) -> Option<bool> {
-        let is_of_history = self.0.cluster.record().common_point(snapshot.into()) == CommonPoint::Everything;
+        let is_of_history = self.0.cluster.record().common_point(snapshot) == CommonPoint::Everything;
         Some(record.is_protected(0) && !is_of_history)
     }
 }
@@ -300,9 +300,9 @@ impl Primary {
         cluster.note(|totals| totals.resyncs += 1);
         self.incarnation.world.spawn(Box::pin(async move {
             let before = primary.resync.progress().copied_in_all_blocks;
-            let common_point = |version: Version| match record.common_point(version.into()) {
+            let common_point = |version: Version| match record.common_point(version) {
                 CommonPoint::Everything => version,
-                CommonPoint::Through(kept) => kept.into(),
+                CommonPoint::Through(kept) => kept,
                 CommonPoint::Unknown => Version::default(),
             };
             let outcome = primary.resync.run(&joiner, common_point).await;

@@ -203,7 +203,7 @@ fn commands_for(
         name: name.clone(),
         origin: origin.id,
         expected_epoch: source.epoch,
-        snapshot: source.point.version.into(),
+        snapshot: source.point.version,
         snapshot_name: source.name,
         created_unix_ms: now_ms(),
     }];

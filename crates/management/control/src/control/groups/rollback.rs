@@ -58,11 +58,8 @@ impl Groups {
             .map(|source| (source.point.taken_unix_ms, source.name.clone()))
             .max()
             .unwrap_or_default();
-        let targets = records
-            .iter()
-            .zip(&sources)
-            .map(|(record, source)| (record.id, source.point.version.into()))
-            .collect();
+        let targets =
+            records.iter().zip(&sources).map(|(record, source)| (record.id, source.point.version)).collect();
         let (id, undo_name) = (new_number()?, format!("before-rollback-{}", show_time(now_ms())));
         let undo_snapshot = if discard { String::new() } else { undo_name.clone() };
         let begin =

@@ -18,6 +18,7 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_model::conditions::MAX_HOST_ALERTS;
 use gemel_model::conditions::troubles::Trouble;
+use gemel_node::engine::ChapCredential;
 use gemel_node::sessions::Validity;
 
 impl Hosts {
@@ -40,7 +41,7 @@ impl Hosts {
     /// Names the NVMe initiators that get the iSCSI secret of their host or group, with which they cannot connect.
     fn warn_of_secrets_without_keys(&self, before: &ControlState, after: &ControlState) {
         let known = before.chap_in_force();
-        let is_key = |(_, secret): &(String, Vec<u8>)| DhchapKey::parse(secret).is_some();
+        let is_key = |credential: &ChapCredential| DhchapKey::parse(&credential.secret).is_some();
         for (initiator, new) in after.chap_in_force() {
             if is_nqn(initiator.as_str())
                 && known.get(initiator) != Some(&new)

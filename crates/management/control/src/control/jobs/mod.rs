@@ -157,8 +157,8 @@ impl Jobs {
     pub(super) async fn save_rollbacks(&self) -> Result<(), Refusal> {
         let mut outcome = Ok(());
         for (volume, RollbackStatus { epoch, mark, cursor, .. }) in self.rollbacks().await? {
-            if cursor > 0 && self.core.state().saved_rollback(volume) < Some((mark.into(), cursor)) {
-                let save = Command::SaveRollback { volume, expected_epoch: epoch, mark: mark.into(), cursor };
+            if cursor > 0 && self.core.state().saved_rollback(volume) < Some((mark, cursor)) {
+                let save = Command::SaveRollback { volume, expected_epoch: epoch, mark, cursor };
                 outcome = outcome.and(self.core.change(save).await.map(drop));
             }
         }

@@ -377,7 +377,7 @@ impl Turn {
         let shown = calendar::show(&self.schedule);
         let days =
             if shown.days.is_empty() { String::new() } else { format!("-{}", shown.days.replace(',', ".")) };
-        let every = crate::control::retention::schedules::short_interval(shown.every_seconds);
+        let every = gemel_rpc::time::show_interval(shown.every_seconds);
         format!("{}-{every}{days}-{}", self.policy, show_seconds(now_ms()))
     }
 

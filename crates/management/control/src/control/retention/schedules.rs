@@ -19,7 +19,7 @@ use gemel_jobs::schedule::{ScheduledVolume, follow};
 use gemel_message::{Message, message};
 use gemel_model::conditions::troubles::Trouble;
 use gemel_rpc::management as messages;
-use gemel_rpc::time::show_seconds;
+use gemel_rpc::time::{show_full_duration, show_interval, show_seconds};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// A volume that this node serves, and its schedules.
@@ -89,7 +89,11 @@ impl Retention {
         if has_it {
             return Ok(());
         }
-        Err(Refusal::NotFound(message!("schedule-not-found", volume, interval = length(every_seconds))))
+        Err(Refusal::NotFound(message!(
+            "schedule-not-found",
+            volume,
+            interval = show_full_duration(every_seconds)
+        )))
     }
 
     /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
@@ -224,7 +228,7 @@ impl ScheduledVolume for Served<'_> {
 fn describe_change(volume: &VolumeName, change: ScheduleChange) -> Message {
     match change {
         ScheduleChange::Set(SnapshotSchedule { every_seconds, keep, protect_seconds }) => {
-            let interval = length(every_seconds);
+            let interval = show_full_duration(every_seconds);
             match protect_seconds {
                 0 => message!("schedule-set", volume, interval, keep),
                 seconds => message!(
@@ -232,32 +236,20 @@ fn describe_change(volume: &VolumeName, change: ScheduleChange) -> Message {
                     volume,
                     interval,
                     keep,
-                    protection = length(seconds)
+                    protection = show_full_duration(seconds)
                 ),
             }
         }
         ScheduleChange::End(every_seconds) => {
-            message!("schedule-removed", volume, interval = length(every_seconds))
+            message!("schedule-removed", volume, interval = show_full_duration(every_seconds))
         }
         ScheduleChange::EndAll => message!("schedules-all-removed", volume),
     }
 }
 
-fn length(seconds: u64) -> String {
-    humantime::format_duration(Duration::from_secs(seconds)).to_string()
-}
-
 /// The name of a scheduled snapshot taken now. It includes the interval, because several schedules may be due at once.
 fn snapshot_name(every_seconds: u64, now_ms: u64) -> String {
-    format!("auto-{}-{}", short_interval(every_seconds), show_seconds(now_ms))
-}
-
-/// An interval such as `90m`.
-pub(crate) fn short_interval(every_seconds: u64) -> String {
-    let units = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
-    let unit = units.into_iter().find(|(unit, _)| every_seconds.is_multiple_of(*unit));
-    let (unit_seconds, unit) = unit.unwrap_or((1, "s"));
-    format!("{}{unit}", every_seconds / unit_seconds)
+    format!("auto-{}-{}", show_interval(every_seconds), show_seconds(now_ms))
 }
 
 /// The delay before a failed snapshot is retried.

@@ -471,12 +471,7 @@ impl Snapshots {
         snapshot: &VolumeSnapshot,
     ) -> Result<(), Refusal> {
         let VolumeSnapshot { volume: id, version, record } = snapshot;
-        match self
-            .core
-            .state()
-            .replication(*id)
-            .is_some_and(|replication| replication.needs((*version).into()))
-        {
+        match self.core.state().replication(*id).is_some_and(|replication| replication.needs(*version)) {
             true => Err(Refusal::Impossible(message!(
                 "snapshot-needed-by-replica",
                 volume,

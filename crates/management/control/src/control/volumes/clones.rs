@@ -91,7 +91,7 @@ impl Volumes {
             name: name.clone(),
             origin: id,
             expected_epoch: of.epoch,
-            snapshot: snapshot.version.into(),
+            snapshot: snapshot.version,
             snapshot_name: snapshot.record.name.clone(),
             created_unix_ms: now_ms(),
         };

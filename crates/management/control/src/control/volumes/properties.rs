@@ -14,7 +14,7 @@ use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::retention::RetentionSeconds;
-use gemel_cluster::state::tier::Tier;
+use gemel_cluster::state::tier::{self, Tier};
 use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
@@ -170,7 +170,7 @@ impl Volumes {
 
 /// The tier policy of a request. `None` if the text is empty.
 fn requested_tier(text: &str) -> Result<Option<Tier>, Refusal> {
-    let tier = (!text.is_empty()).then(|| text.parse::<Tier>());
+    let tier = (!text.is_empty()).then(|| tier::parse(text));
     tier.transpose().map_err(|error| Refusal::Invalid(error.to_message()))
 }
 

@@ -132,7 +132,7 @@ impl DiskPool {
 
     async fn add_spare_again(&self, path: &Path, tier: Tier) -> Result<(), EngineError> {
         let disk = self.open_spare(path).await?;
-        let added = self.store.array().add_spare_for(tier, disk, new_uuid()?, false).await;
+        let added = self.store.array().add_spare_for(tier, disk, new_uuid()?).await;
         added.map_err(|error| error.to_message().into())
     }
 

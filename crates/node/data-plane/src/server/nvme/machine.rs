@@ -1,7 +1,5 @@
 //! The NVMe/TCP state machine as a transport half.
 
-use std::io::IoSlice;
-
 use bytes::Bytes;
 
 use crate::server::ahead::Preview;
@@ -23,7 +21,6 @@ pub enum Instruction {
 
 impl Machine for Connection {
     type Task = u16;
-    type Event = Event;
     type Instruction = Instruction;
     type Portable = Self;
     type Policy = ();
@@ -55,52 +52,12 @@ impl Machine for Connection {
         }
     }
 
-    fn poll_event(&mut self) -> Option<Event> {
-        Self::poll_event(self)
-    }
-
-    fn receive_buffer(&mut self) -> &mut [u8] {
-        Self::receive_buffer(self)
-    }
-
-    fn handle_received(&mut self, count: usize, now: Instant) {
-        Self::handle_received(self, count, now);
-    }
-
-    fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        Self::transmit_slices(self, slices)
-    }
-
-    fn handle_transmitted(&mut self, count: usize, _: Instant) {
-        Self::handle_transmitted(self, count);
-    }
-
-    fn is_flushed(&self) -> bool {
-        Self::is_flushed(self)
-    }
-
-    fn handle_wake(&mut self, now: Instant) {
-        Self::handle_wake(self, now);
-    }
-
-    fn next_timeout(&self) -> Option<Instant> {
-        Self::next_timeout(self)
-    }
-
-    fn handle_timeout(&mut self, now: Instant) {
-        Self::handle_timeout(self, now);
-    }
-
     fn is_closing(&self) -> bool {
         self.closing().is_some()
     }
 
     fn is_disconnected(&self) -> bool {
         self.closing() == Some(CloseReason::Disconnected)
-    }
-
-    fn handle_disconnected(&mut self, now: Instant) {
-        self.close(CloseReason::Disconnected, now);
     }
 
     fn needs_policy(&self) -> bool {

@@ -8,6 +8,7 @@ use crate::connection::{Event, ScsiResult};
 use crate::pdu::*;
 use crate::settings::TargetSettings;
 use gemel_base::buffer::is_block_aligned;
+use gemel_base::stream_machine::StreamMachine;
 
 #[test]
 fn a_command_without_data_goes_up_and_its_status_down() {

@@ -20,6 +20,7 @@ use crate::sessions::Tsih;
 use crate::text::{TextWriter, parse_keys};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
+use gemel_base::stream_machine::StreamMachine;
 
 pub(crate) const HOST: &str = "iqn.2026-11.example:host";
 pub(crate) const TARGET: &str = "iqn.2026-11.io.gemel:test:volume";

@@ -10,6 +10,7 @@ use crate::pdu::*;
 use crate::sessions::Tsih;
 use crate::settings::TargetSettings;
 use crate::text::parse_keys;
+use gemel_base::stream_machine::StreamMachine;
 
 fn nop(wire: &mut Wire, tag: u32, transfer_tag: u32) -> NopOut {
     NopOut {

@@ -8,6 +8,7 @@ use crate::connection::full_feature::FullFeature;
 use crate::connection::{Connection, Event, ScsiResult};
 use crate::pdu::*;
 use crate::settings::TargetSettings;
+use gemel_base::stream_machine::StreamMachine;
 use gemel_base::units::VolumeId;
 use gemel_throttle::Throttles;
 

@@ -4,6 +4,7 @@ use super::initiator::*;
 use crate::connection::{CloseReason, ProtocolFault};
 use crate::pdu::login::LoginStatus;
 use crate::pdu::*;
+use gemel_base::stream_machine::StreamMachine;
 
 const UNEXPECTED_UNSOLICITED: (u8, u8) = (0x0c, 0x0c);
 const INCORRECT_AMOUNT: (u8, u8) = (0x0c, 0x0d);

@@ -13,6 +13,7 @@ use crate::pdu::*;
 use crate::policy::LoginPolicy;
 use crate::settings::TargetSettings;
 use gemel_base::buffer::is_block_aligned;
+use gemel_base::stream_machine::StreamMachine;
 
 fn with_digests() -> Wire {
     let keys = vec![("HeaderDigest", "CRC32C"), ("DataDigest", "CRC32C"), ("InitialR2T", "No")];

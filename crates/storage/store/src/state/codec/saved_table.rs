@@ -131,18 +131,17 @@ impl CapturedTable {
             }
             count += 1;
             changes.put_u8(offset as u8);
-            put_varint(
-                &mut changes,
+            changes.put_varint(
                 u64::from(row.live_blocks) << 2 | u64::from(has_savings) << 1 | u64::from(has_state),
             );
-            has_savings.then(|| put_varint(&mut changes, row.savings.into()));
+            has_savings.then(|| changes.put_varint(row.savings));
             has_state.then(|| row.state.encode(&mut changes));
         }
         if count == 0 {
             return Vec::new();
         }
         let mut bytes = vec![TAG_CHANGES];
-        [chunk as u64, count].into_iter().for_each(|field| put_varint(&mut bytes, field));
+        [chunk as u64, count].into_iter().for_each(|field| bytes.put_varint(field));
         [bytes, changes].concat()
     }
 
@@ -239,15 +238,16 @@ impl SavedTable {
         reader: &mut Reader<'_>,
         geometry: &Geometry,
     ) -> Result<bool, CutShort> {
-        let (first, count) = (read_varint(reader)? as usize * CHUNK_SEGMENTS, read_varint(reader)?);
+        let (first, count) =
+            (reader.varint(MAX_VARINT_BYTES)? as usize * CHUNK_SEGMENTS, reader.varint(MAX_VARINT_BYTES)?);
         for _ in 0..count {
-            let (index, fields) = (first + usize::from(reader.u8()?), read_varint(reader)?);
+            let (index, fields) = (first + usize::from(reader.u8()?), reader.varint(MAX_VARINT_BYTES)?);
             let Some((segment, savings)) = self.segments.get_mut(index).zip(self.savings.get_mut(index))
             else {
                 return Ok(false);
             };
             if fields & 2 != 0 {
-                *savings = read_varint(reader)? as u32;
+                *savings = reader.varint(MAX_VARINT_BYTES)? as u32;
             }
             if fields & 1 != 0 {
                 *segment = Use::read(reader, geometry)?;
@@ -288,26 +288,6 @@ fn segments_of(chunk: usize) -> Range<SegmentIndex> {
     SegmentIndex((chunk * CHUNK_SEGMENTS) as u32)..SegmentIndex(((chunk + 1) * CHUNK_SEGMENTS) as u32)
 }
 
-fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
-}
-
-/// Reads at most 35 bits.
-fn read_varint(reader: &mut Reader<'_>) -> Result<u64, CutShort> {
-    let mut value = 0;
-    for shift in (0..35).step_by(7) {
-        let byte = reader.u8()?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            break;
-        }
-    }
-    Ok(value)
-}
-
+const MAX_VARINT_BYTES: u32 = 5;
 const USE_BYTES: usize = 1 + 4 + 8 + 8;
 const _: () = assert!(CHUNK_SEGMENTS == 1 << u8::BITS);

@@ -151,8 +151,7 @@ fn a_retired_disk_is_read_until_its_replacement_is_rebuilt() {
         let spare = SimulatedMedium::new("spare", DISK_BYTES, seed * 100 + 99);
         let disk: Rc<dyn Disk> = SimulatedDisk::open(&spare, rig.world.borrow().clone());
         assert!(!rig.block_on(store.array().replace_with_spare(Slot(1), None)).unwrap(), "there is no spare");
-        rig.block_on(store.array().add_spare_for(gemel_array::Tier::Capacity, disk, Uuid([9; 16]), false))
-            .unwrap();
+        rig.block_on(store.array().add_spare_for(gemel_array::Tier::Capacity, disk, Uuid([9; 16]))).unwrap();
         assert!(rig.block_on(store.array().replace_with_spare(Slot(1), None)).unwrap());
         rig.wait_until_rebuilt(&store);
         rig.media[1] = spare;
