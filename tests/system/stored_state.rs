@@ -30,6 +30,25 @@ fn a_stopped_site_of_0_2_0_opens() {
 }
 
 #[test]
+fn an_old_pair_serves_without_its_witness_and_takes_changes_once_that_is_back() {
+    let mut fixture = Fixture::unpack("0.2.0-stopped");
+    NODES.into_iter().for_each(|node| fixture.site.start(node));
+    NODES.into_iter().for_each(|node| fixture.wait_in_sync(node));
+    NODES.into_iter().for_each(|node| fixture.write(node, "db"));
+    // That format would purge the deleted volume for its name.
+    for change in ["volume create new --size 1M", "volume rename logs deleted"] {
+        let refusal = errors(&fixture.gemel("a", change));
+        assert!(refusal.contains("cluster-upgrade-required"), "{change}: {refusal}");
+    }
+    fixture.run("a", "volume purge deleted --confirm deleted");
+
+    fixture.site.start("w");
+    wait_until("the format is raised", || !fixture.run("a", "event list --kind format-raised").is_empty());
+    fixture.run("a", "volume create new --size 1M");
+    fixture.assert_contents();
+}
+
+#[test]
 fn a_stopped_site_of_0_3_0_opens() {
     open_stopped("0.3.0");
 }
@@ -86,8 +105,11 @@ fn open_stopped(version: &str) {
     fixture.assert_lists();
     fixture.assert_usable();
     for machine in fixture.nodes() {
-        wait_until("the pool has the newest format", || {
-            format_of(&fixture.site.file(machine, "disk-1")) == gemel_array::superblock::FORMAT_VERSION
+        assert_eq!(format_of(&fixture.site.file(machine, "disk-1")), gemel_array::superblock::FORMAT_VERSION);
+        // Keyed checksums came with 1.0.0.
+        wait_until("all checksums are keyed", || {
+            let events = fixture.run(machine, "event list --kind pool-checksums-converted");
+            !version.starts_with("0.") || events.iter().any(|event| event["node"] == machine)
         });
     }
 

@@ -19,7 +19,8 @@ pub fn is_moved_by_new_volume(state: &ControlState, primary: &NodeName) -> bool 
 }
 
 fn counted(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
-    state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored && !record.is_deleted())
+    let mirrored = state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
+    mirrored.filter(|record| !record.is_deleted() || state.counts_deleted_for_addresses())
 }
 
 fn chosen<'a>(nodes: impl Iterator<Item = &'a NodeName>, primaries: &[&NodeName]) -> Option<&'a NodeName> {
@@ -38,9 +39,9 @@ mod tests {
     }
 
     /// A pair whose node b serves the only volume.
-    fn pair() -> (ControlState, [NodeName; 2]) {
+    fn pair(format: u32) -> (ControlState, [NodeName; 2]) {
         let (mut state, nodes) =
-            (ControlState::new(), ["a", "b"].map(|name| name.parse::<NodeName>().unwrap()));
+            (ControlState::in_format(format), ["a", "b"].map(|name| name.parse::<NodeName>().unwrap()));
         let (name, uuid) = ("site".parse().unwrap(), ClusterUuid([1; 16]));
         apply(&mut state, Command::CreateCluster { name, uuid, created_unix_ms: 1 });
         for name in nodes.clone() {
@@ -59,17 +60,18 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_volume_does_not_count() {
-        let (mut state, [a, b]) = pair();
-        assert_eq!(holder(&state, |record| &record.primary), Some(&b));
+    fn a_deleted_volume_counts_only_before_format_23() {
+        let (mut state, [a, b]) = pair(22);
         let name = "data".parse().unwrap();
         apply(&mut state, Command::TrashVolume { name, force: false, deleted_unix_ms: 2 });
+        assert_eq!(holder(&state, |record| &record.primary), Some(&b));
+        apply(&mut state, Command::RaiseFormat { format: 23 });
         assert_eq!(holder(&state, |record| &record.primary), Some(&a));
     }
 
     #[test]
     fn a_new_volume_that_causes_a_tie_moves_the_addresses() {
-        let (state, [a, b]) = pair();
+        let (state, [a, b]) = pair(23);
         assert!(is_moved_by_new_volume(&state, &a) && !is_moved_by_new_volume(&state, &b));
     }
 

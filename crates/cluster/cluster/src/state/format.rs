@@ -52,7 +52,7 @@ impl ControlState {
     /// # Errors
     /// [`Rejection::NewerFormat`] if the command must wait until the format is raised.
     pub fn check_format(&self, command: &Command) -> Result<(), Rejection> {
-        let needed = command.format();
+        let needed = if self.would_purge_namesake(command) { BASE_FORMAT } else { command.format() };
         if needed <= self.format.0 || matches!(command, Command::RaiseFormat { .. }) {
             return Ok(());
         }

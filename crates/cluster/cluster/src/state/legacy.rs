@@ -69,6 +69,8 @@ pub(super) fn format_of_essential(command: &Command) -> Option<u32> {
         Command::ReportPool { .. } | Command::ForceRecovery { .. } => Some(POOL_REPORTS_FORMAT),
         Command::RenameVolume { .. } => Some(18),
         Command::SetCompression { volume: Some(_), .. } => Some(21),
+        // The space of deleted volumes counts as free.
+        Command::PurgeDeletedVolume { .. } => Some(18),
         // A rollback in progress holds up its volumes.
         Command::Group(_) => Some(22),
         // Adding, replacing and removing members. A lost node takes its local volumes and their replication with it.
@@ -94,6 +96,17 @@ impl ControlState {
     /// False while the format is too old for [`Command::ReportPool`]. A node then serves without a report.
     pub fn takes_pool_reports(&self) -> bool {
         self.format.0 >= POOL_REPORTS_FORMAT
+    }
+
+    /// Whether deleted volumes count in the choice of the node with the floating addresses. Both nodes must choose alike.
+    pub fn counts_deleted_for_addresses(&self) -> bool {
+        self.format.0 < BASE_FORMAT
+    }
+
+    /// Whether the state's old format would purge a deleted volume for this command. A log may hold it, but it is not proposed.
+    pub(super) fn would_purge_namesake(&self, command: &Command) -> bool {
+        self.predates(Rule::DeletedVolumesStay)
+            && matches!(command, Command::RenameVolume { new_name, .. } if self.deleted_volume(new_name).is_some())
     }
 
     /// Whether the state's format is older than a rule.

@@ -32,12 +32,27 @@ fn only_essential_commands_are_proposed_before_the_format_is_raised() {
         (epoch(1, 0, Transition::Restart, "a", &["a"]), 15),
         (remove.clone(), 15),
         (report(), 16),
+        (Command::PurgeDeletedVolume { volume: VolumeId(1), deleted_unix_ms: 1 }, 18),
         (end_replication.clone(), 19),
         (Command::Batch(vec![end_replication, delete("x", true), remove.clone()]), 21),
         (Command::Batch(vec![remove, new.clone()]), 23),
         (new, 23),
     ] {
         assert_eq!(first_format(command.clone()), format, "{command:?}");
+    }
+}
+
+#[test]
+fn a_rename_that_would_purge_a_deleted_volume_is_not_proposed() {
+    for (format, may_take_name) in [(19, false), (20, true)] {
+        let mut machine = in_format(format);
+        machine.must(create("old", 1 << 30, Redundancy::Mirrored, "a"));
+        machine.must(Command::TrashVolume { name: "old".parse().unwrap(), force: false, deleted_unix_ms: 1 });
+        let is_proposed = |new_name: &str| {
+            let (name, new_name) = ("x".parse().unwrap(), new_name.parse().unwrap());
+            machine.state.check_format(&Command::RenameVolume { name, new_name }).is_ok()
+        };
+        assert_eq!((is_proposed("new"), is_proposed("old")), (true, may_take_name));
     }
 }
 
