@@ -28,8 +28,6 @@ pub enum ResizeError {
         /// Requested size.
         size_bytes: u64,
     },
-    /// Not returned any more: a volume can be resized during a rollback.
-    RollingBack,
     /// The store failed. A shrink is already visible to hosts; calling again continues to free the space.
     Device(#[from] DeviceError),
 }
@@ -38,7 +36,6 @@ impl ToMessage for ResizeError {
     fn to_message(&self) -> Message {
         match self {
             Self::NotWholeBlocks { size_bytes } => message!("resize-not-whole-blocks", size_bytes),
-            Self::RollingBack => message!("volume-busy-rolling-back"),
             Self::Device(error) => message!("resize-incomplete", error),
         }
     }

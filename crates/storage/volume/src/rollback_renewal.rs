@@ -33,8 +33,7 @@ impl Renewal {
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
-    /// Lets a rollback free its discarded state after every `interval_blocks`, and when space runs out. Releases before control
-    /// state format 22 misread its markers then.
+    /// Lets a rollback free its discarded state after every `interval_blocks`, and when space runs out.
     pub fn allow_marker_renewal(&self, interval_blocks: u64) {
         self.shared.renewal.interval_blocks.set(Some(interval_blocks));
     }

@@ -67,6 +67,10 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
         if !suite.selection.has_target(name) || name == gemeld::BEFORE && gemeld::before().is_none() {
             continue;
         }
+        if name == MEMORY && gemel_disk::file::available_bytes(memory.path())? < node_space_gib()? * GIB {
+            suite.progress(&format!("leaving out {name}: it needs {} GiB in /dev/shm", node_space_gib()?));
+            continue;
+        }
         suite.progress(&format!("starting {name}"));
         if name.starts_with(gemeld::CURRENT) {
             let (node, portal) = start_node(if name == MEMORY { memory.path() } else { folder }, name)?;

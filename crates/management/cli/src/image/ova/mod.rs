@@ -258,7 +258,13 @@ impl Appliance {
     fn text(&self, member: &Member) -> io::Result<String> {
         let file = self.open(member)?;
         check_text_length(&member.name, file.length)?;
-        Ok(gemel_service::text::decode_lossy(&file.bytes_at(0, file.length)?).into_owned())
+        let text = gemel_service::text::decode_lossy(&file.bytes_at(0, file.length)?).into_owned();
+        match text.contains('\0') {
+            true => {
+                Err(refused(format!("its file {:?} is not UTF-8, and has no byte order mark", member.name)))
+            }
+            false => Ok(text),
+        }
     }
 }
 
