@@ -136,7 +136,14 @@ fn explain(name: &str, acts: &[Act], report: &Report, finding: &Finding, replays
 }
 
 fn settings() -> Settings {
-    let built = || env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
+    let running = env::current_exe().unwrap();
+    let built = || {
+        running
+            .ancestors()
+            .find(|folder| folder.join("gemeld").is_file())
+            .expect("gemeld is built")
+            .to_owned()
+    };
     Settings {
         binaries: root().join(variable("BINARIES").unwrap_or_else(built)),
         deadline: Duration::from_secs(variable("DEADLINE").unwrap_or(180)),
