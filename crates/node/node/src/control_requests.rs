@@ -13,13 +13,20 @@ const QUEUE: usize = 256;
 /// The reply channel of a request. An error is a message for administrators.
 pub type Decision<T> = oneshot::Sender<Result<T, Message>>;
 
+/// An epoch that has been committed.
+pub struct NewEpoch {
+    pub number: u32,
+    /// The volume's saved reservations at that commit. A state from before it may lack the last change (I18).
+    pub reservations: Option<Vec<u8>>,
+}
+
 /// A request to the control thread.
 pub enum ControlRequest {
     /// A single node has opened its pool, which holds this inventory. Returns the volumes to serve.
     PoolOpened(Inventory, Decision<Vec<VolumeSpec>>),
     /// Begins a new epoch for each volume, given by its ID and the epoch's first write sequence number. Returns the
     /// epochs in the same order.
-    BeginEpochs(Vec<(VolumeId, u64)>, Decision<Vec<u32>>),
+    BeginEpochs(Vec<(VolumeId, u64)>, Decision<Vec<NewEpoch>>),
     /// Replaces a volume's persistent reservations.
     SaveReservations {
         volume: VolumeId,

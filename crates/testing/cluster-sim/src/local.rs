@@ -103,7 +103,9 @@ impl DataPlane {
         };
         let volume =
             Volume::open(VolumeParameters { id, epoch, next_sequence, geometry: geometry(record) }, services);
-        let record = VolumeRecord { epoch, ..record.clone() };
+        let committed = incarnation.member.state();
+        let reservations = committed.volume_by_id(id).ok_or("it is gone")?.reservations.clone();
+        let record = VolumeRecord { epoch, reservations, ..record.clone() };
         self.present(&record);
         self.update(incarnation.index, &record);
         self.suspend_units();

@@ -6,7 +6,7 @@ use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::volume::Transition;
 use gemel_cluster::state::{Command, Outcome, Rejection};
 use gemel_message::{ToMessage, message};
-use gemel_node::control_requests::ControlRequest;
+use gemel_node::control_requests::{ControlRequest, NewEpoch};
 use gemel_peer::quorum::QuorumHandle;
 
 impl Control {
@@ -72,7 +72,7 @@ impl Control {
     }
 
     /// A restarted primary never resumes its old epoch (I8).
-    async fn begin_epochs(&self, volumes: Vec<(VolumeId, u64)>) -> Result<Vec<u32>, Refusal> {
+    async fn begin_epochs(&self, volumes: Vec<(VolumeId, u64)>) -> Result<Vec<NewEpoch>, Refusal> {
         let commands = self.core.look(|state| {
             let command = |(id, first_sequence)| {
                 let record = state.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?;
@@ -90,12 +90,16 @@ impl Control {
                     reason: message!("epoch-reason-reopened", node = record.primary).to_string(),
                 })
             };
-            volumes.into_iter().map(command).collect::<Result<Vec<_>, Rejection>>()
+            volumes.iter().copied().map(command).collect::<Result<Vec<_>, Rejection>>()
         })?;
-        let outcomes = self.core.apply(commands).await?.into_iter();
-        Ok(outcomes
-            .map(|outcome| if let Outcome::EpochBegun { epoch } = outcome { epoch } else { 0 })
-            .collect())
+        let outcomes = self.core.apply(commands).await?;
+        let state = self.core.state();
+        let begun = |((id, _), outcome)| {
+            let saved = state.volume_by_id(id).map(|record| record.reservations.encoded.clone());
+            let number = if let Outcome::EpochBegun { epoch } = outcome { epoch } else { 0 };
+            NewEpoch { number, reservations: saved.filter(|encoded| !encoded.is_empty()) }
+        };
+        Ok(volumes.into_iter().zip(outcomes).map(begun).collect())
     }
 }
 

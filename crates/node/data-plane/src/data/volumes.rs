@@ -40,7 +40,6 @@ pub type Unit = LogicalUnit<Volume<ServedStore<Store>>>;
 
 /// A volume in service.
 pub struct ServedVolume {
-    /// Its number.
     pub id: VolumeId,
     /// Its name when it was opened. [`Self::name`] returns the current one.
     name: RefCell<String>,
@@ -166,7 +165,10 @@ impl Volumes {
         let begin = |reply| ControlRequest::BeginEpochs(first_sequences, reply);
         let epochs = self.control.ask(begin).await?;
         let volumes = volumes.into_iter().zip(epochs);
-        Ok(volumes.map(|((spec, first_sequence), epoch)| (spec, epoch, first_sequence)).collect())
+        let begun = volumes.map(|((spec, first_sequence), epoch)| {
+            (VolumeSpec { reservations: epoch.reservations, ..spec }, epoch.number, first_sequence)
+        });
+        Ok(begun.collect())
     }
 
     async fn serve(
