@@ -33,7 +33,6 @@ expansion-fast-disks = fast disks: from { $from } to { $to }
 expansion-fast-tier = fast tier: from { $from } to { $to }
 expansion-restripes = { $size } of existing data is restriped across all disks in the background, at the rebuild priority
 expansion-leaves-unused = { $size } stays unused, because each disk is used only up to the size of the smallest
-expansion-moves-map = the map moves from memory to the disks, which pauses writes for a few seconds
 expansion-is-permanent = volumes stay online and keep their redundancy; the expansion cannot be cancelled
 
 ## Notes on a pool

@@ -33,7 +33,6 @@ expansion-fast-disks = disques rapides : de { $from } à { $to }
 expansion-fast-tier = niveau rapide : de { $from } à { $to }
 expansion-restripes = { $size } de données existantes sont redistribués sur tous les disques en arrière-plan, à la priorité de reconstruction
 expansion-leaves-unused = { $size } restent inutilisés, car chaque disque n’est utilisé qu’à hauteur du plus petit
-expansion-moves-map = l’index passe de la mémoire aux disques, ce qui suspend les écritures pendant quelques secondes
 expansion-is-permanent = les volumes restent en ligne et gardent leur redondance ; l’agrandissement ne peut pas être annulé
 
 ## Notes on a pool

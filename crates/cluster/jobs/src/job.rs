@@ -33,7 +33,6 @@ pub struct Job {
 /// Why a job cannot go on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wait {
-    /// The cause.
     pub reason: Message,
     /// The way out, if the cause stays.
     pub remedy: Remedy,

@@ -20,7 +20,6 @@ use gemel_message::Message;
 /// The runner of one node.
 pub struct Runner<'a> {
     pub node: &'a dyn Node,
-    /// Its clock.
     pub runtime: &'a dyn Runtime,
     /// How long a second is on that clock.
     pub second: Duration,
@@ -65,7 +64,6 @@ pub struct Due<P> {
 #[derive(Clone, Copy)]
 pub struct Turn {
     pub id: JobId,
-    /// Its cursor.
     pub from: Position,
     /// The most that suits its limit.
     pub max_blocks: u64,

@@ -267,7 +267,6 @@ pub enum FromReplica {
         volume: VolumeId,
         /// The stream that ends here.
         stream: StreamId,
-        /// The cause.
         reason: ReplicaFailure,
     },
     /// The reply to `Fetch` or `FetchAt`.

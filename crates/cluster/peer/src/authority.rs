@@ -66,14 +66,12 @@ pub enum AuthorityError {
     Make(#[from] rcgen::Error),
     /// A file could not be written.
     Write {
-        /// The file.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,
     },
     /// A file could not be read.
     Read {
-        /// The file.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,

@@ -51,21 +51,14 @@ pub enum LinkEvent {
     },
     /// A link was closed.
     Down {
-        /// The peer.
         name: NodeName,
         /// The link's number.
         link: u64,
     },
     /// A link could not be established.
-    Failed {
-        /// The peer.
-        name: NodeName,
-        /// The cause.
-        trouble: LinkFailure,
-    },
+    Failed { name: NodeName, trouble: LinkFailure },
     /// A peer's addresses were probed.
     Probed {
-        /// The peer.
         name: NodeName,
         /// The addresses that do not respond although others do.
         silent: Vec<String>,

@@ -58,7 +58,6 @@ pub struct Keys {
 pub enum KeysError {
     /// A file could not be read.
     Read {
-        /// The file.
         path: PathBuf,
         /// The underlying error.
         source: std::io::Error,

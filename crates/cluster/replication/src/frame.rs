@@ -105,14 +105,12 @@ pub enum Control {
         /// Whether the answer must be current, and say what is missing.
         is_final: bool,
     },
-    /// The answer.
     Switching(Option<SwitchStatus>),
 }
 
 /// One site's half of a switch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchStatus {
-    /// Its number.
     pub id: u64,
     /// That of the old site's half, from the new site.
     pub partner: Option<u64>,
@@ -142,7 +140,6 @@ pub struct Offer {
     pub every_seconds: u64,
     /// The maximum age of the last one.
     pub objective_seconds: u64,
-    /// The request.
     pub intent: Intent,
     /// What a check wants to know besides.
     #[serde(default, skip_serializing_if = "Option::is_none")]

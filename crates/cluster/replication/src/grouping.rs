@@ -29,7 +29,6 @@ pub struct PolicyGroup {
     pub volumes: BTreeSet<VolumeId>,
     /// The destination.
     pub remote: RemoteName,
-    /// The schedule.
     pub settings: Settings,
 }
 

@@ -27,7 +27,6 @@ pub struct NewReplication {
     pub volumes: BTreeMap<VolumeName, Option<VolumeName>>,
     /// The destination.
     pub remote: RemoteName,
-    /// The schedule.
     pub settings: Settings,
 }
 

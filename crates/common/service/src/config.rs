@@ -16,7 +16,6 @@ pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration {path}: {source}; use --config to specify another file")]
     Read {
-        /// The file.
         path: PathBuf,
         /// Cause.
         source: std::io::Error,
@@ -24,7 +23,6 @@ pub enum ConfigError {
     /// The file has a syntax error, an unknown key or an invalid value. The source names the line and key.
     #[error("invalid configuration {path}: {source}")]
     Parse {
-        /// The file.
         path: PathBuf,
         /// Line, key and cause.
         source: Box<toml::de::Error>,
@@ -32,7 +30,6 @@ pub enum ConfigError {
     /// The values are valid individually but conflict with each other.
     #[error("invalid configuration {path}: {reason}")]
     Conflict {
-        /// The file.
         path: PathBuf,
         /// A description of the conflict.
         reason: String,

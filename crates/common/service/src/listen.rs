@@ -61,7 +61,6 @@ pub enum LocalListenError {
     /// Any other failure.
     #[error("cannot listen on {path}: {source}; check management.socket in the configuration")]
     Other {
-        /// The file.
         path: PathBuf,
         /// Cause.
         source: io::Error,

@@ -76,7 +76,6 @@ gemel_message::catalog!("console");
 /// State shared by the request handlers.
 #[derive(Clone)]
 pub struct Console {
-    /// The node.
     pub control: Arc<Control>,
     /// Runs management calls, with role checks and auditing.
     pub calls: Arc<Calls>,

@@ -18,7 +18,6 @@ use gemel_node::config::OpenMetrics;
 
 /// The client of a request.
 pub struct Visitor {
-    /// The connection.
     pub peer: Peer,
     /// The session, if the user has signed in.
     pub session: Option<Session>,

@@ -2,7 +2,6 @@
 
 use gemel_cluster::state::user::Role;
 
-/// The caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
     /// Name of the user, API token, administrator identity or local account.

@@ -26,7 +26,6 @@ pub struct Facts {
     pub is_linked: bool,
     /// The hosts' sessions.
     pub sessions: Arc<[Session]>,
-    /// The time.
     pub now_ms: u64,
     /// Whether a node that is gone has handed its volumes over, so that the other needs no quorum to keep them.
     pub(crate) has_handed_over: bool,
@@ -78,7 +77,6 @@ pub struct PoolFacts {
     pub with_points: BTreeSet<VolumeId>,
     /// The parity disks of the capacity tier and of the fast tier.
     pub parity: [u32; 2],
-    /// Its members.
     pub disks: Vec<DiskFacts>,
 }
 

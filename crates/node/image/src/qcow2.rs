@@ -60,7 +60,6 @@ impl Clusters {
 
 /// The backing file of an overlay.
 pub struct Backing {
-    /// Its file.
     pub name: String,
     pub format: &'static str,
     /// The digest of its contents.

@@ -59,7 +59,6 @@ pub type PhaseResults = (Phase, Vec<(VolumeId, Result<u32, EngineError>)>);
 pub struct NewCut {
     /// The volumes, each with whether a recovery point is due.
     pub volumes: Vec<(VolumeId, bool)>,
-    /// The time.
     pub now_unix_ms: u64,
     /// The cuts that the other node has reported.
     pub known: CutNumbers,

@@ -12,7 +12,6 @@ use super::state_directory::{EventTable, StateDirectory, StateError};
 use gemel_base::sync::Mutex;
 use gemel_rpc::management::Event;
 
-/// The copy.
 pub struct PeerEvents {
     state: Arc<StateDirectory>,
     table: EventTable,

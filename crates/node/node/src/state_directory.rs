@@ -66,14 +66,12 @@ pub enum StateError {
     },
     /// Another daemon has locked the directory.
     Locked {
-        /// The directory.
         path: PathBuf,
         /// The process that holds the lock, if known.
         pid: Option<u32>,
     },
     /// The database failed.
     Records {
-        /// The directory.
         path: PathBuf,
         /// Cause.
         source: Box<redb::Error>,

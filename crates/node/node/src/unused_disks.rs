@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 pub struct UnusedDisk {
     /// Its persistent name under `/dev/disk/by-id`, if it has one, or else its device node.
     pub path: String,
-    /// Its size.
     pub bytes: u64,
 }
 

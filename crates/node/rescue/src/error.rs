@@ -13,9 +13,7 @@ pub enum RescueError {
     File {
         /// What was tried.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// A key file is unusable.
@@ -27,7 +25,6 @@ pub enum RescueError {
     /// `--pool` matches no pool.
     #[error("these disks hold no pool {wanted}; they hold:{found}")]
     NoSuchPool {
-        /// The argument.
         wanted: String,
         /// A line for each pool.
         found: String,
@@ -35,7 +32,6 @@ pub enum RescueError {
     /// No pool has the volume.
     #[error("there is no volume {wanted}; `gemeld rescue inspect --quick` lists the volumes{obstacles}")]
     NoSuchVolume {
-        /// The argument.
         wanted: String,
         /// A line for each pool and disk that could not be searched.
         obstacles: String,
@@ -43,7 +39,6 @@ pub enum RescueError {
     /// Several volumes match.
     #[error("several volumes match {wanted}; choose one with --pool, or by its id:{found}")]
     AmbiguousVolume {
-        /// The argument.
         wanted: String,
         /// A line for each volume.
         found: String,
@@ -52,11 +47,7 @@ pub enum RescueError {
     #[error(
         "volume {volume} has no snapshot or recovery point {wanted}; `gemeld rescue inspect --quick` lists them"
     )]
-    NoSuchSnapshot {
-        volume: String,
-        /// The argument.
-        wanted: String,
-    },
+    NoSuchSnapshot { volume: String, wanted: String },
     /// Neither a label nor the map gives the volume's size.
     #[error(
         "the size of volume {0} is not recorded, and its damaged map does not show it: give it with --size"

@@ -42,7 +42,6 @@ pub struct ExportReport {
     pub volume: String,
     /// The snapshot's name, or the time of the recovery point.
     pub snapshot: Option<String>,
-    /// The image.
     pub file: String,
     pub format: Format,
     /// The size of the volume in the image.

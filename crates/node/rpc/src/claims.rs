@@ -56,7 +56,6 @@ pub fn is_temporary(claim: &str) -> bool {
 /// Checks that Kubernetes would take a claim. Its labels may come from a remote.
 ///
 /// # Errors
-/// The reason.
 pub fn check(labels: &BTreeMap<String, String>, namespace: &str, claim: &str) -> Result<(), &'static str> {
     let label = |key: &str| labels.get(key).map(String::as_str);
     if !is_name(claim) || !is_name(namespace) || namespace.len() > 63 || namespace.contains('.') {

@@ -34,7 +34,6 @@ impl PoolExpansion {
         if self.unused_bytes > 0 {
             lines.push(message!("expansion-leaves-unused", size = size(self.unused_bytes)));
         }
-        lines.extend(self.moves_map.then(|| message!("expansion-moves-map")));
         lines.push(message!("expansion-is-permanent"));
         lines.extend(self.limit_note());
         lines
@@ -212,7 +211,6 @@ mod tests {
             capacity_after_bytes: 5 << 40,
             restripe_bytes: 2 << 40,
             unused_bytes: 200 << 30,
-            moves_map: true,
             limiting_node: "b".to_owned(),
             limiting_capacity_bytes: 3 << 40,
             ..PoolExpansion::default()
@@ -226,7 +224,6 @@ mod tests {
                 "capacity: from 3T to 5T, available at once",
                 "2T of existing data is restriped across all disks in the background, at the rebuild priority",
                 "200G stays unused, because each disk is used only up to the size of the smallest",
-                "the map moves from memory to the disks, which pauses writes for a few seconds",
                 "volumes stay online and keep their redundancy; the expansion cannot be cancelled",
                 "the pool on node b limits mirrored volumes to 3T: expand it with `gemel pool expand DISK… --node b`",
             ]

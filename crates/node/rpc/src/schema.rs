@@ -23,7 +23,6 @@ pub struct Field {
     pub name: &'static str,
     /// Its comment in the protocol file.
     pub about: &'static str,
-    /// Its type.
     pub kind: Kind,
     /// Whether it is repeated.
     pub is_list: bool,

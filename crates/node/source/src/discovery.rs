@@ -24,7 +24,6 @@ pub struct Listing {
 pub struct ListedDisk {
     /// Its address, with every portal that works.
     pub url: String,
-    /// Its WWID.
     pub identifier: String,
     pub size_bytes: u64,
 }

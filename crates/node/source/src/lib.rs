@@ -63,7 +63,6 @@ pub struct Initiator {
 /// What was found at an address.
 #[derive(Clone, Debug)]
 pub struct Description {
-    /// The disk.
     pub identity: SourceIdentity,
     /// Its physical sector size: 512 or 4096.
     pub physical_sector_bytes: u32,

@@ -54,7 +54,6 @@ pub enum ApiError {
         status: u16,
         /// The stable code, such as `volume-exists`.
         code: String,
-        /// The reason.
         text: String,
     },
     /// No node gave a final answer in time. The request may have taken effect.

@@ -11,7 +11,6 @@ mod node;
 mod operations;
 mod registration;
 
-/// The protocol.
 #[allow(clippy::all, clippy::unwrap_used)] // generated
 pub mod proto {
     tonic::include_proto!("csi.v1");

@@ -24,7 +24,6 @@ pub use workload::{Access, Accesses, Contents, Workload};
 /// Where a logical unit is, and how to log in to it.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// The portal.
     pub address: SocketAddr,
     /// TargetName, or the name of an NVMe subsystem, which chooses that protocol.
     pub target_name: String,

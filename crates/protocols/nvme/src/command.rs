@@ -12,7 +12,6 @@ pub struct Entry(pub [u8; 64]);
 /// A command whose data has arrived.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The command.
     pub entry: Entry,
     /// What the host sent.
     pub data: Bytes,

@@ -103,7 +103,6 @@ impl<D: BlockDevice + 'static> Session<D> {
         session
     }
 
-    /// Its LUNs.
     pub fn inventory(&self) -> &dyn Inventory<D> {
         &*self.inventory
     }

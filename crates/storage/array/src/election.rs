@@ -41,16 +41,13 @@ pub enum OpenError {
     DiskCount(usize),
     /// The smallest disk is too small for a pool.
     TooSmall {
-        /// The disk.
         path: String,
-        /// Its size.
         bytes: u64,
         /// Smallest usable size.
         needed: u64,
     },
     /// A disk holds data that formatting would destroy.
     NotBlank {
-        /// The disk.
         path: String,
         /// What it holds.
         reason: Message,
@@ -59,7 +56,6 @@ pub enum OpenError {
     NoPool(Vec<(String, Message)>),
     /// A disk is unusable, and continuing without it could harm it or hide a mistake.
     Refused {
-        /// The disk.
         path: String,
         /// Why.
         reason: Message,
@@ -68,7 +64,6 @@ pub enum OpenError {
     OtherPool {
         /// The disk that does not match.
         path: String,
-        /// Its pool.
         found: Uuid,
         /// The pool of the others.
         expected: Uuid,

@@ -41,12 +41,7 @@ pub enum ExpandError {
     /// The tier would have too few or too many disks.
     DiskCount(Tier, usize),
     /// No disk is given, and no tier has space for another segment. This is the capacity tier's smallest disk.
-    NothingToAdd {
-        /// The disk.
-        path: String,
-        /// Its size.
-        bytes: u64,
-    },
+    NothingToAdd { path: String, bytes: u64 },
     /// The tiers have grown in turn too often, or all slots have been used.
     TooManyRanges,
     /// A new disk is too small, not blank, or fails.

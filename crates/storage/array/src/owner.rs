@@ -17,7 +17,6 @@ pub struct Owner {
     pub cluster_uuid: Uuid,
     /// Name of its cluster.
     pub cluster: String,
-    /// Its name.
     pub node: String,
     /// An upper bound on the ids of the volumes that were deleted from the pool.
     pub last_volume_id: u32,

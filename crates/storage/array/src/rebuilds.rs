@@ -17,7 +17,6 @@ use crate::mutant::{self, Mutant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildProgress {
-    /// The disk.
     pub slot: Slot,
     /// The total segments of this run, and how many of them are done.
     pub segments: (u64, u64),

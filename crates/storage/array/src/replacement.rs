@@ -55,9 +55,7 @@ pub enum ReplaceError {
     Rebuilding,
     /// Smaller than the others.
     TooSmall {
-        /// The disk.
         path: String,
-        /// Its size.
         bytes: u64,
         /// The minimum size.
         needed: u64,

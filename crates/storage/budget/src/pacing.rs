@@ -6,7 +6,6 @@ use std::time::Duration;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::runtime::Instant;
 
-/// The budget.
 #[derive(Default)]
 pub struct Pacing {
     /// The paced rounds in progress.

@@ -49,7 +49,6 @@ impl Default for OpenOptions {
 pub struct OpenError {
     /// The path of the disk.
     pub path: PathBuf,
-    /// The cause.
     pub reason: OpenRefusal,
 }
 

@@ -69,7 +69,6 @@ impl Block {
 /// One queued log record.
 #[derive(Clone)]
 pub struct Item {
-    /// The record.
     pub entry: Entry,
     /// The payload block, if the entry has one: `BLOCK_SIZE` bytes, block-aligned. A move may have a shorter
     /// [frame](super::frame) instead.

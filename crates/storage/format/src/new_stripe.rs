@@ -13,7 +13,6 @@ use super::mac::{Authenticator, PayloadHashes};
 /// A batch that is being built or written. One after the other can use its memory.
 #[derive(Default)]
 pub struct NewStripe {
-    /// Its blocks.
     pub stripe: Stripe,
     /// The encoded header, with or without its padding.
     pub header: Vec<u8>,

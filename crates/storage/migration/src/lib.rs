@@ -40,14 +40,12 @@ pub enum Condition {
 
 /// What one pool has of a volume.
 pub struct Copies<'a, S> {
-    /// The pool.
     pub store: &'a S,
     pub volume: VolumeId,
 }
 
 /// A volume in one pool, and its source.
 pub struct Copier<'a, S> {
-    /// The pool.
     pub store: &'a S,
     /// Runs the work that costs by the byte.
     pub runtime: &'a dyn Runtime,

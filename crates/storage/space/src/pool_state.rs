@@ -7,7 +7,6 @@ use super::capacity::PoolShape;
 
 /// The current state of a pool's capacity tier.
 pub trait PoolState {
-    /// Its dimensions.
     fn shape(&self) -> PoolShape;
     /// The working disks.
     fn live(&self) -> MemberSet;

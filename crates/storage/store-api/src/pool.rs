@@ -73,7 +73,6 @@ pub struct ExpansionPlan {
 /// The state of a pool's fast tier, which adds no capacity for volumes. Counts are totals since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FastTierReport {
-    /// Its size.
     pub capacity_bytes: u64,
     /// Space in use.
     pub used_bytes: u64,

@@ -37,7 +37,6 @@ pub enum SourceError {
 pub struct SourceLink {
     /// A hash of its identifier.
     pub tag: u32,
-    /// Its size.
     pub blocks: u64,
 }
 

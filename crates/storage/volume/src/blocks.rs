@@ -269,7 +269,6 @@ impl AppendBuilder {
         }
     }
 
-    /// The changes.
     pub(super) fn finish(self) -> Vec<BlockWrite> {
         self.writes
     }

@@ -14,7 +14,6 @@ pub type CutNumbers = [u64; 2];
 pub struct Candidate {
     /// Identifies it.
     pub version: Version,
-    /// Its time.
     pub taken_unix_ms: u64,
     /// The node that took it: 0 or 1.
     pub node: usize,

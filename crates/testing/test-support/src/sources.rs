@@ -9,7 +9,6 @@ pub struct Source {
     pub package: String,
     /// The file's path below `src`.
     pub path: String,
-    /// Its contents.
     pub text: String,
 }
 

@@ -154,7 +154,6 @@ pub enum Command {
         volume: VolumeId,
         /// When it was deleted. A command for another deletion changes nothing.
         deleted_unix_ms: u64,
-        /// The times.
         retained: Retained,
     },
     /// Hides a snapshot, which the volume's primary drops later. Idempotent.
@@ -267,7 +266,6 @@ pub enum Command {
     /// Sets a volume's tier policy. Idempotent.
     SetVolumeTier {
         volume: VolumeName,
-        /// The policy.
         tier: Tier,
     },
     /// Turns maintenance mode on or off. A node in maintenance hands its volumes to its peer. Idempotent.

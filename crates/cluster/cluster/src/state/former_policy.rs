@@ -28,7 +28,6 @@ pub struct FormerPolicies {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FormerWindow {
-    /// Its length.
     pub seconds: RetentionSeconds,
     /// When the primary noticed the loss, in milliseconds since the Unix epoch.
     pub since_unix_ms: Option<u64>,

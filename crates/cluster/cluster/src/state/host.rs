@@ -65,7 +65,6 @@ pub enum HostCommand {
     SetChap {
         /// The host or group.
         owner: AllowedInitiator,
-        /// The credentials.
         chap: Option<InitiatorChap>,
     },
     /// Keeps or revokes replaced CHAP credentials.

@@ -10,20 +10,11 @@ pub enum Outcome {
     /// The state was already as requested.
     Unchanged,
     /// A volume was created.
-    VolumeCreated {
-        /// Its number.
-        id: VolumeId,
-    },
+    VolumeCreated { id: VolumeId },
     /// A volume was deleted: every node now purges it.
-    VolumeDeleted {
-        /// Its number.
-        id: VolumeId,
-    },
+    VolumeDeleted { id: VolumeId },
     /// An epoch began.
-    EpochBegun {
-        /// Its number.
-        epoch: u32,
-    },
+    EpochBegun { epoch: u32 },
     /// Reservations were saved.
     ReservationsSaved { revision: u64 },
     /// The volume is open to all initiators. The caller should warn about that.

@@ -78,7 +78,6 @@ pub struct PolicySchedule {
 #[serde(deny_unknown_fields)]
 pub struct PolicyReplication {
     pub remote: RemoteName,
-    /// The interval.
     pub every_seconds: Option<u64>,
     /// The recovery point objective.
     pub objective_seconds: Option<u64>,

@@ -83,7 +83,6 @@ pub struct StoredVolume {
     pub label: Option<VolumeLabel>,
     /// Whether it was a replica of a mirrored volume.
     pub is_replica: bool,
-    /// Its contents.
     pub copy: StoredCopy,
 }
 

@@ -149,7 +149,6 @@ pub enum ReplicationCommand {
         sector: SectorSize,
         /// Its initial primary.
         primary: NodeName,
-        /// Its record.
         replication: Box<Replication>,
     },
     /// Replaces or removes records, if each still has the given revision or is still absent.

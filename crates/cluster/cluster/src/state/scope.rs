@@ -97,16 +97,12 @@ pub enum ScopeCommand {
     },
     /// Records who has set the CHAP credentials of a scope's host.
     MarkChap {
-        /// The host.
         entry: AllowedInitiator,
         /// Whether the caller was outside the scope.
         is_foreign: bool,
     },
     /// Ends a claim. Idempotent.
-    Release {
-        /// Its number.
-        id: u64,
-    },
+    Release { id: u64 },
 }
 
 /// The space that a volume takes in a pool, before compression.

@@ -125,7 +125,6 @@ pub struct RehearsalRecord {
 pub struct RehearsalSchedule {
     /// When it was set.
     pub since_unix_ms: u64,
-    /// Its interval.
     pub every_seconds: u64,
     /// The maximum age of a machine's data, in place of its objective.
     pub max_age_seconds: Option<u64>,

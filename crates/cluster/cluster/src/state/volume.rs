@@ -36,7 +36,6 @@ pub const MAX_VOLUME_BYTES: u64 = 64 << 40;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
-    /// Its number.
     pub id: VolumeId,
     pub name: VolumeName,
     pub size_bytes: u64,

@@ -41,10 +41,7 @@ pub enum MirrorEvent {
         promised: u32,
     },
     /// The replica cannot continue. It must leave the in-sync set and be reconnected.
-    ReplicaLost {
-        /// The cause.
-        reason: ReplicaFailure,
-    },
+    ReplicaLost { reason: ReplicaFailure },
 }
 
 /// The state of the current stream.

@@ -25,7 +25,6 @@ pub enum Shape {
     Plain,
     /// The response has a list, which can be filtered and paged.
     List {
-        /// The list.
         field: &'static str,
         /// The fields that identify an item.
         key: &'static [&'static str],

@@ -48,7 +48,6 @@ use crate::attention::Kind;
 pub struct NodeView<'a> {
     pub state: &'a ControlState,
     pub node: &'a NodeName,
-    /// The time.
     pub now_ms: u64,
     /// Its data plane's report.
     pub report: &'a EngineReport,

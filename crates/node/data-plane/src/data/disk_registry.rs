@@ -59,7 +59,6 @@ pub struct RegistryContents {
 /// A pool, and a superblock generation that it has reached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolSeen {
-    /// Its identity.
     pub id: String,
     pub generation: u64,
 }

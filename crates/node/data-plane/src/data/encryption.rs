@@ -58,10 +58,7 @@ pub enum Refusal {
     /// The disk is unreadable.
     Disk(#[from] DiskError),
     /// Both copies of its encryption header are damaged, so its data is permanently lost.
-    Damaged {
-        /// The disk.
-        path: String,
-    },
+    Damaged { path: String },
     /// Its key is not available, or a newer release wrote its header.
     Locked(Message),
     /// It would be overwritten, but holds data.

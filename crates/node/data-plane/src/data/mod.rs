@@ -79,7 +79,6 @@ use volumes::Volumes;
 
 /// The startup parameters of the data plane.
 pub struct Setup {
-    /// The configuration.
     pub config: Config,
     /// The control state known to this node at startup.
     pub state: ControlState,

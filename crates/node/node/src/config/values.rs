@@ -44,7 +44,6 @@ impl<const MIN: u64, const MAX: u64> Bounded<MIN, MAX> {
         Self::new(N)
     }
 
-    /// The number.
     pub fn get(self) -> u64 {
         self.0
     }

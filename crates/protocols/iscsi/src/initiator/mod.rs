@@ -194,7 +194,6 @@ pub enum Event {
     Completed {
         /// The tag returned when the request was submitted.
         tag: InitiatorTaskTag,
-        /// The result.
         outcome: Outcome,
     },
     /// A task management function has ended.
@@ -222,7 +221,6 @@ pub enum Event {
     Asynchronous(AsynchronousEvent),
     /// A PDU that belongs to no submitted request: a response to injected bytes, or a Reject.
     Other {
-        /// The header.
         pdu: TargetPdu,
         /// Its data segment.
         data: Vec<u8>,

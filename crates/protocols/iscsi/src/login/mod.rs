@@ -440,7 +440,6 @@ impl Login {
 pub struct LoginFailure {
     /// Sent to the initiator.
     pub status: LoginStatus,
-    /// The cause.
     pub fault: LoginFault,
 }
 

@@ -15,7 +15,6 @@ pub struct Entry {
     pub address: BlockAddress,
     /// The version of the change.
     pub version: Version,
-    /// The change.
     pub content: Content,
 }
 

@@ -218,7 +218,6 @@ fn name_of(state: &ControlState, id: VolumeId) -> Option<VolumeName> {
 pub struct ServedVolume {
     /// The service through which it is reached.
     pub remotes: Arc<Remotes>,
-    /// Its identifier.
     pub id: VolumeId,
 }
 
