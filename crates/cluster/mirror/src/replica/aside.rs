@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use super::volumes::{Chain, ReplicaVolumes};
 use crate::mutant::{self, Mutant};
-use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_base::buffer::AlignedBuf;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockWrite, LocalStore, SnapshotEntry, StoreError};
 use gemel_volume::snapshot::SnapshotRecord;
 
@@ -101,7 +102,11 @@ impl<S: LocalStore + 'static> ReplicaVolumes<S> {
     ) -> Result<BlockWrite, StoreError> {
         match self.store.read_at(volume, at, address, 1).await {
             // Zeros are written as data too: the store would not record a hole that hides nothing.
-            Ok(pieces) => Ok(BlockWrite::block(address, pieces.concat().into())),
+            Ok(pieces) => {
+                let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
+                data.copy_from_slice(&pieces.concat());
+                Ok(BlockWrite::block(address, data.freeze()))
+            }
             Err(StoreError::Medium { .. }) => {
                 let checksum = self.store.checksum(volume, Some(at), address).await?;
                 Ok(BlockWrite::Unreadable { address, checksum })
