@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod demo;
 pub mod deploy;
 pub mod directory;
+pub mod fixture;
 pub mod guest;
 pub mod mail_server;
 pub mod node;

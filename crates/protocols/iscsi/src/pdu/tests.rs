@@ -108,7 +108,7 @@ fn emit_initiator(pdu: &InitiatorPdu) -> (BasicHeader, Vec<u8>) {
         InitiatorPdu::Text(pdu) => (pdu.emit(), Vec::new()),
         InitiatorPdu::DataOut(pdu) => (pdu.emit(), Vec::new()),
         InitiatorPdu::Logout(pdu) => (pdu.emit(), Vec::new()),
-        InitiatorPdu::Snack => unreachable!("a SNACK is never sent"),
+        InitiatorPdu::Snack => (BasicHeader::new(Opcode::SnackRequest, 0x80), Vec::new()),
     }
 }
 

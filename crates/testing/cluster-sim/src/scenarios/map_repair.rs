@@ -107,11 +107,13 @@ fn a_resync_from_discarded_rows_does_not_complete() {
 
 #[test]
 fn a_resync_that_its_source_could_not_end_is_tried_again() {
-    with_damaged_map(P, async |cluster, data, _| {
+    with_damaged_map(P, async |cluster, data, snapshot| {
         while !data.store.discard_damaged_map(VOLUME, data.store.suspect_blocks(VOLUME)).await {}
         cluster.start(S).unwrap();
         pass(&cluster, 400).await;
         assert_eq!(cluster.in_sync(VOLUME), 1);
+        // The lost rows matter as long as any view has them.
+        assert!(cluster.drop_snapshot(VOLUME, snapshot).await);
         let host = host(&cluster, 1);
         for suspect in data.store.suspect_blocks(VOLUME) {
             for block in suspect.start..suspect.end.min(crate::SIZE_BYTES / 4096) {

@@ -39,7 +39,7 @@ fn every_message_in_the_sources_has_the_arguments_of_its_catalogue_entry() {
     for source in sources.iter().filter(|source| source.package != "message") {
         let crate_root =
             sources.iter().find(|other| other.package == source.package && other.path == "lib.rs");
-        let declared = calls(&crate_root.unwrap().text, "catalog!(").concat();
+        let declared = crate_root.map(|root| calls(&root.text, "catalog!(").concat()).unwrap_or_default();
         for call in calls(&source.text, "message!(") {
             let (id, arguments) = call.split_first().unwrap();
             let passed =

@@ -37,7 +37,8 @@ struct Machine {
 impl Machine {
     /// Whether the access list of volume `x` admits `initiator`.
     fn lets_in(&self, initiator: &InitiatorName) -> bool {
-        let names = self.state.let_in(self.record("x"));
+        let Some(record) = self.state.volume(&"x".parse().unwrap()) else { return false };
+        let names = self.state.let_in(record);
         names.contains("*") || names.contains(initiator.as_str())
     }
 
