@@ -1,6 +1,7 @@
 //! What each release has stored opens whole: a pair, its witness and its third site, as `scripts/record-fixture.sh` left them.
 
 use std::fs;
+use std::process::Command;
 
 use gemel_cluster::state::format::NEWEST_FORMAT;
 
@@ -8,7 +9,7 @@ use crate::pool_expansion::format_of;
 use crate::support::cluster::NODES;
 use crate::support::fixture::{Fixture, HOST, text};
 use crate::support::programs;
-use crate::support::service::{errors, wait_until};
+use crate::support::service::{errors, finish, wait_until};
 
 #[test]
 fn a_stopped_site_of_0_1_0_opens() {
@@ -27,9 +28,9 @@ fn an_old_pair_serves_without_its_witness_and_takes_changes_once_that_is_back() 
     NODES.into_iter().for_each(|node| fixture.wait_in_sync(node));
     NODES.into_iter().for_each(|node| fixture.write(node, "db"));
     // That format would purge the deleted volume for its name.
-    for change in ["volume create new --size 1M", "volume rename logs deleted"] {
+    for change in ["volume create new --size 1M", "volume rename logs deleted --accept-loss"] {
         let refusal = errors(&fixture.gemel("a", change));
-        assert!(refusal.contains("cluster-upgrade-required"), "{change}: {refusal}");
+        assert!(refusal.contains("must wait until the control state is raised"), "{change}: {refusal}");
     }
     fixture.run("a", "volume purge deleted --confirm deleted");
 
@@ -79,10 +80,16 @@ fn a_member_from_before_the_previous_release_is_refused_with_the_step_to_take() 
         let status = String::from_utf8(fixture.site.gemel("b", &["status"]).stdout).unwrap();
         status.contains("upgrade every member to 1.1.0 first")
     });
+    let refusal = errors(&fixture.gemel("a", "volume list"));
+    assert!(refusal.contains("1.1.0"), "the command line takes the old node: {refusal}");
+
+    let socket = format!("unix:{}", fixture.site.file("a", "gemeld.sock").display());
+    let expected = fs::read(fixture.expected("contents/a/db")).unwrap();
     wait_until("the others serve", || {
-        fixture.try_run("a", "volume show db").is_some_and(|shown| shown[0]["state"] == "solo")
+        let mut export = Command::new(programs::of_release("REFUSED_PROGRAMS").join("gemel"));
+        export.args(["--cluster", &socket, "volume", "export", "db", "-"]);
+        finish(export).stdout == expected
     });
-    fixture.assert_contents_of("a", "db");
 }
 
 fn open_stopped(version: &str) {
