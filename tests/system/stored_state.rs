@@ -80,8 +80,9 @@ fn a_member_from_before_the_previous_release_is_refused_with_the_step_to_take() 
         let status = String::from_utf8(fixture.site.gemel("b", &["status"]).stdout).unwrap();
         status.contains("upgrade every member to 1.1.0 first")
     });
-    let refusal = errors(&fixture.gemel("a", "volume list"));
-    assert!(refusal.contains("1.1.0"), "the command line takes the old node: {refusal}");
+    wait_until("the command line refuses the old node", || {
+        errors(&fixture.gemel("a", "volume list")).contains("upgrade all members to 1.1.0 first")
+    });
 
     let socket = format!("unix:{}", fixture.site.file("a", "gemeld.sock").display());
     let expected = fs::read(fixture.expected("contents/a/db")).unwrap();
