@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use super::links::Quality;
 use super::{Cluster, Feature, NAMES, VOLUMES, WITNESS, growth, identity, micros, name, planned};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::VolumeId;
@@ -27,6 +28,16 @@ pub(super) async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) 
     let kinds = Vec::from_iter(drawn.flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight)));
     match kinds.get(random.index(kinds.len() + 1)) {
         Some(Feature::Partitions) => partition(cluster, node, member).await?,
+        Some(Feature::SlowLinks) => {
+            cluster.count_event("slow links");
+            degrade_link(cluster, node, Quality::Slow { bytes_per_ms: 2000 << (2 * random.below(4)) }).await;
+        }
+        Some(Feature::LossyLinks) => {
+            degrade_link(cluster, node, Quality::Lossy { percent: [1, 5, 15, 40][random.index(4)] }).await;
+        }
+        Some(Feature::FloodedLinks) => {
+            degrade_link(cluster, node, Quality::Flooded { queue: micros(3000 << random.below(4)) }).await;
+        }
         Some(Feature::Crashes) => crash(cluster, node).await?,
         Some(Feature::Stalls) if random.below(3) > 0 => cluster.set_paused(member, true),
         Some(Feature::Stalls) => {
@@ -117,6 +128,17 @@ async fn partition(cluster: &Cluster, node: usize, member: usize) -> Result<(), 
     Ok(())
 }
 
+/// Makes a link of a node bad for a while, in one direction or in both. It is usually the one to the other node.
+async fn degrade_link(cluster: &Cluster, node: usize, quality: Quality) {
+    let random = &cluster.random;
+    let other = if random.below(5) == 0 { WITNESS } else { 1 - node };
+    cluster.set_quality(node, other, quality);
+    if random.coin() {
+        cluster.set_quality(other, node, quality);
+    }
+    cluster.clock.sleep(micros(random.below(80_000))).await;
+}
+
 async fn crash(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
     let random = &cluster.random;
     match random.below(15) {
@@ -158,6 +180,7 @@ pub(super) fn repair_some(cluster: &Rc<Cluster>) -> Result<(), String> {
     for (one, other) in [(0, 1), (0, WITNESS), (1, WITNESS)] {
         if often() {
             cluster.set_link(one, other, true);
+            cluster.restore_quality(one, other);
         }
     }
     for member in 0..3 {
@@ -264,7 +287,7 @@ fn fail_disk(cluster: &Rc<Cluster>, node: usize) {
 }
 
 /// How often each kind of fault occurs.
-const WEIGHTS: [(Feature, usize); 7] = [
+const WEIGHTS: [(Feature, usize); 10] = [
     (Feature::Partitions, 8),
     (Feature::Crashes, 7),
     (Feature::Stalls, 3),
@@ -272,4 +295,7 @@ const WEIGHTS: [(Feature, usize); 7] = [
     (Feature::LogFaults, 1),
     (Feature::DiskFaults, 2),
     (Feature::PoolLoss, 2),
+    (Feature::SlowLinks, 3),
+    (Feature::LossyLinks, 3),
+    (Feature::FloodedLinks, 3),
 ];

@@ -59,6 +59,10 @@ pub(super) enum Feature {
     Pairing,
     /// The certificate authority is replaced.
     Rotation,
+    SlowLinks,
+    LossyLinks,
+    /// Other traffic keeps a long queue in front of a link.
+    FloodedLinks,
 }
 
 /// Features with their chances in percent.
@@ -99,6 +103,9 @@ pub(super) const ALL: &Chances = &[
     (Feature::MirrorChanges, 20),
     (Feature::Pairing, 20),
     (Feature::Rotation, 25),
+    (Feature::SlowLinks, 35),
+    (Feature::LossyLinks, 35),
+    (Feature::FloodedLinks, 35),
 ];
 
 /// The features of a seed, and those that they need.
@@ -137,6 +144,9 @@ pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercis
             Feature::MirrorChanges => "former replicas freed",
             Feature::Pairing => "pairs formed",
             Feature::Rotation => "rotations finished",
+            Feature::SlowLinks => "slow links",
+            Feature::LossyLinks => "packets lost",
+            Feature::FloodedLinks => "floods noticed",
             _ => return true,
         })
     };

@@ -28,6 +28,7 @@ mod growth;
 mod hosts;
 mod identity;
 mod jobs;
+mod links;
 mod local;
 mod map_repair;
 mod member;
@@ -334,6 +335,7 @@ impl Cluster {
     fn restore_network(&self) {
         for member in 0..3 {
             self.set_isolated(member, true, true);
+            self.restore_quality(member, (member + 1) % 3);
         }
     }
 

@@ -4,29 +4,33 @@
 //! ends in time; otherwise it is lost with the connection. Each end detects a closed connection independently, and two
 //! members may briefly have two connections, so messages on different connections can overtake each other.
 //! A mirror connection stands for a whole session: towards the replica, it keeps only the order of each volume.
+//! [`super::links`] decides how long a message takes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::{FutureExt, StreamExt};
 
+use super::links::{HEARTBEAT_PERIOD, Heartbeats, Link, Quality, Transit};
 use super::member::Frame;
 use super::room::{DataPlane, Incarnation};
-use super::{Cluster, NAMES, VOLUMES, micros};
+use super::{Cluster, Feature, NAMES, VOLUMES, micros};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::format;
 use gemel_cluster::versions::{Protocol, SupportedVersions};
-use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
+use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
+use gemel_store::Store;
 
 /// The state of the links, and the open connections.
 #[derive(Default)]
 pub(super) struct Network {
-    is_cut: [[Cell<bool>; 3]; 3],
+    links: [[Link; 3]; 3],
     channels: RefCell<Vec<Rc<QuorumConnection>>>,
     wires: RefCell<Vec<Rc<MirrorConnection>>>,
     /// Quorum traffic between the two nodes is blocked, while the separate mirror network works.
@@ -36,9 +40,22 @@ pub(super) struct Network {
 }
 
 impl Network {
+    pub(super) fn link(&self, from: usize, to: usize) -> &Link {
+        &self.links[from][to]
+    }
+
+    /// The longer of the queues that a flood keeps between two members.
+    fn flood(&self, one: usize, other: usize) -> Option<Duration> {
+        let queue = |link: &Link| match link.quality.get() {
+            Quality::Flooded { queue } if !link.is_cut.get() => Some(queue),
+            _ => None,
+        };
+        queue(self.link(one, other)).max(queue(self.link(other, one)))
+    }
+
     /// Returns the previous setting.
     pub(super) fn set_one_way_link(&self, from: usize, to: usize, passes: bool) -> bool {
-        !self.is_cut[from][to].replace(!passes)
+        !self.link(from, to).is_cut.replace(!passes)
     }
 
     pub(super) fn set_quorum_partitioned(&self, are_apart: bool) {
@@ -56,7 +73,7 @@ impl Network {
     }
 
     fn passes(&self, from: usize, to: usize) -> bool {
-        !self.is_cut[from][to].get()
+        !self.link(from, to).is_cut.get()
     }
 
     /// Installs another release on a stopped member.
@@ -182,8 +199,9 @@ impl QuorumConnection {
     /// Delivers the frames that arrive at one end.
     async fn carry(&self, end: usize, mut arriving: UnboundedReceiver<(Instant, Frame)>) {
         let (incarnation, from) = (&self.ends[end], self.ends[1 - end].index);
-        while let Some((at, frame)) = arriving.next().await {
-            until_arrived(incarnation, from, at, &self.is_open[end]).await;
+        while let Some((due, frame)) = arriving.next().await {
+            let bytes = if let Frame::Message(bytes) = &frame { bytes.len() as u64 } else { 0 };
+            Transit { from, due, bytes, is_open: &self.is_open[end] }.until_arrived(incarnation).await;
             if !self.is_open[end].get() {
                 return;
             }
@@ -215,21 +233,11 @@ impl QuorumConnection {
     }
 }
 
-/// Waits until a message arrives at `incarnation`. A partition delays it until the link is restored.
-async fn until_arrived(incarnation: &Incarnation, from: usize, at: Instant, is_open: &Cell<bool>) {
-    let now = incarnation.world.now();
-    if at > now {
-        incarnation.world.sleep(at.since(now)).await;
-    }
-    while !incarnation.cluster.network.passes(from, incarnation.index) && is_open.get() {
-        incarnation.world.sleep(micros(500)).await;
-    }
-}
-
 /// A mirror connection from one node to the other.
 pub(super) struct MirrorConnection {
     ends: [Rc<Incarnation>; 2],
     to_replica: UnboundedSender<(Instant, ToReplica)>,
+    to_primary: Lane<Reply>,
     /// When the latest message that involves each volume arrives.
     arrivals: RefCell<BTreeMap<VolumeId, Instant>>,
     /// Nothing more is sent.
@@ -238,6 +246,11 @@ pub(super) struct MirrorConnection {
     is_open: Cell<bool>,
     broken: Signal,
     held_up_since: Cell<Option<Instant>>,
+}
+
+enum Reply {
+    Answer(FromReplica),
+    Heartbeat,
 }
 
 impl ReplicaLink for MirrorConnection {
@@ -258,6 +271,58 @@ impl ReplicaLink for MirrorConnection {
 }
 
 impl MirrorConnection {
+    fn reply(&self, reply: Reply) {
+        if !self.is_broken.get() {
+            let _ = self.to_primary.sender.unbounded_send((self.to_primary.arrival(&self.ends[1]), reply));
+        }
+    }
+
+    async fn carry_messages(
+        self: Rc<Self>,
+        mut sent: UnboundedReceiver<(Instant, ToReplica)>,
+        stream: ReplicaStream<Store>,
+    ) {
+        let ([primary, replica], is_open) = (&self.ends, &self.is_open);
+        let (mut in_transit, heartbeats) = (Vec::new(), Heartbeats::default());
+        let arrived = |bytes| {
+            if heartbeats.is_due(replica.world.now(), bytes) {
+                self.reply(Reply::Heartbeat);
+            }
+        };
+        while let Some((due, message)) = next_to_arrive(&mut sent, &mut in_transit).await {
+            let pieces = message.encode();
+            let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
+            Transit { from: primary.index, due, bytes, is_open }.until_arrived_with(replica, arrived).await;
+            if !is_open.get() {
+                return;
+            }
+            if self.is_broken.get() {
+                replica.cluster.count_event("late mirror messages");
+            }
+            let blocks = AlignedBuf::copy_of(&pieces[1..].concat()).freeze();
+            stream.receive(ToReplica::decode_split(&pieces[0], blocks).unwrap()).await;
+        }
+    }
+
+    async fn carry_replies(
+        self: Rc<Self>,
+        mut sent: UnboundedReceiver<(Instant, Reply)>,
+        data: Rc<DataPlane>,
+    ) {
+        let ([primary, replica], is_open) = (&self.ends, &self.is_open);
+        while let Some((due, reply)) = sent.next().await {
+            Transit { from: replica.index, due, bytes: REPLY_BYTES, is_open }.until_arrived(primary).await;
+            match reply {
+                _ if !is_open.get() => return,
+                Reply::Heartbeat => data.node.heartbeat(),
+                Reply::Answer(answer) => {
+                    primary.cluster.trace(|| format!("{} receives {}", NAMES[primary.index], short(&answer)));
+                    data.node.received(answer);
+                }
+            }
+        }
+    }
+
     fn end(&self, cluster: &Cluster) {
         if !self.is_broken.replace(true) {
             // Messages in flight arrive late or never.
@@ -283,6 +348,13 @@ pub(super) async fn connect_mirrors(data: Rc<DataPlane>) {
         }
         let Some(peer_data) = peer.data() else { continue };
         let wire = connect(&data, &incarnation, &peer_data, &peer);
+        while cluster.has(Feature::FloodedLinks) && !wire.is_broken.get() {
+            if cluster.network.flood(0, 1).is_some() {
+                cluster.count_event("floods noticed");
+                data.node.flooded(FLOOD_GRACE);
+            }
+            incarnation.world.sleep(HEARTBEAT_PERIOD).await;
+        }
         wire.broken.until(|| wire.is_broken.get()).await;
         incarnation.world.sleep(micros(cluster.random.below(1000))).await;
         data.node.disconnected();
@@ -296,11 +368,11 @@ fn connect(
     peer_data: &Rc<DataPlane>,
     peer: &Rc<Incarnation>,
 ) -> Rc<MirrorConnection> {
-    let (to_replica, mut at_replica) = unbounded();
-    let (to_primary, mut at_primary) = Lane::<FromReplica>::new();
+    let ((to_replica, at_replica), (to_primary, at_primary)) = (unbounded(), Lane::new());
     let wire = Rc::new(MirrorConnection {
         ends: [incarnation.clone(), peer.clone()],
         to_replica,
+        to_primary,
         arrivals: RefCell::default(),
         is_broken: Cell::new(false),
         is_open: Cell::new(true),
@@ -310,42 +382,15 @@ fn connect(
     let cluster = &incarnation.cluster;
     cluster.network.wires.borrow_mut().push(wire.clone());
     cluster.trace(|| format!("{} mirrors to {}", NAMES[incarnation.index], NAMES[peer.index]));
-    let (answering, broken) = (peer.clone(), wire.clone());
+    let answering = wire.clone();
     let stream = peer_data.node.accept(move |answer| {
-        answering.cluster.check_promise(answering.index, &answer);
-        if !broken.is_broken.get() {
-            let _ = to_primary.sender.unbounded_send((to_primary.arrival(&answering), answer));
-        }
+        let replica = &answering.ends[1];
+        replica.cluster.check_promise(replica.index, &answer);
+        answering.reply(Reply::Answer(answer));
     });
-    let (carried, at) = (wire.clone(), peer.clone());
-    peer.world.spawn(Box::pin(async move {
-        let mut in_transit = Vec::new();
-        while let Some((arrival, message)) = next_to_arrive(&mut at_replica, &mut in_transit).await {
-            until_arrived(&at, carried.ends[0].index, arrival, &carried.is_open).await;
-            if !carried.is_open.get() {
-                return;
-            }
-            if carried.is_broken.get() {
-                at.cluster.count_event("late mirror messages");
-            }
-            let pieces = message.encode();
-            let blocks = AlignedBuf::copy_of(&pieces[1..].concat()).freeze();
-            stream.receive(ToReplica::decode_split(&pieces[0], blocks).unwrap()).await;
-        }
-    }));
-    let (carried, at, data) = (wire.clone(), incarnation.clone(), data.clone());
-    let node = data.node.clone();
-    node.connected(wire.clone());
-    incarnation.world.spawn(Box::pin(async move {
-        while let Some((arrival, answer)) = at_primary.next().await {
-            until_arrived(&at, carried.ends[1].index, arrival, &carried.is_open).await;
-            if !carried.is_open.get() {
-                return;
-            }
-            at.cluster.trace(|| format!("{} receives {}", NAMES[at.index], short(&answer)));
-            data.node.received(answer);
-        }
-    }));
+    peer.world.spawn(Box::pin(wire.clone().carry_messages(at_replica, stream)));
+    data.node.connected(wire.clone());
+    incarnation.world.spawn(Box::pin(wire.clone().carry_replies(at_primary, data.clone())));
     wire
 }
 
@@ -373,7 +418,10 @@ pub(super) async fn maintain_connections(cluster: Rc<Cluster>) {
         let channels = cluster.network.channels.borrow().clone();
         for channel in &channels {
             let [one, other] = [0, 1].map(|end: usize| channel.ends[end].index);
-            let is_cut = !cluster.network.is_quorum_reachable(one, other);
+            // Its pings wait in the queue of a flooded link. A mirror connection is given more time.
+            let is_flooded = cluster.network.flood(one, other).is_some_and(|queue| queue > micros(10_000));
+            let is_cut = !cluster.network.is_quorum_reachable(one, other)
+                || is_flooded && cluster.random.below(10) == 0;
             if is_cut || is_over(&cluster, &channel.ends, &channel.held_up_since) {
                 channel.end(&cluster);
             }
@@ -440,3 +488,7 @@ pub(super) fn are_mirrors_connected(cluster: &Cluster) -> bool {
     debug_assert!(VOLUMES.len() == 2);
     cluster.network.wires.borrow().iter().filter(|wire| !wire.is_broken.get()).count() >= 2
 }
+
+/// Five seconds of cluster time, as in `mirror-stream`.
+const FLOOD_GRACE: Duration = Duration::from_millis(50);
+const REPLY_BYTES: u64 = 40;
