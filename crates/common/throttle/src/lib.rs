@@ -1,10 +1,10 @@
 //! Keeps the backlog of a rate-limited volume in the transports, where a command has not taken memory for its data yet.
 //!
-//! A limited volume has a window of half a second of its allowance, which its busy sessions share. A command needs a
-//! [`Permit`] to enter it.
+//! For each [`Class`], a limited volume has a window of half a second of its allowance, which its busy sessions share. A
+//! command needs a [`Permit`] to enter it.
 //!
-//! Guarantees: a session's permits for a volume are granted in order. A session that holds none gets one at once, so no host
-//! waits for another. While no volume has a limit, no lock is taken.
+//! Guarantees: a session's permits for a window are granted in order. A session that holds none gets one at once, so no host
+//! waits for another, and no class for another. While no volume has a limit, no lock is taken.
 //!
 //! Left to others: the rate itself, which the logical unit enforces on the primary.
 
@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use gemel_base::sync::Mutex;
-use gemel_base::units::VolumeId;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 
 /// The windows of a node's volumes. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -30,11 +30,22 @@ pub struct Throttle {
     luns: Arc<Mutex<Vec<(u16, VolumeId)>>>,
 }
 
+/// The commands that rate limits count. Each class has its own queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    /// COMPARE AND WRITE of at most one physical block, as cluster file systems use for their locks and heartbeats.
+    Lock,
+    /// Any larger COMPARE AND WRITE.
+    LargeLock,
+    /// Reads, writes and all the others.
+    Data,
+}
+
 /// A command's place in a window, or in the queue for it, until it is dropped.
 #[derive(Debug)]
 pub struct Permit {
     shared: Arc<Shared>,
-    lane: (VolumeId, u64),
+    lane: LaneKey,
     number: u64,
     bytes: u64,
     buffered_bytes: u64,
@@ -63,8 +74,15 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     windows: BTreeMap<VolumeId, Load>,
-    /// By volume and session. None is empty.
-    lanes: BTreeMap<(VolumeId, u64), Lane>,
+    /// None is empty.
+    lanes: BTreeMap<LaneKey, Lane>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LaneKey {
+    volume: VolumeId,
+    class: Class,
+    session: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,6 +106,15 @@ struct Waiter {
     bytes: u64,
     decision: Arc<OnceLock<Decision>>,
     waker: Waker,
+}
+
+impl Class {
+    pub const ALL: [Self; 3] = [Self::Lock, Self::LargeLock, Self::Data];
+
+    /// The class of a COMPARE AND WRITE whose two halves have `bytes` together.
+    pub fn of_lock(bytes: u64) -> Self {
+        if bytes <= 2 * BLOCK_SIZE as u64 { Self::Lock } else { Self::LargeLock }
+    }
 }
 
 impl Throttles {
@@ -125,14 +152,20 @@ impl Throttle {
         }
     }
 
-    /// The permit for a command that transfers `bytes`, or `None` if it needs none. `lun` returns its LUN if limits count
-    /// such a command. `waker` tells of a later decision, and must not call back.
-    pub fn request(&self, lun: impl FnOnce() -> Option<u16>, bytes: u64, waker: &Waker) -> Option<Permit> {
-        let lun = self.shared.has_limits.load(Relaxed).then(lun)??;
+    /// The permit for a command that transfers `bytes`, or `None` if it needs none. `counted` returns its LUN and class if limits
+    /// count such a command. `waker` tells of a later decision, and must not call back.
+    pub fn request(
+        &self,
+        counted: impl FnOnce() -> Option<(u16, Class)>,
+        bytes: u64,
+        waker: &Waker,
+    ) -> Option<Permit> {
+        let (lun, class) = self.shared.has_limits.load(Relaxed).then(counted)??;
         let luns = self.luns.lock();
         let volume = luns[luns.binary_search_by_key(&lun, |(number, _)| *number).ok()?].1;
         let mut state = self.shared.state.lock();
-        let (share, key) = (state.share(volume)?, (volume, self.session));
+        let key = LaneKey { volume, class, session: self.session };
+        let share = state.share(key)?;
         let (lane, number) =
             (state.lanes.entry(key).or_default(), self.shared.next_number.fetch_add(1, Relaxed));
         let decision = Arc::new(OnceLock::new());
@@ -155,29 +188,38 @@ impl Throttle {
     /// Revokes the session's permits for a volume, granted or not, and refuses the commands that wait.
     pub fn revoke(&self, volume: VolumeId) {
         let mut state = self.shared.state.lock();
-        let Some(lane) = state.lanes.get_mut(&(volume, self.session)) else { return };
-        std::mem::take(&mut lane.is_revoked).store(true, Relaxed);
-        lane.revoked_commands = lane.granted.commands;
-        for waiter in std::mem::take(&mut lane.waiting).into_values() {
-            waiter.decision.get_or_init(|| Decision::Refused);
-            waiter.waker.wake();
+        for key in self.lanes(volume) {
+            let Some(lane) = state.lanes.get_mut(&key) else { continue };
+            std::mem::take(&mut lane.is_revoked).store(true, Relaxed);
+            lane.revoked_commands = lane.granted.commands;
+            for waiter in std::mem::take(&mut lane.waiting).into_values() {
+                waiter.decision.get_or_init(|| Decision::Refused);
+                waiter.waker.wake();
+            }
         }
     }
 
     /// Whether a command of the session still holds a permit for the volume that was granted and then revoked.
     pub fn has_revoked(&self, volume: VolumeId) -> bool {
-        self.shared.has_limits.load(Relaxed)
-            && self
-                .shared
-                .state
-                .lock()
-                .lanes
-                .get(&(volume, self.session))
-                .is_some_and(|lane| lane.revoked_commands > 0)
+        self.shared.has_limits.load(Relaxed) && {
+            let state = self.shared.state.lock();
+            self.lanes(volume)
+                .iter()
+                .filter_map(|key| state.lanes.get(key))
+                .any(|lane| lane.revoked_commands > 0)
+        }
+    }
+
+    fn lanes(&self, volume: VolumeId) -> [LaneKey; Class::ALL.len()] {
+        Class::ALL.map(|class| LaneKey { volume, class, session: self.session })
     }
 }
 
 impl Permit {
+    pub fn class(&self) -> Class {
+        self.lane.class
+    }
+
     /// `None` while the command must wait.
     pub fn decision(&self) -> Option<Decision> {
         self.decision.get().copied()
@@ -202,7 +244,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.shared.buffered_bytes.fetch_sub(self.buffered_bytes, Relaxed);
         let mut state = self.shared.state.lock();
-        let share = state.share(self.lane.0);
+        let share = state.share(self.lane);
         let Some(lane) = state.lanes.get_mut(&self.lane) else { return };
         lane.waiting.remove(&self.number);
         if self.decision() == Some(Decision::Granted) {
@@ -224,9 +266,10 @@ impl Drop for Permit {
 
 impl State {
     /// One session's part of a volume's window. It is never zero.
-    fn share(&self, volume: VolumeId) -> Option<Load> {
-        let window = self.windows.get(&volume)?;
-        let sessions = self.lanes.range((volume, 0)..=(volume, u64::MAX)).count().max(1) as u64;
+    fn share(&self, key: LaneKey) -> Option<Load> {
+        let window = self.windows.get(&key.volume)?;
+        let all = LaneKey { session: 0, ..key }..=LaneKey { session: u64::MAX, ..key };
+        let sessions = self.lanes.range(all).count().max(1) as u64;
         Some(Load { commands: window.commands.div_ceil(sessions), bytes: window.bytes.div_ceil(sessions) })
     }
 }
@@ -256,9 +299,10 @@ mod tests {
     fn session(throttles: &Throttles, commands: usize) -> (Throttle, Vec<Permit>) {
         let throttle = throttles.session();
         throttle.set_luns(&[(0, VolumeId(1)), (3, VOLUME)]);
-        assert!(throttle.request(|| Some(0), 100, Waker::noop()).is_none());
-        let permits =
-            (0..commands).map(|_| throttle.request(|| Some(3), 100, Waker::noop()).unwrap()).collect();
+        assert!(throttle.request(|| Some((0, Class::Data)), 100, Waker::noop()).is_none());
+        let permits = (0..commands)
+            .map(|_| throttle.request(|| Some((3, Class::Data)), 100, Waker::noop()).unwrap())
+            .collect();
         (throttle, permits)
     }
 
@@ -282,6 +326,19 @@ mod tests {
             drop((first, second));
             assert!(throttles.0.state.lock().lanes.is_empty());
         }
+    }
+
+    #[test]
+    fn a_lock_passes_the_backlog_and_is_revoked_with_it() {
+        let throttles = Throttles::default();
+        throttles.set(VOLUME, 2, 0);
+        let (throttle, backlog) = session(&throttles, 3);
+        let locks = [Class::LargeLock, Class::LargeLock, Class::Lock, Class::Lock]
+            .map(|class| throttle.request(|| Some((3, class)), 100, Waker::noop()).unwrap());
+        assert_eq!(decisions(&locks), [Some(Granted), None, Some(Granted), None]);
+        throttle.revoke(VOLUME);
+        drop(backlog);
+        assert!(throttle.has_revoked(VOLUME) && locks.iter().all(Permit::is_revoked));
     }
 
     #[test]

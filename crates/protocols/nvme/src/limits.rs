@@ -32,6 +32,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a command is held back for its volume's rate limits. It then gets a path error, on which the host repeats it.
 /// Linux resets the controller if a command takes 30 seconds.
 pub(crate) const THROTTLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a queue may stay full of such commands. The oldest then get that error, so that the host can send a heartbeat.
+pub(crate) const FULL_QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a disabled controller waits to be enabled.
 pub const DISABLED_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a host that has sent no Keep Alive yet may take to connect its next I/O queue.

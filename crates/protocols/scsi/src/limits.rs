@@ -39,7 +39,8 @@ pub(crate) const STRANDED_AFTER: Duration = Duration::from_secs(10);
 pub(crate) const FORWARDED_COMMANDS: usize = 4096;
 /// Maximum bytes of those commands, data-out and expected data-in together.
 pub const FORWARDED_BYTES: usize = 64 << 20;
-/// What a volume with no such command may add to both limits, as a divisor, so that busy volumes cannot keep it out.
+/// What locks, commands that move no blocks, and a volume with no such command may add to both limits, as a divisor, so that a
+/// backlog cannot keep them out.
 pub const FORWARDED_RESERVE_DIVISOR: usize = 16;
 /// Maximum paths of a node's shared targets: each LUN that a session uses is one.
 pub const LUN_PATHS: usize = 1 << 18;

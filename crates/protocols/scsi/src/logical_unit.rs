@@ -198,15 +198,16 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// Charges a command against the rate limits, if they count it. Returns false if it must wait.
     fn try_count(&self, task: &Task, command: &Command) -> bool {
-        !rate_limit::counts(&command.cdb)
-            || task.is_aborted()
-            || self.rate_limiter.try_take(self.services.runtime.now(), counted_bytes(command))
+        let (now, bytes) = (self.services.runtime.now(), counted_bytes(command));
+        let class = rate_limit::class(&command.cdb, bytes);
+        task.is_aborted() || class.is_none_or(|class| self.rate_limiter.try_take(now, class, bytes))
     }
 
     /// Waits until a command is charged or aborted. Returns false if that takes too long.
     async fn wait_for_limits(&self, task: &Task, command: &Command) -> bool {
-        let runtime = &self.services.runtime;
-        let waiting = Box::pin(self.rate_limiter.wait(runtime, task.nexus(), counted_bytes(command)));
+        let (runtime, bytes) = (&self.services.runtime, counted_bytes(command));
+        let Some(class) = rate_limit::class(&command.cdb, bytes) else { return true };
+        let waiting = Box::pin(self.rate_limiter.wait(runtime, task.nexus(), class, bytes));
         let ended = select(waiting, Box::pin(task.aborted()));
         matches!(select(ended, runtime.sleep(limits::RATE_LIMIT_HOLD)).await, Either::Left(_))
     }

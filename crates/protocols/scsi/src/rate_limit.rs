@@ -5,8 +5,12 @@
 //! of any size can start, and the work done in any period is at most that period's allowance plus a burst and one
 //! command.
 //!
-//! Guarantees: commands of one nexus start in arrival order. Waiting nexuses are served round-robin, so a deep queue
-//! does not starve another nexus. An aborted command leaves the queue immediately and costs nothing. Without a limit,
+//! A host gives up a datastore whose heartbeat is late. So each [`Class`] has its own queue, and COMPARE AND WRITE may also
+//! start while the buckets are empty. It is charged all the same, and the other commands make up for it. Each of its two
+//! classes may overdraw at a third of the limits, so the debt is bounded and the other commands keep a share.
+//!
+//! Guarantees: commands of one nexus and class start in arrival order. Classes and their nexuses are served round-robin, so a
+//! deep queue starves no other. An aborted command leaves the queue immediately and costs nothing. Without a limit,
 //! nothing waits and nothing is counted. One timer serves all waiters.
 //!
 //! Left to others: the cost of each command (`LogicalUnit::execute`).
@@ -22,9 +26,10 @@ use futures::future::select;
 use super::cdb::Cdb;
 use super::identity::NexusId;
 use super::limits;
-use super::operation::Operation;
+use super::operation::{Kind, Operation};
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
+use gemel_throttle::Class;
 
 /// Limits per second. Zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,13 +49,28 @@ pub struct RateLimiter {
 #[derive(Default)]
 struct Shared {
     limits: Cell<RateLimits>,
-    operations: Bucket,
-    bytes: Bucket,
+    allowance: Allowance,
+    /// By class.
+    queues: [Queue; Class::ALL.len()],
+    /// Counts the turns of the classes.
+    turn: Cell<usize>,
+    is_timing: Cell<bool>,
+    changed: Signal,
+}
+
+#[derive(Default)]
+struct Queue {
     waiting: RefCell<BTreeMap<NexusId, VecDeque<Waiting>>>,
     /// The nexus that was served last.
     last: Cell<Option<NexusId>>,
-    is_timing: Cell<bool>,
-    changed: Signal,
+    /// What the class may take while the unit's allowance is used up.
+    overdraft: Allowance,
+}
+
+#[derive(Default)]
+struct Allowance {
+    operations: Bucket,
+    bytes: Bucket,
 }
 
 struct Waiting {
@@ -62,8 +82,8 @@ impl RateLimiter {
     /// Sets the limits, which also apply to waiting commands.
     pub fn set(&self, limits: RateLimits) {
         if self.shared.limits.replace(limits) != limits {
-            self.shared.operations.fill();
-            self.shared.bytes.fill();
+            self.shared.allowance.fill();
+            self.shared.queues.iter().for_each(|queue| queue.overdraft.fill());
             self.shared.changed.notify();
         }
     }
@@ -78,19 +98,20 @@ impl RateLimiter {
     }
 
     /// Charges a command if it may start immediately. Returns false if it must [`Self::wait`].
-    pub(super) fn try_take(&self, now: Instant, bytes: u64) -> bool {
-        let may_go = self.shared.waiting.borrow().is_empty() && self.shared.next(now) <= now;
+    pub(super) fn try_take(&self, now: Instant, class: Class, bytes: u64) -> bool {
+        let may_go = Class::ALL.into_iter().all(|class| !self.shared.has_waiting(class))
+            && self.shared.ready(class) <= now;
         if may_go {
-            self.shared.take(now, bytes);
+            self.shared.take(now, class, bytes);
         }
         may_go
     }
 
     /// Waits until a command may start, and charges it. Drop the future if the command is aborted.
-    pub(super) async fn wait(&self, runtime: &RuntimeHandle, nexus: NexusId, bytes: u64) {
+    pub(super) async fn wait(&self, runtime: &RuntimeHandle, nexus: NexusId, class: Class, bytes: u64) {
         let (go, gone) = oneshot::channel();
         {
-            let mut waiting = self.shared.waiting.borrow_mut();
+            let mut waiting = self.shared.queue(class).waiting.borrow_mut();
             let queue = waiting.entry(nexus).or_default();
             if queue.len() >= limits::TASKS_PER_NEXUS {
                 queue.retain(|one| !one.go.is_canceled());
@@ -99,6 +120,8 @@ impl RateLimiter {
         }
         if !self.shared.is_timing.replace(true) {
             runtime.spawn(Box::pin(self.shared.clone().release_waiters(runtime.clone())));
+        } else if class != Class::Data {
+            self.shared.changed.notify();
         }
         // An error would mean that the timer task is gone.
         let _ = gone.await;
@@ -107,7 +130,15 @@ impl RateLimiter {
 
 /// Whether the limits count a command.
 pub fn counts(cdb: &Cdb) -> bool {
-    Operation::find(cdb).is_ok_and(|operation| operation.kind.moves_blocks())
+    class(cdb, 0).is_some()
+}
+
+/// The class of a command that transfers `bytes`, if the limits count it.
+pub fn class(cdb: &Cdb, bytes: u64) -> Option<Class> {
+    match Operation::find(cdb).ok()?.kind {
+        Kind::CompareAndWrite => Some(Class::of_lock(bytes)),
+        kind => kind.moves_blocks().then_some(Class::Data),
+    }
 }
 
 impl Shared {
@@ -116,22 +147,58 @@ impl Shared {
         loop {
             let changed = self.changed.wait();
             let now = runtime.now();
-            let mut next = self.next(now);
-            while next <= now {
-                let Some(waiting) = self.next_waiting() else {
-                    self.is_timing.set(false);
-                    return;
-                };
-                if waiting.go.send(()).is_ok() {
-                    self.take(now, waiting.bytes);
+            while let Some(class) = self.next_class(now) {
+                if let Some(waiting) = self.queue(class).next_waiting()
+                    && waiting.go.send(()).is_ok()
+                {
+                    self.take(now, class, waiting.bytes);
                 }
-                next = self.next(now);
             }
-            let pause = next.since(now).max(MIN_PAUSE);
-            drop(select(changed, runtime.sleep(pause)).await);
+            let waiting = Class::ALL.into_iter().filter(|class| self.has_waiting(*class));
+            let Some(next) = waiting.map(|class| self.ready(class)).min() else {
+                return self.is_timing.set(false);
+            };
+            drop(select(changed, runtime.sleep(next.since(now).max(MIN_PAUSE))).await);
         }
     }
 
+    /// A class whose first waiter may start. Only the unit's allowance is shared in turns.
+    fn next_class(&self, now: Instant) -> Option<Class> {
+        let mut classes = Class::ALL;
+        classes.rotate_left(self.turn.get());
+        let class =
+            classes.into_iter().find(|class| self.has_waiting(*class) && self.ready(*class) <= now)?;
+        if self.allowance.ready(self.limits.get()) <= now {
+            self.turn.set((class as usize + 1) % classes.len());
+        }
+        Some(class)
+    }
+
+    /// The time from which a command of the class may start.
+    fn ready(&self, class: Class) -> Instant {
+        let limits = self.limits.get();
+        let ready = self.allowance.ready(limits);
+        if class == Class::Data { ready } else { ready.min(self.queue(class).overdraft.ready(limits)) }
+    }
+
+    fn take(&self, now: Instant, class: Class, bytes: u64) {
+        let limits = self.limits.get();
+        if self.allowance.ready(limits) > now {
+            self.queue(class).overdraft.take(now, OVERDRAFT_WEIGHT, OVERDRAFT_WEIGHT * bytes, limits);
+        }
+        self.allowance.take(now, 1, bytes, limits);
+    }
+
+    fn has_waiting(&self, class: Class) -> bool {
+        !self.queue(class).waiting.borrow().is_empty()
+    }
+
+    fn queue(&self, class: Class) -> &Queue {
+        &self.queues[class as usize]
+    }
+}
+
+impl Queue {
     /// The next waiter in round-robin order, skipping cancelled ones.
     fn next_waiting(&self) -> Option<Waiting> {
         let mut waiting = self.waiting.borrow_mut();
@@ -152,17 +219,21 @@ impl Shared {
             }
         }
     }
+}
 
-    /// When the next command may start.
-    fn next(&self, now: Instant) -> Instant {
-        let limits = self.limits.get();
-        let operations = self.operations.ready(limits.operations_per_second);
-        operations.max(self.bytes.ready(limits.bytes_per_second)).max(now)
+impl Allowance {
+    fn fill(&self) {
+        self.operations.fill();
+        self.bytes.fill();
     }
 
-    fn take(&self, now: Instant, bytes: u64) {
-        let limits = self.limits.get();
-        self.operations.take(now, 1, limits.operations_per_second);
+    /// The time from which neither bucket is empty.
+    fn ready(&self, limits: RateLimits) -> Instant {
+        self.operations.ready(limits.operations_per_second).max(self.bytes.ready(limits.bytes_per_second))
+    }
+
+    fn take(&self, now: Instant, operations: u64, bytes: u64, limits: RateLimits) {
+        self.operations.take(now, operations, limits.operations_per_second);
         self.bytes.take(now, bytes, limits.bytes_per_second);
     }
 }
@@ -198,6 +269,8 @@ impl Bucket {
 
 /// A bucket holds the allowance for this duration.
 const BURST: Duration = Duration::from_secs(1);
+/// How many times a command counts in the overdraft of its class.
+const OVERDRAFT_WEIGHT: u64 = Class::ALL.len() as u64;
 /// Minimum timer interval. At higher rates, several commands are released per tick.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
@@ -215,14 +288,24 @@ mod tests {
         count: usize,
         bytes: u64,
     ) -> Rc<RefCell<Vec<u64>>> {
+        asked_as(executor, limiter, (nexus, Class::Data), count, bytes)
+    }
+
+    fn asked_as(
+        executor: &Executor,
+        limiter: &RateLimiter,
+        (nexus, class): (u64, Class),
+        count: usize,
+        bytes: u64,
+    ) -> Rc<RefCell<Vec<u64>>> {
         let went = Rc::new(RefCell::new(Vec::new()));
         let world = executor.world("node");
         for _ in 0..count {
             let (limiter, went, world) = (limiter.clone(), went.clone(), world.clone());
             let runtime: RuntimeHandle = world.clone();
             world.spawn(Box::pin(async move {
-                if !limiter.try_take(runtime.now(), bytes) {
-                    limiter.wait(&runtime, NexusId(nexus), bytes).await;
+                if !limiter.try_take(runtime.now(), class, bytes) {
+                    limiter.wait(&runtime, NexusId(nexus), class, bytes).await;
                 }
                 went.borrow_mut().push(runtime.now().0 / 1_000_000);
             }));
@@ -279,6 +362,41 @@ mod tests {
     }
 
     #[test]
+    fn a_heartbeat_passes_every_backlog_but_that_of_its_own_kind_and_nexus() {
+        for (operations, bytes) in [(0, 1 << 20), (10, 0)] {
+            let (executor, limiter) = (Executor::new(1), limiter(operations, bytes));
+            asked(&executor, &limiter, 1, 100, 8 << 20);
+            asked_as(&executor, &limiter, (1, Class::LargeLock), 100, 2 << 20);
+            for _ in 0..5 {
+                executor.run_for(Duration::from_secs(1)).unwrap();
+                let heartbeat = asked_as(&executor, &limiter, (1, Class::Lock), 1, 1024);
+                executor.run_for(Duration::from_millis(1)).unwrap();
+                assert_eq!(heartbeat.borrow().len(), 1);
+            }
+            asked_as(&executor, &limiter, (2, Class::Lock), 1000, 8192);
+            executor.run_for(Duration::from_secs(1)).unwrap();
+            let heartbeat = asked_as(&executor, &limiter, (1, Class::Lock), 1, 1024);
+            executor.run_for(Duration::from_millis(400)).unwrap();
+            assert_eq!(heartbeat.borrow().len(), 1);
+        }
+    }
+
+    #[test]
+    fn locks_neither_evade_the_limit_nor_starve_the_other_commands() {
+        for classes in [&Class::ALL[..1], &Class::ALL[1..], &Class::ALL] {
+            for (operations, bytes) in [(100, 0), (0, 100 << 10)] {
+                let (executor, limiter) = (Executor::new(1), limiter(operations, bytes));
+                let ask = |class: &Class| asked_as(&executor, &limiter, (1, *class), 3000, 1024);
+                let went = Vec::from_iter(classes.iter().map(ask));
+                executor.run_for(Duration::from_secs(20)).unwrap();
+                let counts = Vec::from_iter(went.iter().map(|went| went.borrow().len()));
+                assert!((2090..2180).contains(&counts.iter().sum::<usize>()), "{counts:?}");
+                assert!(counts.iter().all(|count| *count > 150), "{counts:?}");
+            }
+        }
+    }
+
+    #[test]
     fn a_cancelled_command_costs_nothing_and_lifting_the_limit_releases_all() {
         let executor = Executor::new(1);
         let limiter = limiter(10, 0);
@@ -288,10 +406,11 @@ mod tests {
         let runtime: RuntimeHandle = executor.world("node");
         for _ in 0..1000 {
             // Polled once, then dropped.
-            let mut waiting = Box::pin(limiter.wait(&runtime, NexusId(1), 0));
+            let mut waiting = Box::pin(limiter.wait(&runtime, NexusId(1), Class::Data, 0));
             let _ = futures::FutureExt::now_or_never(&mut waiting);
         }
-        let kept = limiter.shared.waiting.borrow().values().map(VecDeque::len).sum::<usize>();
+        let kept =
+            limiter.shared.queue(Class::Data).waiting.borrow().values().map(VecDeque::len).sum::<usize>();
         assert!(kept <= limits::TASKS_PER_NEXUS, "{kept}");
         let late = asked(&executor, &limiter, 1, 30, 0);
         executor.run_for(Duration::from_millis(1100)).unwrap();

@@ -61,9 +61,9 @@ pub async fn execute<D: BlockDevice + 'static>(
     ticket.end(response)
 }
 
-/// The LUN of a command that rate limits count.
-pub(crate) fn counted_lun(lun: [u8; 8], cdb: &[u8]) -> Option<u16> {
-    target::lun_of(lun).filter(|_| rate_limit::counts(&Cdb::new(cdb)))
+/// The LUN and class of a command that rate limits count.
+pub(crate) fn counted_lun(lun: [u8; 8], cdb: &[u8], bytes: u64) -> Option<(u16, gemel_throttle::Class)> {
+    target::lun_of(lun).zip(rate_limit::class(&Cdb::new(cdb), bytes))
 }
 
 /// The result of a successful read.

@@ -35,7 +35,7 @@ impl FullFeature {
         let has_unsolicited = command.writes && !command.is_final;
         let failure = self.check_unsolicited(&command, data_length);
         let mut task = self.new_task(channel, command);
-        task.failure = failure.or_else(|| self.exceeds_share(&task).then_some(TaskFailure::TaskSetFull));
+        task.failure = failure;
         if data_length > task.transfer.wanted {
             // Happens only if the whole budget is smaller than a first burst.
             task.failure.get_or_insert(TaskFailure::TaskSetFull);
@@ -43,6 +43,9 @@ impl FullFeature {
         // Permits must be in the order of delivery.
         if task.failure.is_none() && (task.is_immediate || self.place(command_sn) == WindowPosition::Next) {
             task.permit = self.request_permit(&task);
+        }
+        if task.failure.is_none() && self.exceeds_share(&task) {
+            (task.failure, task.permit) = (Some(TaskFailure::TaskSetFull), None);
         }
         let unsolicited = if has_unsolicited { self.parameters.first_burst_length } else { data_length };
         let destination = match self.first_buffer(&mut task, unsolicited) {
@@ -65,7 +68,7 @@ impl FullFeature {
             None => Some(wanted),
         };
         let claim = if unsolicited == 0 { self.claim_of(task.lun, 0) } else { ChargeKind::Unsolicited };
-        let (buffer, charge) = length.and_then(|length| self.take_memory(length, claim)).unzip();
+        let (buffer, charge) = length.and_then(|length| self.take_memory(task, length, claim)).unzip();
         task.charge = charge;
         task.failure = (buffer.is_none() && unsolicited > 0).then_some(TaskFailure::TaskSetFull);
         buffer
@@ -100,6 +103,7 @@ impl FullFeature {
             self.undelivered_ordered += 1;
         }
         self.immediate_tasks += u32::from(is_immediate);
+        self.limited_tasks += u32::from(task.permit.is_some());
         let slot = self.tasks.insert(task);
         if is_immediate {
             return self.start(channel, slot);
@@ -109,6 +113,7 @@ impl FullFeature {
                 self.window.advance();
                 self.start(channel, slot);
                 self.dispatch_early(channel);
+                self.announce_window(channel);
             }
             WindowPosition::Early => self.early.push((command_sn, Request::Command(slot))),
             WindowPosition::Outside => self.drop_task(slot),
@@ -151,7 +156,7 @@ impl FullFeature {
         }
         let Transfer { wanted, .. } = task.transfer;
         if task.buffer.as_ref().is_none_or(|buffer| buffer.len() < wanted as usize) {
-            let Some((mut buffer, charge)) = self.take_memory(wanted, claim) else {
+            let Some((mut buffer, charge)) = self.take_memory(task, wanted, claim) else {
                 return self.await_memory(slot);
             };
             if let Some(task) = self.tasks.get_mut(slot) {
@@ -178,6 +183,7 @@ impl FullFeature {
         }
         self.basis.budget.stop_waiting();
         self.open_window();
+        self.announce_window(channel);
     }
 
     /// Ends a command in any stage without a response.
@@ -227,6 +233,7 @@ impl FullFeature {
         let was_delivered = matches!(task.stage, TaskStage::Delivered | TaskStage::Aborted);
         self.delivered -= u32::from(was_delivered);
         self.immediate_tasks -= u32::from(task.is_immediate);
+        self.limited_tasks -= u32::from(task.permit.is_some());
         if !was_delivered && task.attribute == TaskAttribute::Ordered {
             self.undelivered_ordered -= 1;
         }
@@ -295,8 +302,8 @@ impl FullFeature {
     }
 
     /// A buffer for `length` bytes of write data, if the budget allows.
-    fn take_memory(&self, length: u32, claim: ChargeKind) -> Option<(AlignedBuf, Charge)> {
-        let charge = self.basis.budget.try_charge(footprint(length) + EXECUTION_BYTES, claim)?;
+    fn take_memory(&self, task: &Task, length: u32, claim: ChargeKind) -> Option<(AlignedBuf, Charge)> {
+        let charge = self.charge(task, footprint(length) + EXECUTION_BYTES, claim)?;
         Some((self.basis.pool.get(length as usize), charge))
     }
 
@@ -310,15 +317,19 @@ impl FullFeature {
 
     /// Once all data-out has arrived, reserves memory for the data-in and delivers the command if ordering allows.
     fn deliver_or_wait(&mut self, channel: &mut Channel, slot: u32, claim: ChargeKind) {
-        let Some(task) = self.tasks.get_mut(slot) else { return };
-        let returned = task.expected_in.min(self.basis.transfer_length);
+        let Some(task) = self.tasks.get(slot) else { return };
+        let (returned, mut charge) = (task.expected_in.min(self.basis.transfer_length), None);
         if returned > 0 && task.charge.is_none() {
             // Reads return pieces whose buffers are rounded up to powers of two, so they take up to twice as much.
             let bytes = 2 * u64::from(returned).next_multiple_of(BLOCK_SIZE as u64);
-            match self.basis.budget.try_charge(bytes, claim) {
-                Some(charge) => task.charge = Some(charge),
-                None => return self.await_memory(slot),
+            charge = self.charge(task, bytes, claim);
+            if charge.is_none() {
+                return self.await_memory(slot);
             }
+        }
+        let Some(task) = self.tasks.get_mut(slot) else { return };
+        if charge.is_some() {
+            task.charge = charge;
         }
         task.stage = TaskStage::Held;
         if self.undelivered_ordered == 0 || self.may_be_delivered(slot) {

@@ -104,7 +104,7 @@ impl FullFeature {
     /// Remembers a tag whose data is to be ignored from now on.
     pub(super) fn retire(&mut self, tag: InitiatorTaskTag) {
         // At most this many commands can have been in flight, and a unit reset may end all of them.
-        if self.retired.len() >= self.basis.settings.queue_depth as usize {
+        if self.retired.len() >= (self.basis.settings.queue_depth + super::fairness::SHARED_DEPTH) as usize {
             self.retired.pop_front();
         }
         self.retired.push_back(tag.0);

@@ -4,10 +4,13 @@
 //! The window is much wider than the queue of one LUN. While the window or the memory is short, a LUN that already has its
 //! share gets TASK SET FULL, on which hosts reduce the queue depth of that LUN alone. The first command of an idle LUN uses
 //! the memory that the budget keeps in reserve.
+//!
+//! Commands with a permit have a window of that width to themselves, in every session, and each of their classes has a share.
 
 use super::full_feature::FullFeature;
 use super::task::Task;
 use crate::budget::ChargeKind;
+use gemel_throttle::Permit;
 
 /// The command window of a session with several LUNs.
 pub(super) const SHARED_DEPTH: u32 = 1024;
@@ -15,14 +18,18 @@ pub(super) const SHARED_DEPTH: u32 = 1024;
 impl FullFeature {
     /// Whether a new command must be refused, to leave room for other LUNs.
     pub(super) fn exceeds_share(&self, new: &Task) -> bool {
-        let is_window_short = self.tasks.len() as u32 >= SHARED_DEPTH / 4 * 3;
-        if !self.basis.has_luns || !(is_window_short || self.basis.budget.is_short()) {
+        let is_limited = new.permit.is_some();
+        let peers =
+            if is_limited { self.limited_tasks } else { self.tasks.len() as u32 - self.limited_tasks };
+        let is_window_short = peers >= SHARED_DEPTH / 4 * 3;
+        let is_short = || is_window_short || self.basis.budget.is_short();
+        if !(self.basis.has_luns && is_short() || is_limited && is_window_short) {
             return false;
         }
-        let own = self.tasks.iter().filter(|(_, task)| is_same_lun(task.lun, new.lun));
-        let (count, bytes) = own.fold((0, 0), |(count, bytes), (_, task)| {
-            (count + 1, bytes + u64::from(task.expected_in.max(task.expected_out)))
-        });
+        let class = |task: &Task| task.permit.as_ref().map(Permit::class);
+        let own =
+            self.tasks.iter().filter(|(_, task)| is_same_lun(task.lun, new.lun) && class(task) == class(new));
+        let (count, bytes) = own.fold((0, 0), |(count, bytes), (_, task)| (count + 1, bytes + task.bytes()));
         (is_window_short && count >= SHARE_COMMANDS) || (self.basis.budget.is_short() && bytes >= SHARE_BYTES)
     }
 

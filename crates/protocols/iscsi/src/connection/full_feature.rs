@@ -3,16 +3,19 @@
 //! Requests are dispatched in CmdSN order, and immediate ones at once. A rejected request does not consume its CmdSN
 //! (RFC 7143 section 11.17.1), so later requests wait until a retry, or an ABORT TASK that names it, fills the gap.
 
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::control::TextExchange;
 use super::event::{CloseReason, ProtocolFault};
+use super::fairness::SHARED_DEPTH;
 use super::management::PendingManagement;
 use super::receive::Destination;
 use super::task::{BoxedTask, Task, TaskStage, Tasks};
 use super::window::{Window, WindowPosition};
 use super::{Channel, Resources};
+use crate::budget::MemberBudget;
 use crate::login::{SessionKind, SessionRequest};
 use crate::pdu::login::LoginRequest;
 use crate::pdu::{
@@ -41,6 +44,10 @@ pub(super) struct FullFeature {
     pub(super) delivered: u32,
     /// Immediate commands, in any stage.
     pub(super) immediate_tasks: u32,
+    /// Commands with a permit, in any stage.
+    pub(super) limited_tasks: u32,
+    /// Memory that their backlog cannot take.
+    pub(super) reserve: OnceCell<MemberBudget>,
     pub(super) management: Vec<PendingManagement>,
     pub(super) next_management: u32,
     pub(super) next_transfer_tag: u32,
@@ -141,6 +148,8 @@ impl FullFeature {
             next_arrival: 0,
             delivered: 0,
             immediate_tasks: 0,
+            limited_tasks: 0,
+            reserve: OnceCell::new(),
             management: Vec::new(),
             next_management: 0,
             next_transfer_tag: 0,
@@ -304,12 +313,10 @@ impl FullFeature {
     pub(super) fn open_window(&mut self) {
         let depth = self.basis.settings.queue_depth;
         // Commands that a slow LUN holds must not close the window for the others.
-        let throttled =
-            || self.tasks.iter().filter(|(_, task)| task.stage == TaskStage::Throttled).count() as u32;
-        let held = || if self.basis.has_luns { self.delivered + throttled() } else { 0 };
-        let depth = if self.basis.budget.is_short() { depth.min(SHORT_DEPTH + held()) } else { depth };
+        let held = if self.basis.has_luns { self.delivered } else { 0 };
+        let depth = if self.basis.budget.is_short() { depth.min(SHORT_DEPTH + held) } else { depth };
         let outstanding = self.tasks.len() as u32 - self.immediate_tasks;
-        self.window.open(outstanding, depth);
+        self.window.open(outstanding.saturating_sub(self.limited_tasks.min(SHARED_DEPTH)), depth);
     }
 
     /// Serial numbers for a PDU that does not advance StatSN.

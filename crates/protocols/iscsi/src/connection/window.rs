@@ -10,6 +10,8 @@ use crate::pdu::SerialNumber;
 pub(super) struct Window {
     expected: SerialNumber,
     maximum: SerialNumber,
+    /// The initiator has been sent at least this maximum.
+    announced: SerialNumber,
 }
 
 /// The position of a CmdSN relative to the window.
@@ -26,7 +28,8 @@ pub(super) enum WindowPosition {
 impl Window {
     /// A window of `depth` commands from `first` on.
     pub(super) fn new(first: SerialNumber, depth: u32) -> Self {
-        Self { expected: first, maximum: first.plus(depth.wrapping_sub(1)) }
+        let maximum = first.plus(depth.wrapping_sub(1));
+        Self { expected: first, maximum, announced: maximum }
     }
 
     pub(super) fn expected(&self) -> SerialNumber {
@@ -50,6 +53,16 @@ impl Window {
     /// Records that the expected number has arrived.
     pub(super) fn advance(&mut self) {
         self.expected = self.expected.next();
+    }
+
+    /// Whether the maximum must be sent, because the initiator may know of less than half of the window.
+    pub(super) fn take_announcement(&mut self) -> bool {
+        let is_due =
+            self.maximum.distance_from(self.announced) > self.maximum.next().distance_from(self.expected) / 2;
+        if is_due {
+            self.announced = self.maximum;
+        }
+        is_due
     }
 
     /// Opens the window towards `depth` commands, of which `outstanding` are in progress. It opens gradually, so that a

@@ -517,7 +517,7 @@ impl StreamMachine for Connection {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        self.deadline.into_iter().chain(self.throttled.first().map(|held| held.deadline)).min()
+        self.deadline.into_iter().chain(self.throttle_deadline()).min()
     }
 
     fn handle_timeout(&mut self, now: Instant) {

@@ -2,7 +2,7 @@
 
 use super::*;
 use gemel_base::units::VolumeId;
-use gemel_nvme::io::{ACQUIRE, REGISTER};
+use gemel_nvme::io::{ACQUIRE, COMPARE, REGISTER};
 use gemel_scsi::rate_limit::RateLimits;
 
 fn limit(bench: &Bench, operations_per_second: u64, bytes_per_second: u64) {
@@ -50,6 +50,28 @@ fn every_command_is_answered_before_linux_would_reset_the_controller() {
         let (done, repeatable) = (count(Status::SUCCESS), count(Status::INTERNAL_PATH_ERROR));
         assert!((18..30).contains(&done) && done + repeatable == 100, "{blocks}: {done} and {repeatable}");
     }
+}
+
+#[test]
+fn a_full_queue_makes_room_for_a_heartbeat_which_does_not_wait() {
+    let bench = Bench::new();
+    let (_admin, mut io) = bench.connect();
+    io.good(write(0, 0));
+    limit(&bench, 0, 64 << 10);
+    (0..127).for_each(|_| _ = io.host.submit(Request::read(1, (0, 2048), 512)));
+    io.exchange();
+    let first = Vec::from_iter(std::mem::take(&mut io.replies).into_values().map(|reply| reply.status));
+    assert_eq!(first, [Status::SUCCESS]);
+    io.begin(Request::read(1, (0, 2048), 512));
+    bench.pass(1000);
+    io.exchange();
+    let returned = Vec::from_iter(io.replies.values().map(|reply| reply.status));
+    assert_eq!(returned, [Status::INTERNAL_PATH_ERROR; 2]);
+    let compare = Request::on_blocks(COMPARE, 1, (9, 1)).sending(filled(0, 1));
+    let heartbeat = io.begin(compare.fused_with(write(9, 1)));
+    assert_eq!(io.reply(heartbeat).map(|reply| reply.status), Some(Status::SUCCESS));
+    io.good(with_keys(REGISTER, 0, [0, 11]));
+    assert_eq!(bench.disk.block(9), filled(1, 1));
 }
 
 #[test]

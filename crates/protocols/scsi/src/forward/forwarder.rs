@@ -404,10 +404,9 @@ struct Load {
 
 impl Load {
     /// `None` if the limits are reached.
-    fn take(shared: &Rc<Shared>, bytes: usize, is_first_of_volume: bool) -> Option<Self> {
-        let limit = |limit: usize| {
-            limit + usize::from(is_first_of_volume) * limit / limits::FORWARDED_RESERVE_DIVISOR
-        };
+    fn take(shared: &Rc<Shared>, bytes: usize, may_use_reserve: bool) -> Option<Self> {
+        let limit =
+            |limit: usize| limit + usize::from(may_use_reserve) * limit / limits::FORWARDED_RESERVE_DIVISOR;
         let (commands, all) = (shared.commands.get(), shared.bytes.get() + bytes);
         // A single command always gets through.
         if commands > 0
@@ -455,9 +454,11 @@ impl ForwardPath for Path {
         let limit = limits::TRANSFER_BYTES as usize;
         let data_in = (command.expected_in as usize).min(limit);
         let data_out = total_length(&command.data_out);
-        let is_first = self.channel.in_flight.borrow().is_empty();
-        let load =
-            (data_out <= limit).then(|| Load::take(&self.shared, data_in + data_out, is_first)).flatten();
+        let may_use_reserve = self.channel.in_flight.borrow().is_empty()
+            || crate::rate_limit::class(&command.cdb, 0) != Some(gemel_throttle::Class::Data);
+        let load = (data_out <= limit)
+            .then(|| Load::take(&self.shared, data_in + data_out, may_use_reserve))
+            .flatten();
         let Some(load) = load else { return Box::pin(std::future::ready(Forwarded::Full)) };
         let (end, ended) = oneshot::channel();
         let place = self.place(nexus);

@@ -170,7 +170,7 @@ fn a_reservation_binds_one_lun_and_ends_with_the_session() {
 
 #[test]
 fn a_reset_or_clear_by_another_host_revokes_the_permits_of_a_session_without_tasks() {
-    use gemel_throttle::{Decision, Throttles};
+    use gemel_throttle::{Class, Decision, Throttles};
 
     for function in [Management::Reset, Management::ClearTaskSet] {
         let (bench, throttles) = (Bench::new(), Throttles::default());
@@ -178,7 +178,8 @@ fn a_reset_or_clear_by_another_host_revokes_the_permits_of_a_session_without_tas
         let luns = Luns::new(RefCell::new(BTreeMap::from([(0, Some(bench.unit.clone()))])));
         let session = Session::<MemoryDevice>::new(nexus(2), None, Box::new(luns), throttles.session());
         session.throttle().set_luns(&[(0, VolumeId(0))]);
-        let request = || session.throttle().request(|| Some(0), 512, std::task::Waker::noop()).unwrap();
+        let request =
+            || session.throttle().request(|| Some((0, Class::Data)), 512, std::task::Waker::noop()).unwrap();
         let (granted, waiting) = (request(), request());
         assert!(run(bench.unit.manage(bench.nexus, function)));
         let later = request();

@@ -21,10 +21,14 @@ use crate::text::{TextWriter, parse_keys};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
 use gemel_base::stream_machine::StreamMachine;
+use gemel_throttle::Class;
 
 pub(crate) const HOST: &str = "iqn.2026-11.example:host";
 pub(crate) const TARGET: &str = "iqn.2026-11.io.gemel:test:volume";
 pub(crate) const LUN: [u8; 8] = [0; 8];
+/// The starts of CDBs. Rate limits count all others as data.
+pub(crate) const PATH_CHECK: [u8; 2] = [0xa3, 0x0a];
+pub(crate) const COMPARE_AND_WRITE: [u8; 2] = [0x89, 0];
 
 /// A policy for one host and one target.
 #[derive(Debug)]
@@ -185,7 +189,11 @@ impl Wire {
         let Some(Event::SessionRequested(session)) = wire.event() else { panic!("no session requested") };
         assert_eq!(session.initiator.as_str(), HOST);
         assert!(wire.answers().is_empty(), "nothing is said before the session is admitted");
-        wire.connection.set_throttle(setup.throttle, |lun, _| Some(lun[1].into()));
+        wire.connection.set_throttle(setup.throttle, |lun, cdb, bytes| match [cdb[0], cdb[1]] {
+            PATH_CHECK => None,
+            COMPARE_AND_WRITE => Some((lun[1].into(), Class::of_lock(bytes))),
+            _ => Some((lun[1].into(), Class::Data)),
+        });
         let admit =
             if setup.has_luns { Connection::admit_session_with_luns } else { Connection::admit_session };
         admit(&mut wire.connection, Tsih(7), wire.now);

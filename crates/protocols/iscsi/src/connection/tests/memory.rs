@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::initiator::*;
-use crate::budget::DataBudget;
+use crate::budget::{ChargeKind, DataBudget};
 use crate::connection::full_feature::FullFeature;
 use crate::connection::{Connection, Event, ScsiResult};
 use crate::pdu::*;
@@ -46,6 +46,7 @@ fn turn(wire: &mut Wire, budget: &DataBudget) -> (u32, bool) {
                 ended += 1;
             }
             TargetPdu::DataIn(data) => ended += u32::from(data.status.is_some()),
+            TargetPdu::NopIn(_) => {}
             other => panic!("{other:?}"),
         }
     }
@@ -112,11 +113,15 @@ fn luns_that_complete_nothing_leave_the_window_and_memory_to_the_others() {
 
 /// A session whose LUN 0 is limited to one command at a time.
 fn limited(budget: &DataBudget) -> Wire {
+    Wire::logged_in(limited_setup(budget))
+}
+
+fn limited_setup(budget: &DataBudget) -> Setup {
     let throttles = Throttles::default();
     let throttle = throttles.session();
     throttles.set(VolumeId(1), 2, 0);
     throttle.set_luns(&[(0, VolumeId(1))]);
-    Wire::logged_in(Setup { budget: budget.clone(), throttle, ..Setup::default() })
+    Setup { budget: budget.clone(), throttle, ..Setup::default() }
 }
 
 #[test]
@@ -131,6 +136,45 @@ fn the_backlog_of_a_limited_volume_leaves_the_memory_to_other_sessions() {
         assert!(budget.used_bytes() < 10 << 20, "{} bytes are used", budget.used_bytes());
         assert_eq!((0..2000).map(|_| turn(&mut busy, &DataBudget::new(0, 0)).0).sum::<u32>(), 100);
         assert_eq!(budget.used_bytes(), 0);
+    }
+}
+
+#[test]
+fn no_backlog_keeps_out_a_heartbeat_or_a_path_check() {
+    let backlogs = [(Kind::Read(4096), 0), (Kind::Read(8 << 20), 0), (Kind::Write(256 << 10), 256 << 10)];
+    for ((kind, immediate), has_luns) in
+        backlogs.into_iter().flat_map(|backlog| [(backlog, false), (backlog, true)])
+    {
+        let budget = DataBudget::new(32 << 20, 16 << 10);
+        let mut wire = Wire::logged_in(Setup { has_luns, ..limited_setup(&budget) });
+        let (mut maximum, mut refused) =
+            (SerialNumber(wire.command_sn).plus(if has_luns { 1023 } else { 127 }), 0);
+        for tag in 0..1500 {
+            let command = wire.command(tag, kind);
+            wire.send_command(&command, &vec![0; immediate]);
+            while wire.event().is_some() {}
+            for answer in wire.answers() {
+                refused += usize::from(matches!(answer.pdu, TargetPdu::ScsiResponse(_)));
+                maximum = match answer.pdu {
+                    TargetPdu::NopIn(NopIn { serials, .. })
+                    | TargetPdu::ScsiResponse(ScsiResponse { serials, .. }) => serials.maximum_command_sn,
+                    other => panic!("{other:?}"),
+                };
+            }
+            assert!(command.command_sn.is_before(maximum), "the window closes at {tag}");
+        }
+        assert!(refused >= 1500 - 768, "the backlog is not bounded: {refused}");
+        // The backlogs of other sessions have the rest of the memory.
+        let others = budget.member(std::task::Waker::noop().clone());
+        let _taken = Vec::from_iter(std::iter::from_fn(|| others.try_charge(4096, ChargeKind::New)));
+        for (tag, start, kind, data) in
+            [(2000, COMPARE_AND_WRITE, Kind::Write(1024), 1024), (2001, PATH_CHECK, Kind::Read(4096), 0)]
+        {
+            let cdb = Cdb::new(&[&start[..], &[0; 14]].concat());
+            let command = ScsiCommand { cdb: cdb.clone(), ..wire.command(tag, kind) };
+            wire.send_command(&command, &vec![0; data]);
+            assert_eq!(wire.next_delivered().cdb, cdb);
+        }
     }
 }
 

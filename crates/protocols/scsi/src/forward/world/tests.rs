@@ -20,7 +20,7 @@ use crate::sense::AdditionalSense;
 use crate::task_set::TaskAttribute;
 use crate::testing::sense_of;
 use gemel_test_support::mutant_search::{self as search, Found};
-use gemel_throttle::{Decision, Throttles};
+use gemel_throttle::{Class, Decision, Throttles};
 
 const STEPS: u64 = 3000;
 
@@ -313,9 +313,9 @@ fn an_abort_through_either_node_ends_the_throttled_writes_of_a_forwarded_session
         // One write waits for the limit on the serving node, and another in the transport.
         let limiter = world.sites[0].unit.rate_limiter().clone();
         limiter.set(RateLimits { operations_per_second: 0, bytes_per_second: 1 });
-        assert!(limiter.try_take(world.sites[0].unit.services.runtime.now(), 512));
-        let [granted, waiting] =
-            [(); 2].map(|()| throttle.request(|| Some(0), 512, std::task::Waker::noop()).unwrap());
+        assert!(limiter.try_take(world.sites[0].unit.services.runtime.now(), Class::Data, 512));
+        let [granted, waiting] = [(); 2]
+            .map(|()| throttle.request(|| Some((0, Class::Data)), 512, std::task::Waker::noop()).unwrap());
         let mut write = begin_write(&world, session);
         assert!(poll(write.as_mut()).is_none());
         rest(&mut world);
@@ -460,9 +460,17 @@ fn too_many_commands_in_flight_get_task_set_full() {
     let answered: Vec<_> =
         executions.iter_mut().filter_map(|execution| poll(execution.as_mut())).flatten().collect();
     assert_eq!(answered, [Response::of(Status::TaskSetFull)]);
+    // Of no blocks, because this device cannot compare. The limits count its buffer all the same.
+    let heartbeat = Command::with_data(&[0x89], vec![data_of(0); 2]);
+    for (tag, command) in [(100, heartbeat), (101, Command::new(&[0x5e, 0, 0, 0, 0, 0, 0, 1, 0], 256))] {
+        let (unit, task) = (unit.clone(), unit.admit(session, tag, TaskAttribute::Simple).unwrap());
+        executions.push(Box::pin(async move { unit.execute(task, command).await }));
+        assert_eq!(poll(executions.last_mut().unwrap().as_mut()), None, "it uses the reserve");
+    }
     rest(&mut world);
     let ended = executions.iter_mut().take(8).filter_map(|execution| poll(execution.as_mut())).flatten();
     assert_eq!(ended.filter(|response| response.status == Status::Good).count(), 8);
+    assert!(executions.iter_mut().skip(9).all(|execution| poll(execution.as_mut()).is_some()));
     assert_eq!(world.sites[1].front.load(), (0, 0));
 }
 
