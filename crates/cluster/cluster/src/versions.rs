@@ -107,7 +107,7 @@ pub const OLDEST_CONTROL: u32 = format::version_of(format::BASE_FORMAT);
 impl Default for SupportedVersions {
     /// The versions that this release supports.
     fn default() -> Self {
-        Self { control: CONTROL, mirror: Versions::only(4), forward: Versions::only(1) }
+        Self { control: CONTROL, mirror: Versions::only(4), forward: Versions { oldest: 1, newest: 2 } }
     }
 }
 

@@ -145,7 +145,7 @@ impl Server {
         let ((keep, over), status) = (oneshot::channel(), status.clone());
         newest.replace(Some(keep));
         status.borrow_mut().from_peer.address = Some(address.clone());
-        let (role, outbox) = (connection.role, Outbox::default());
+        let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
         let note_end = move |ending: &Status| {
             let reason = status::message(ending);
             tracing::warn!(address, reason = reason.as_str(), "connection from the peer closed");
@@ -175,7 +175,7 @@ impl Server {
                 let ending = tokio::select! {
                     biased;
                     _ = over => replaced(),
-                    Err(status) = execute_forwarded(&*handler, &forwards, outbox) => status,
+                    Err(status) = execute_forwarded(&*handler, &forwards, outbox, version) => status,
                 };
                 note_end(&ending);
                 forwards.end(ending);
@@ -260,8 +260,9 @@ async fn execute_forwarded(
     handler: &dyn ForwardHandler,
     forwards: &Forwards<ToServing>,
     outbox: Outbox,
+    version: u32,
 ) -> Result<Infallible, Status> {
-    let receiver = handler.accept(Rc::new(move |answer| outbox.send(answer.encode())));
+    let receiver = handler.accept(Rc::new(move |answer| outbox.send(answer.encode())), version);
     loop {
         receiver.receive(forwards.next().await.map_err(Ending::into_status)?).map_err(invalid)?;
     }

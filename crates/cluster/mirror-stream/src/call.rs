@@ -119,7 +119,7 @@ impl Dialer {
             (to_peer.address, to_peer.is_refused) = (Some(address.clone()), false);
         }
         let outbox = Outbox::default();
-        let connected = Connected::begin(self, outbox.clone());
+        let connected = Connected::begin(self, outbox.clone(), connection.version);
         let handler = match &self.handler {
             Handler::Mirrors(handler) => &**handler,
             Handler::Forwards(handler) => {
@@ -155,12 +155,12 @@ impl Dialer {
 }
 
 impl<'a> Connected<'a> {
-    fn begin(caller: &'a Dialer, outbox: Outbox) -> Self {
+    fn begin(caller: &'a Dialer, outbox: Outbox, version: u32) -> Self {
         let dispatcher = RefCell::new(Some(Dispatcher::new(outbox.clone())));
         let link = Rc::new(Link { outbox, dispatcher, threads: IoThreads::current() });
         match &caller.handler {
             Handler::Mirrors(handler) => handler.connected(link.clone()),
-            Handler::Forwards(handler) => handler.connected(Rc::new(link.outbox.clone())),
+            Handler::Forwards(handler) => handler.connected(Rc::new(link.outbox.clone()), version),
         }
         Self { caller, link }
     }

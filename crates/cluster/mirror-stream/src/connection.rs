@@ -32,6 +32,8 @@ use gemel_threads::IoThreads;
 /// A call whose hellos have been exchanged.
 pub(super) struct Connection {
     pub(super) role: Role,
+    /// The agreed version of its protocol.
+    pub(super) version: u32,
     transport: Result<Transport, Status>,
     congestion: Congestion,
 }
@@ -58,6 +60,7 @@ pub(super) struct Call {
 pub(super) struct Greeting {
     pub(super) service: Service,
     pub(super) role: Role,
+    version: u32,
 }
 
 impl Connection {
@@ -99,8 +102,11 @@ impl Connection {
         if Role::read(&headers) != role {
             return Err(refused(too_old(peer)));
         }
-        introduction.check(&hello, service.protocol(), std::slice::from_ref(peer)).map_err(refused)?;
-        Ok(Self { role, transport: Ok(transport), congestion: handshake.congestion.clone() })
+        let version = introduction
+            .check(&hello, service.protocol(), std::slice::from_ref(peer))
+            .map_err(refused)?
+            .version;
+        Ok(Self { role, version, transport: Ok(transport), congestion: handshake.congestion.clone() })
     }
 
     /// Moves it to the calling thread, where it will send from `outbox`. With `buffers`, it receives mirrored writes into them.
@@ -169,9 +175,9 @@ impl Call {
             if (service, role) == (Service::Mirrors, Role::Single) {
                 return Err(too_old(peer));
             }
-            introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
+            let version = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?.version;
             caller.map_err(|error| Status::permission_denied(format!("{error}: {}", peer.name)))?;
-            Ok(Greeting { service, role })
+            Ok(Greeting { service, role, version })
         };
         let greeting = greeting.await;
         Some((Self { transport, respond }, greeting))
@@ -179,12 +185,17 @@ impl Call {
 
     /// Answers with this node's hello. `None` if the caller has gone.
     pub(super) fn admit(mut self, handshake: &Handshake, greeting: Greeting) -> Option<Connection> {
-        let Greeting { service, role } = greeting;
+        let Greeting { service, role, version } = greeting;
         let mut response = Response::new(());
         role.write(response.headers_mut());
         self.transport.sending = Some(self.respond.send_response(response, false).ok()?);
         self.transport.encoder.put_hello(&handshake.introduction.hello(service.protocol()));
-        Some(Connection { role, transport: Ok(self.transport), congestion: handshake.congestion.clone() })
+        Some(Connection {
+            role,
+            version,
+            transport: Ok(self.transport),
+            congestion: handshake.congestion.clone(),
+        })
     }
 
     /// Rejects the call, and gives the caller time to read why.

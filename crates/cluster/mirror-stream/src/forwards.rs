@@ -27,14 +27,14 @@ use gemel_volume::device::BlockDevice;
 
 /// Forwards commands to the peer, and executes the commands that the peer forwards.
 pub trait ForwardHandler {
-    /// A connection to the peer was established.
-    fn connected(&self, link: Rc<dyn ForwardLink>);
+    /// A connection to the peer was established, with this version of the protocol.
+    fn connected(&self, link: Rc<dyn ForwardLink>, version: u32);
     /// The connection was closed.
     fn disconnected(&self);
     /// Handles a response received on the connection.
     fn received(&self, answer: FromServing);
     /// Accepts a connection from the peer. `answer` queues a response.
-    fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<dyn ForwardIncoming>;
+    fn accept(&self, answer: Rc<dyn Fn(FromServing)>, version: u32) -> Rc<dyn ForwardIncoming>;
 }
 
 /// A connection from the peer.
@@ -48,8 +48,8 @@ pub trait ForwardIncoming {
 
 /// A node's two sides: one forwards commands, and the other serves them.
 impl<F: Borrow<Forwarder>, D: BlockDevice + 'static> ForwardHandler for (F, Service<D>) {
-    fn connected(&self, link: Rc<dyn ForwardLink>) {
-        self.0.borrow().connected(link);
+    fn connected(&self, link: Rc<dyn ForwardLink>, version: u32) {
+        self.0.borrow().connected(link, version);
     }
 
     fn disconnected(&self) {
@@ -60,8 +60,8 @@ impl<F: Borrow<Forwarder>, D: BlockDevice + 'static> ForwardHandler for (F, Serv
         self.0.borrow().received(answer);
     }
 
-    fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<dyn ForwardIncoming> {
-        let connection = self.1.accept(answer);
+    fn accept(&self, answer: Rc<dyn Fn(FromServing)>, version: u32) -> Rc<dyn ForwardIncoming> {
+        let connection = self.1.accept(answer, version);
         connection.track_load(load_tracker());
         connection
     }

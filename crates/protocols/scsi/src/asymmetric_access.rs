@@ -21,8 +21,8 @@
 //!
 //! So a node that does not serve reports standby, and its path is usable again as soon as it serves. Most transitions
 //! cause none of these errors: a command that needs the device and arrives while its group is transitioning is held
-//! until the state settles, for at most `limits::TRANSITION_HOLD`. Otherwise a host that polls the transition only
-//! every two seconds (Linux) would lose that much time.
+//! until the state settles, for at most [`limits::ANSWER_TIME`]. Otherwise a host that polls the transition only
+//! every two seconds (Linux) would lose that much time. It then gets BUSY, unless the transition has outlasted any failover.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -382,9 +382,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// Whether to hold a command that would be rejected because its port's group is transitioning. This includes TEST
-    /// UNIT READY, because older path checkers treat 04/0A as a dead path.
+    /// Whether to hold a command that would be rejected now, and probably not in a moment.
     pub(super) fn is_held(&self, nexus: NexusId, cdb: &Cdb) -> bool {
+        self.awaits_settling(cdb) || self.awaits_transition(nexus, cdb)
+    }
+
+    /// This includes TEST UNIT READY, because older path checkers treat 04/0A as a dead path.
+    fn awaits_transition(&self, nexus: NexusId, cdb: &Cdb) -> bool {
         let state = self.access_state(self.target_port(nexus).portal_group);
         state == AccessState::Transitioning
             && self.is_attached(nexus)
@@ -392,9 +396,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             && Operation::find(cdb).is_ok_and(|operation| !state.allows(operation.kind))
     }
 
-    /// Waits until the transition ends or times out, or the task is aborted. The task has not started, so neither a
-    /// drain nor a device detach waits for it.
-    pub(super) async fn hold(&self, task: &Task, cdb: &Cdb) {
+    /// Waits until the command is no longer held, its time is over, or it is aborted. The task has not started, so neither a
+    /// drain nor a device detach waits for it. Returns false if the host should simply retry.
+    pub(super) async fn hold(&self, task: &Task, cdb: &Cdb) -> bool {
         let hold = self.asymmetric_access.begin_hold();
         let settled = std::future::poll_fn(|context| {
             if !self.is_held(task.nexus(), cdb) {
@@ -403,9 +407,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             hold.register(context.waker());
             Poll::Pending
         });
-        let aborted = pin!(task.aborted());
-        let given_up = select(self.services.runtime.sleep(limits::TRANSITION_HOLD), aborted);
-        select(settled, given_up).await;
+        let (aborted, runtime) = (pin!(task.aborted()), &self.services.runtime);
+        select(settled, select(runtime.sleep(self.time_left(task)), aborted)).await;
+        let is_young =
+            runtime.now().since(self.asymmetric_access.since.get()) < 2 * self.services.node.answer_time();
+        !(is_young && self.is_held(task.nexus(), cdb))
     }
 }
 

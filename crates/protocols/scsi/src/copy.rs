@@ -18,6 +18,7 @@ use super::command::{Failure, Outcome, Reply, joined, total_length};
 use super::copy_parameters::{CopyList, Segment};
 use super::copy_results::CopyResult;
 use super::execution::Context;
+use super::fence::Blocks;
 use super::identity::{InitiatorPort, NexusId};
 use super::limits;
 use super::logical_unit::LogicalUnit;
@@ -103,6 +104,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 let entered = together.enter(unit).await;
                 entered.map_err(|refused| as_refusal(refused, result.is_blank()))?;
             }
+            together.claim(&copies).await.map_err(|refused| as_refusal(refused, result.is_blank()))?;
             let pieces =
                 copies.iter().map(|copy| [(&*copy.source, copy.from), (&*copy.destination, copy.to)]);
             for (copy, outcome) in copies.iter().zip(together.copy_all(pieces.collect()).await) {
@@ -237,6 +239,19 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
         Ok(())
     }
 
+    /// Waits until the host's other paths allow the copies to write. They have entered their destinations.
+    async fn claim(&self, copies: &[SegmentCopy<D>]) -> Result<(), Failure> {
+        let path = self.unit.host_path(self.context.nexus()).ok_or(Failure::Aborted)?;
+        for (naa, task) in &self.tasks {
+            let written = copies.iter().filter(|copy| copy.destination.identity().naa() == *naa);
+            if let Some(first) = written.clone().next() {
+                let blocks = Blocks::around(written.map(|copy| copy.to));
+                first.destination.claim(self.context, (task, &path), blocks).await?;
+            }
+        }
+        Ok(())
+    }
+
     fn is_stopped(&self) -> bool {
         self.tasks.iter().any(|(_, task)| task.is_stopped())
     }
@@ -306,7 +321,9 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
 /// Later it cannot, because segments may depend on what earlier ones wrote.
 fn as_refusal(refused: Failure, is_blank: bool) -> Failure {
     match refused {
-        Failure::Status(_) if !is_blank => Sense::new(SenseKey::CopyAborted, AdditionalSense::NONE).into(),
+        Failure::Status(_) | Failure::NotServing if !is_blank => {
+            Sense::new(SenseKey::CopyAborted, AdditionalSense::NONE).into()
+        }
         refused => refused,
     }
 }

@@ -18,6 +18,7 @@ use super::command::{Failure, Outcome, Reply};
 use super::copy::{ConcurrentCopies, as_copy_failure, sense_of};
 use super::copy_results::Results;
 use super::execution::Context;
+use super::fence::Blocks;
 use super::identity::{InitiatorPort, NexusId};
 use super::limits;
 use super::logical_unit::LogicalUnit;
@@ -135,6 +136,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Err(Sense::invalid_parameter(WRITE_HEAD_BYTES).into());
         }
         request.extents.0.iter().try_for_each(|extent| self.check_extent(*extent))?;
+        self.claim_own(context, Blocks::around(request.extents.0.iter().copied())).await?;
         if request.token[..4] == ZEROS.to_be_bytes() {
             self.check_writable()?;
             for extent in request.extents.0.iter().filter(|extent| extent.count > 0) {

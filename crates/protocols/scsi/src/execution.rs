@@ -1,7 +1,8 @@
 //! Command execution: the checks that precede every command, and the dispatch to its handler.
 //!
 //! The checks run in this order: task abort, unit attention, operation code, read-only access, the port's access
-//! state, a sanitize operation in progress, a suspension, reservations, and then the command's own checks.
+//! state, a sanitize operation in progress, a suspension, reservations, the host's other paths, and then the command's own
+//! checks.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -11,6 +12,7 @@ use futures::future::{Either, select};
 use super::asymmetric_access::AccessState;
 use super::cdb::Cdb;
 use super::command::{Command, Failure, Outcome, Reply};
+use super::fence::Blocks;
 use super::identity::NexusId;
 use super::logical_unit::LogicalUnit;
 use super::mutant::{self, Mutant};
@@ -24,7 +26,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) async fn run(&self, context: &Context<'_>, command: Command) -> Outcome {
         self.watch_space();
         let kind = self.check(context, &command.cdb)?;
-        self.dispatch(context, kind, command).await
+        if let Some(blocks) = Blocks::written_by(kind, &command.cdb) {
+            self.claim_own(context, blocks).await?;
+        }
+        let execution = pin!(self.dispatch(context, kind, command));
+        match kind {
+            // It goes on in the background, whatever happens to its command.
+            Kind::Sanitize => execution.await,
+            _ => context.task.unless_cut_off(execution).await.unwrap_or(Err(Failure::NotServing)),
+        }
     }
 
     /// The checks that precede every command. A command that passes them must begin at once.
@@ -70,6 +80,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             self.sanitizer.check(access)?;
         }
         self.check_not_suspended(access)?;
+        if self.awaits_settling(cdb) {
+            return Err(Failure::NotServing);
+        }
         self.check_reservations(context, access)?;
         // There must be no await between the check and this point, so that a reservation change either rejects this
         // command or waits for it.

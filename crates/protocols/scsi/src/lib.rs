@@ -7,7 +7,8 @@
 //! complete, and computes its own residuals.
 //!
 //! Guarantees: no CDB or parameter list can cause a panic or an allocation beyond [`limits`]. A task that was aborted,
-//! or whose nexus was lost or preempted, has no effect on the medium once its drain has completed.
+//! or whose nexus was lost or preempted, has no effect on the medium once its drain has completed. A write that its
+//! host has abandoned never lands on that host's newer data (`fence`).
 
 pub mod asymmetric_access;
 pub mod attention;
@@ -24,6 +25,7 @@ mod nexuses;
 pub mod operation;
 pub mod plain_read;
 pub mod plain_write;
+pub mod probe;
 pub mod reservation;
 pub mod sanitize;
 pub mod sense;
@@ -39,7 +41,9 @@ mod capacity;
 mod copy_parameters;
 mod copy_results;
 mod copy_tokens;
+mod deadline;
 mod execution;
+mod fence;
 mod inquiry;
 mod maintenance;
 mod medium;

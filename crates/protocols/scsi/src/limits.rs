@@ -26,9 +26,13 @@ pub(crate) const TASKS_PER_NEXUS: usize = 1024;
 pub const ATTENTIONS: usize = 16;
 /// Number of lost nexuses that are remembered, so that a returning initiator gets I_T NEXUS LOSS OCCURRED.
 pub(crate) const LOST_NEXUSES: usize = 1024;
-/// How long a command that needs the device waits for its target port group to finish a transition. This is longer than
-/// a failover, and shorter than every host's timeout.
-pub(crate) const TRANSITION_HOLD: Duration = Duration::from_secs(3);
+/// How long a command waits on a node that cannot complete it. Most failovers are shorter, and the answer reaches the host
+/// within three seconds.
+pub const ANSWER_TIME: Duration = Duration::from_millis(2500);
+/// How many writes of a host that uses several paths a logical unit remembers. Each takes 32 bytes.
+pub(crate) const RECENT_WRITES: usize = 512;
+/// The hosts whose writes a logical unit tells apart. With more, each path is probed again.
+pub(crate) const FENCED_HOSTS: usize = 256;
 /// How long a command waits for its volume's rate limits before it gets BUSY. The transports keep the backlog, so this is
 /// reached mainly by commands that were under way when a limit was set.
 pub const RATE_LIMIT_HOLD: Duration = Duration::from_secs(9);

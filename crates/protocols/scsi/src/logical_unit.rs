@@ -12,6 +12,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use futures::future::{Either, select};
 
@@ -21,7 +22,9 @@ use super::command::{Command, Failure, Outcome, RETRY_STATUS, Reply, Response, S
 use super::copy::{COPY_MANAGER, CopyResolver};
 use super::copy_results::{CopyResult, Results};
 use super::copy_tokens::Tokens;
+use super::deadline::Deadlines;
 use super::execution::Context;
+use super::fence::Fence;
 use super::forward::ForwardPath;
 use super::identity::{Identity, NexusId, TargetPort};
 use super::limits;
@@ -55,6 +58,8 @@ pub struct LogicalUnit<D> {
     pub(super) outdated_check: RefCell<Option<Box<dyn Fn() -> bool>>>,
     pub(super) mode_pages: RefCell<ModePages>,
     pub(super) tasks: TaskSet,
+    pub(super) fence: Fence,
+    pub(super) deadlines: Deadlines,
     pub(super) reservations: Reservations,
     pub(super) sanitizer: Sanitizer,
     pub(super) space_watch: SpaceWatch,
@@ -81,7 +86,28 @@ pub struct Services<D> {
     pub access: Rc<dyn AccessAuthority>,
     /// The chunk semaphore, shared by all units of the node.
     pub chunks: ChunkSemaphore,
+    pub node: Rc<dyn NodeState>,
 }
+
+/// What a logical unit needs to know of its node. `()` is a node whose disks never hang, and that knows no hosts.
+pub trait NodeState {
+    /// The host that an initiator belongs to. All its initiators are paths of that host.
+    fn host_of(&self, _initiator: &str) -> Option<String> {
+        None
+    }
+
+    /// Whether requests wait for a disk that completes nothing.
+    fn is_store_stuck(&self) -> bool {
+        false
+    }
+
+    /// See [`limits::ANSWER_TIME`].
+    fn answer_time(&self) -> Duration {
+        limits::ANSWER_TIME
+    }
+}
+
+impl NodeState for () {}
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Creates the logical unit of `device`, served here through all its ports. `saved` has the persistent
@@ -123,6 +149,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             outdated_check: RefCell::default(),
             mode_pages: RefCell::default(),
             tasks: TaskSet::default(),
+            fence: Fence::default(),
+            deadlines: Deadlines::default(),
             reservations: Reservations::default(),
             sanitizer: Sanitizer::default(),
             space_watch: SpaceWatch::default(),
@@ -140,6 +168,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// # Errors
     /// The response to send if the task set is full or being reset.
     pub fn admit(&self, nexus: NexusId, tag: u64, attribute: TaskAttribute) -> Result<Task, Response> {
+        self.watch_deadlines();
         self.tasks.admit(nexus, tag, attribute).map_err(|refusal| Response::of(refusal.status()))
     }
 
@@ -148,8 +177,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub async fn execute(&self, task: Task, command: Command) -> Option<Response> {
         let mut is_counted = false;
         for _ in 0..=limits::FORWARD_ATTEMPTS {
-            if self.is_held(task.nexus(), &command.cdb) {
-                Box::pin(self.hold(&task, &command.cdb)).await; // boxed: rare
+            // Boxed: rare.
+            if self.is_held(task.nexus(), &command.cdb) && !Box::pin(self.hold(&task, &command.cdb)).await {
+                return self.respond(&Context::new(&task), Err(Failure::NotServing));
             }
             if self.is_suspended() {
                 Box::pin(self.wait_for_resumption(&task, &command.cdb)).await;
@@ -223,6 +253,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.tasks.abort_nexus(COPY_MANAGER)
     }
 
+    /// Waits for the forwarded commands that were answered although the other node may still execute them.
+    pub fn drain_doubts(&self) -> Drain {
+        self.tasks.drain_doubts()
+    }
+
     /// CLEAR TASK SET: all tasks of all nexuses. Other nexuses that lose tasks get a unit attention.
     pub(crate) fn clear_task_set(&self, nexus: NexusId) -> Drain {
         self.revoke_permits(|other| other != nexus);
@@ -279,7 +314,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// The failure for a command that was in flight when the serving node changed. If its path is no longer usable, the
     /// sense data says so, and the host switches to another path.
-    fn refusal(&self, nexus: NexusId) -> Failure {
+    pub(super) fn refusal(&self, nexus: NexusId) -> Failure {
         match self.access_state(self.target_port(nexus).portal_group) {
             // The forwarding node is responsible for the path of a forwarded command.
             state @ (AccessState::Standby | AccessState::Unavailable) if !self.is_forwarded(nexus) => {

@@ -64,6 +64,20 @@ seeded_bugs! {
         CompareThenWrite,
         /// UNMAP leaves out the last block.
         UnmapLeavesLast,
+        /// A write begins whatever its host has written through other paths.
+        PathsNotFenced,
+        /// A node that takes a volume over trusts the paths that it knows.
+        FenceEndsWithFailover,
+        /// A write begins while another path's write to the same blocks is on its way to the log.
+        WritesOvertake,
+        /// A command waits for as long as the disks hang.
+        NeverCutOff,
+        /// Commands run while a write that was cut off may still take effect.
+        CutOffForgotten,
+        /// A forwarded write gets no answer until the link returns.
+        LimboAwaited,
+        /// An abort is reported as complete while a forwarded write may still take effect.
+        DoubtIgnored,
     }
 }
 
@@ -88,11 +102,24 @@ pub const FOUND_IN_CLUSTER_WORLD: [Mutant; 14] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{asymmetric_access, forward, logical_unit, reservation, serving};
+    use crate::{asymmetric_access, deadline, fence, forward, logical_unit, reservation, serving};
     use gemel_test_support::mutant_search::{self as search, Found};
 
     /// Each mutant with the test that finds it.
-    const FOUND_BY: [(Mutant, fn()); 12] = [
+    const FOUND_BY: [(Mutant, fn()); 19] = [
+        (Mutant::PathsNotFenced, fence::tests::an_abandoned_write_never_lands_on_newer_data),
+        (Mutant::FenceEndsWithFailover, fence::tests::the_next_serving_node_probes_each_path),
+        (Mutant::WritesOvertake, fence::tests::a_write_waits_for_the_one_that_another_path_has_begun),
+        (Mutant::NeverCutOff, deadline::tests::a_write_to_hung_disks_is_answered_and_so_is_its_abort),
+        (Mutant::CutOffForgotten, deadline::tests::no_command_sees_a_write_take_effect_after_its_answer),
+        (
+            Mutant::LimboAwaited,
+            forward::world::tests::a_write_in_doubt_is_answered_at_once_but_cannot_be_aborted,
+        ),
+        (
+            Mutant::DoubtIgnored,
+            forward::world::tests::a_write_in_doubt_is_answered_at_once_but_cannot_be_aborted,
+        ),
         (Mutant::LostNexusIsServed, logical_unit::tests::a_nexus_that_is_gone_has_no_effect_any_more),
         (Mutant::AttentionsForgotten, forward::world::tests::what_is_pending_comes_back_when_forwarding_ends),
         (

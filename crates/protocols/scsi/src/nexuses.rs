@@ -8,14 +8,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use super::attention::UnitAttentions;
+use super::fence::{HostKey, HostPath};
 use super::identity::{ALL_PORTS, InitiatorPort, Nexus, NexusId, TargetPort};
 use super::limits;
 use super::logical_unit::LogicalUnit;
 use super::mutant::{self, Mutant};
 use super::operation::Access;
+use super::probe::{HostProbe, ProbeRequest};
 use super::reservation::state::Registrant;
 use super::sense::{AdditionalSense, Sense};
 use super::task_set::Drain;
+use super::write_access::without_host_id;
 use gemel_base::units::VolumeId;
 use gemel_throttle::Throttle;
 use gemel_volume::device::BlockDevice;
@@ -32,6 +35,7 @@ pub(super) struct Nexuses {
 /// The state of an attached nexus.
 struct AttachedNexus {
     nexus: Nexus,
+    path: Rc<HostPath>,
     attentions: UnitAttentions,
     /// The name of its target, if that is not the volume's own.
     target: Option<Rc<str>>,
@@ -72,14 +76,19 @@ impl AttachedNexus {
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Attaches a nexus when an initiator logs in. Its first unit attention reports a power on, or a nexus loss if it
-    /// was attached before.
+    /// was attached before. Its host is never probed.
     pub fn attach(&self, nexus: Nexus) -> NexusId {
-        self.attach_through(nexus, None)
+        self.attach_through(nexus, None, None)
     }
 
-    /// Like [`Self::attach`], for a session with this shared target.
-    pub(super) fn attach_through(&self, nexus: Nexus, target: Option<Rc<str>>) -> NexusId {
-        let id = self.attach_nexus(nexus.clone(), target);
+    /// Like [`Self::attach`], for a session with this shared target, and these probes.
+    pub(super) fn attach_through(
+        &self,
+        nexus: Nexus,
+        target: Option<Rc<str>>,
+        probe: Option<HostProbe>,
+    ) -> NexusId {
+        let id = self.attach_nexus(nexus.clone(), target, probe, None);
         for earlier in self.twins_of(id) {
             self.set_twin(earlier, id);
             // Requests that the device already has are ordered before those of the new session.
@@ -91,7 +100,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         id
     }
 
-    pub(super) fn attach_nexus(&self, nexus: Nexus, target: Option<Rc<str>>) -> NexusId {
+    /// `relay` passes probes to the other node.
+    pub(super) fn attach_nexus(
+        &self,
+        nexus: Nexus,
+        target: Option<Rc<str>>,
+        probe: Option<HostProbe>,
+        relay: Option<Box<dyn Fn(ProbeRequest)>>,
+    ) -> NexusId {
+        let path = HostPath::new(self.host_key(&nexus), probe, relay);
         let id = NexusId(self.nexuses.next.get());
         self.nexuses.next.set(id.0 + 1);
         let mut lost = self.nexuses.lost.borrow_mut();
@@ -105,9 +122,29 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         };
         let mut attentions = UnitAttentions::default();
         attentions.establish(code);
-        let attached = AttachedNexus { nexus, attentions, target, watch: None, throttle: None, twin: None };
+        let attached =
+            AttachedNexus { nexus, path, attentions, target, watch: None, throttle: None, twin: None };
         self.nexuses.attached.borrow_mut().insert(id, attached);
         id
+    }
+
+    /// Call this when initiators may belong to other hosts than before.
+    pub fn hosts_changed(&self) {
+        for attached in self.nexuses.attached.borrow().values() {
+            let host = self.host_key(&attached.nexus);
+            if attached.path.host.replace(host) != host {
+                self.fence.reset();
+            }
+        }
+    }
+
+    fn host_key(&self, nexus: &Nexus) -> HostKey {
+        let initiator = without_host_id(&nexus.initiator.name);
+        HostKey::of(self.services.node.host_of(initiator).as_deref().unwrap_or(initiator))
+    }
+
+    pub(super) fn host_path(&self, nexus: NexusId) -> Option<Rc<HostPath>> {
+        self.nexuses.attached.borrow().get(&nexus).map(|attached| attached.path.clone())
     }
 
     /// The sessions of the same I_T nexus on the other node. They exist for a moment when a floating address moves.
@@ -150,6 +187,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 lost.pop_front();
             }
             lost.push_back(attached.nexus);
+            self.fence.path_lost(&attached.path);
         }
         if let Some(path) = self.forwarding().filter(|_| is_own) {
             path.detach(nexus);

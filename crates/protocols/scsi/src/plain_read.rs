@@ -3,6 +3,8 @@
 //! The task counts as executing until the read is finished or dropped, so aborts and reservation changes wait for it.
 //! The transport responds as soon as it has the data. To an abort, that is a command which had already completed.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 
 use super::cdb::Cdb;
@@ -51,7 +53,8 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
     pub async fn plan(&mut self) -> Option<DataIn> {
         let (Extent { address, count }, task) = (addressed(&self.cdb), &self.admitted.task);
         let device = self.admitted.unit().device().filter(|_| !task.is_stopped())?;
-        match device.read_cached(address, count, ReadMode::Planned).await {
+        let read = task.unless_cut_off(pin!(device.read_cached(address, count, ReadMode::Planned))).await;
+        match read.unwrap_or(Err(DeviceError::NotServing)) {
             _ if task.is_stopped() => None,
             Ok(Fetched::Data(data)) => Some(DataIn::Ready(data)),
             Ok(Fetched::Plan(plan)) => {

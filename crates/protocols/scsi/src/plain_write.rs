@@ -4,6 +4,7 @@
 //! A task counts as executing from its start, so aborts and reservation changes wait for it.
 
 use std::ops::Range;
+use std::pin::pin;
 
 use super::command::{Command, Failure, Reply, Response, total_length};
 use super::execution::Context;
@@ -57,6 +58,12 @@ impl<D: BlockDevice + 'static> PlainWrite<D> {
         self.admitted.resume(self.command).await
     }
 
+    /// Its batch was cut off, with the task of the first write.
+    #[cold]
+    fn cut_off(&self) {
+        self.admitted.unit().hold_until_settled(self.admitted.task.state());
+    }
+
     /// The response after a batch. See [`Admitted::execute`].
     pub fn respond(self, result: &Result<(), DeviceError>) -> Option<Response> {
         let context = Context::new(&self.admitted.task);
@@ -102,7 +109,12 @@ impl<D: BlockDevice + 'static, T> WriteBatch<D, T> {
         let data: smallvec::SmallVec<SmallWrite<'_>, 1> = writes()
             .map(|write| (write.blocks.start, &write.command.data_out[..], &write.checksums))
             .collect();
-        let result = device.write_together(&data).await;
+        let task = &self.writes[0].0.admitted.task;
+        let result = task.unless_cut_off(pin!(device.write_together(&data))).await;
+        let result = result.unwrap_or_else(|| {
+            writes().for_each(PlainWrite::cut_off);
+            Some(Err(DeviceError::NotServing))
+        });
         // A drain must find the device released when the tasks end.
         drop((device, data));
         match result {
@@ -131,7 +143,8 @@ fn plain_extent<D: BlockDevice + 'static>(
         && bytes.is_multiple_of(BLOCK_SIZE)
         && (extent.address * u64::from(unit.block_bytes())).is_multiple_of(BLOCK_SIZE as u64)
         && unit.check_writable().is_ok()
-        && passes_checks(admitted, cdb);
+        && passes_checks(admitted, cdb)
+        && unit.try_claim(&admitted.task, admitted.host_path(), extent.into());
     is_plain.then_some((extent.address..extent.address + extent.count, bytes))
 }
 

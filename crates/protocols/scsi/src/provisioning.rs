@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::cdb::Cdb;
 use super::command::{Failure, Outcome, Reply, joined, total_length};
 use super::execution::Context;
+use super::fence::Blocks;
 use super::limits;
 use super::logical_unit::LogicalUnit;
 use super::medium::{Extent, addressed, check_protect, length_field};
@@ -30,6 +31,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH).into());
         }
         let extents = self.unmap_extents(&list)?;
+        self.claim_own(context, Blocks::around(extents.iter().copied())).await?;
         for extent in extents {
             context.check_aborted()?;
             let is_short = mutant::is(Mutant::UnmapLeavesLast) && extent.count > 1;

@@ -51,13 +51,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.adopt_reservations(PersistentState::try_from(saved)?);
         self.set_geometry(device.geometry());
         *self.device.borrow_mut() = Some(Rc::new(device));
+        self.fence.reset();
         self.asymmetric_access.wake();
         Ok(())
     }
 
     /// Detaches the device. From this call on no command starts to use it, and the future completes when none is still
-    /// using it. Commands that are blocked in the device delay the future, so to abandon them, make the device fail
-    /// them in the meantime. The device itself must drain any requests left by dropped executions.
+    /// using it. Commands that are blocked in the device delay the future until it fails them, or they are cut
+    /// off. The device itself must drain any requests left by dropped executions.
     #[must_use = "the device is in use until the future completes"]
     pub fn detach_device(&self) -> LocalBoxFuture<'static, ()> {
         let geometry = self.geometry();
@@ -66,6 +67,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         self.geometry.set(geometry);
         let drain = self.tasks.withdraw(|nexus| self.is_forwarded(nexus));
+        self.deadlines.device_detached();
+        self.asymmetric_access.wake();
         self.sanitizer.cancel();
         if let Some(holder) = self.reservations.reserved_by() {
             self.reservations.reset();

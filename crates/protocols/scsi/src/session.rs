@@ -12,17 +12,20 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
+use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join, join_all};
 
 use super::attention::is_abort;
 use super::command::sense_code;
 use super::command::{Command, Outcome, Reply, Response, Status};
 use super::execution::Context;
+use super::fence::HostPath;
 use super::forward::Management;
 use super::identity::{Nexus, NexusId};
 use super::inquiry;
 use super::logical_unit::LogicalUnit;
 use super::mutant::{self, Mutant};
+use super::probe::HostProbe;
 use super::rate_limit;
 use super::reservation::state::Registrant;
 use super::sense::{AdditionalSense, Sense, SenseKey};
@@ -39,6 +42,7 @@ pub struct Session<D> {
     target: Option<Rc<str>>,
     inventory: Box<dyn Inventory<D>>,
     throttle: Throttle,
+    probe: HostProbe,
     paths: RefCell<BTreeMap<u16, Rc<Path<D>>>>,
     /// Paths that were dropped, and that commands may still hold.
     dropped: RefCell<Vec<Weak<Path<D>>>>,
@@ -76,6 +80,7 @@ struct Path<D> {
     volume: VolumeId,
     unit: Rc<LogicalUnit<D>>,
     id: NexusId,
+    host_path: Rc<HostPath>,
     /// Set when the LUN has gone: the answer to the commands that this aborted.
     removal: Cell<Option<Sense>>,
 }
@@ -87,7 +92,7 @@ pub struct Admitted<D> {
 }
 
 impl<D: BlockDevice + 'static> Session<D> {
-    /// Starts a session whose transports hold commands back with `throttle`.
+    /// Starts a session whose transports hold commands back with `throttle`. They must answer [`Self::probe`].
     pub fn new(
         nexus: Nexus,
         target: Option<Rc<str>>,
@@ -95,7 +100,9 @@ impl<D: BlockDevice + 'static> Session<D> {
         throttle: Throttle,
     ) -> Self {
         let (paths, dropped, has_changed, is_closed) = Default::default();
-        let session = Self { nexus, target, inventory, throttle, paths, dropped, has_changed, is_closed };
+        let probe = HostProbe::at_login();
+        let session =
+            Self { nexus, target, inventory, throttle, probe, paths, dropped, has_changed, is_closed };
         if session.target.is_none() {
             // The session exists for this one unit, so its nexus begins with the login.
             drop(session.path(0));
@@ -110,6 +117,10 @@ impl<D: BlockDevice + 'static> Session<D> {
     /// The throttle for its transports.
     pub fn throttle(&self) -> &Throttle {
         &self.throttle
+    }
+
+    pub fn probe(&self) -> &HostProbe {
+        &self.probe
     }
 
     /// The LUNs at which a unit attention that `is_wanted` is pending. A LUN at which the initiator is registered gets its
@@ -221,12 +232,14 @@ impl<D: BlockDevice + 'static> Session<D> {
         stale.into_iter().map(|(_, path)| self.detach(&path)).collect()
     }
 
-    /// Ends the session and aborts its commands. It may be reinstated once the future has completed.
+    /// Ends the session and aborts its commands. It may be reinstated once the future has completed. A LUN that has
+    /// commands in doubt delays nothing, because it executes no command through this node until they have ended.
     #[must_use = "its commands may take effect until the future has completed"]
     pub fn close(&self) -> LocalBoxFuture<'static, ()> {
         self.is_closed.set(true);
         let drains: Vec<Drain> = self.paths.take().values().map(|path| self.detach(path)).collect();
-        self.with_dropped(None, async move { drop(join_all(drains.into_iter().map(Drain::wait)).await) })
+        let drained = join_all(drains.into_iter().map(Drain::wait_here));
+        self.with_dropped(None, drained.map(|_| true)).map(drop).boxed_local()
     }
 
     /// Whether [`Self::close`] was called. Its commands may still be running.
@@ -234,17 +247,18 @@ impl<D: BlockDevice + 'static> Session<D> {
         self.is_closed.get()
     }
 
-    /// Extends `ended` until the commands on dropped paths to `volume`, or to any volume, have ended too.
-    fn with_dropped<T>(
+    /// Extends `ended` until the commands on dropped paths to `volume`, or to any volume, have ended too. Yields false if
+    /// `ended` does, or if one of them is in doubt.
+    fn with_dropped(
         &self,
         volume: Option<VolumeId>,
-        ended: impl Future<Output = T> + 'static,
-    ) -> LocalBoxFuture<'static, T> {
+        ended: impl Future<Output = bool> + 'static,
+    ) -> LocalBoxFuture<'static, bool> {
         let dropped = self.dropped.borrow();
         let meant =
             dropped.iter().filter_map(Weak::upgrade).filter(|path| volume.is_none_or(|id| id == path.volume));
-        let drains = join_all(meant.map(|path| path.unit.tasks.abort_nexus(path.id).wait()));
-        Box::pin(async move { join(ended, drains).await.0 })
+        let drains = join_all(meant.map(|path| path.unit.tasks.abort_nexus(path.id).wait_here()));
+        Box::pin(join(ended, drains).map(|(is_done, drained)| is_done && !drained.contains(&false)))
     }
 
     /// The path to a LUN, and whether it is new. Otherwise why the LUN cannot be used, or `None` if it is missing.
@@ -258,9 +272,10 @@ impl<D: BlockDevice + 'static> Session<D> {
             Presence::Online(volume, unit) if is_open && self.inventory.open_path() => (volume, unit),
             _ => return Err(Some(OFFLINE)),
         };
-        let id = unit.attach_through(self.nexus.clone(), self.target.clone());
+        let id = unit.attach_through(self.nexus.clone(), self.target.clone(), Some(self.probe.clone()));
+        let host_path = unit.host_path(id).expect("just attached");
         unit.set_throttle(id, self.throttle.clone(), volume);
-        let path = Rc::new(Path { volume, unit, id, removal: Cell::new(None) });
+        let path = Rc::new(Path { volume, unit, id, host_path, removal: Cell::new(None) });
         self.paths.borrow_mut().insert(lun, path.clone());
         Ok((path, true))
     }
@@ -309,6 +324,10 @@ impl<D: BlockDevice + 'static> Admitted<D> {
 
     pub(super) fn unit(&self) -> &LogicalUnit<D> {
         &self.path.unit
+    }
+
+    pub(super) fn host_path(&self) -> &HostPath {
+        &self.path.host_path
     }
 
     /// Like [`Self::execute`], for a task that is executing already.

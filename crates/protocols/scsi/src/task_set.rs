@@ -4,16 +4,20 @@
 //! the flag before each device request, and a task that has not started never gets past it. Requests already submitted
 //! to the device are awaited: once a [`Drain`] has completed, the aborted tasks can have no further effect.
 //!
+//! A forwarded task whose connection is lost is answered, but stays *in doubt* until the other node can no longer execute it.
+//!
 //! Ordering: SIMPLE tasks start at once unless an older ORDERED task is unfinished. An ORDERED task starts when all
 //! older tasks have ended. HEAD OF QUEUE tasks start at once.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use super::command::Status;
+use super::deadline::TaskDeadline;
+use super::fence::Claim;
 use super::identity::NexusId;
 use super::limits;
 use super::mutant::{self, Mutant};
@@ -37,6 +41,7 @@ pub struct TaskSet {
 struct Shared {
     /// Oldest first.
     tasks: RefCell<VecDeque<Rc<TaskState>>>,
+    in_doubt: RefCell<Vec<Rc<TaskState>>>,
     /// The states of tasks that have ended, for their memory.
     spares: RefCell<Vec<Rc<TaskState>>>,
     /// Tasks in the set by nexus.
@@ -78,6 +83,8 @@ impl TaskSet {
             uses_device: Cell::new(false),
             withdrawn: Cell::new(false),
             abort_waker: RefCell::new(None),
+            claim: Cell::new(None),
+            deadline: TaskDeadline::default(),
         };
         let state = if let Some(mut spare) = self.shared.spares.borrow_mut().pop()
             // A drain may still be looking at it.
@@ -157,6 +164,7 @@ impl TaskSet {
         let users = tasks.iter().filter(|task| has_term(task));
         let tasks = users.filter(|task| {
             task.withdrawn.set(!mutant::is(Mutant::DeviceNotWithdrawn));
+            task.abort_waker.take().into_iter().for_each(Waker::wake);
             task.conflicts.get()
         });
         Drain { tasks: tasks.cloned().collect(), set: self.shared.clone(), is_reset: false }
@@ -167,10 +175,39 @@ impl TaskSet {
         self.shared.tasks.borrow().is_empty()
     }
 
+    /// The tasks, oldest first.
+    pub(super) fn states(&self) -> Ref<'_, VecDeque<Rc<TaskState>>> {
+        self.shared.tasks.borrow()
+    }
+
+    /// Completes when a task has ended, or earlier.
+    pub(super) async fn changed(&self) {
+        let mut is_first = true;
+        poll_fn(|context| {
+            if !std::mem::take(&mut is_first) {
+                return Poll::Ready(());
+            }
+            self.shared.wait(context.waker());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// A drain for the tasks in doubt.
+    pub(super) fn drain_doubts(&self) -> Drain {
+        Drain { tasks: self.shared.in_doubt.borrow().clone(), set: self.shared.clone(), is_reset: false }
+    }
+
+    /// Records that the tasks in doubt can no longer take effect.
+    pub(super) fn end_doubts(&self) {
+        self.shared.in_doubt.take().iter().for_each(|task| task.phase.set(Phase::Ended));
+        self.shared.wake();
+    }
+
     fn abort_where(&self, how: Abort, matches: impl Fn(&TaskState) -> bool) -> Drain {
         let tasks: Vec<_> = {
-            let tasks = self.shared.tasks.borrow();
-            tasks.iter().filter(|task| matches(task)).cloned().collect()
+            let (tasks, in_doubt) = (self.shared.tasks.borrow(), self.shared.in_doubt.borrow());
+            tasks.iter().chain(&*in_doubt).filter(|task| matches(task)).cloned().collect()
         };
         for task in &tasks {
             // The first abort decides how the task ends.
@@ -273,20 +310,22 @@ pub struct Task {
 }
 
 #[derive(Debug)]
-struct TaskState {
-    sequence: u64,
+pub(super) struct TaskState {
+    pub(super) sequence: u64,
     nexus: NexusId,
     tag: u64,
     attribute: TaskAttribute,
     phase: Cell<Phase>,
     aborted: Cell<Option<Abort>>,
     /// Whether it accesses the medium, so that a reservation change must wait for it.
-    conflicts: Cell<bool>,
+    pub(super) conflicts: Cell<bool>,
     /// Whether it has passed its checks for the current device.
     uses_device: Cell<bool>,
     /// Whether that device was detached since.
-    withdrawn: Cell<bool>,
+    pub(super) withdrawn: Cell<bool>,
     abort_waker: RefCell<Option<Waker>>,
+    pub(super) claim: Cell<Option<Claim>>,
+    pub(super) deadline: TaskDeadline,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -295,6 +334,8 @@ enum Phase {
     Admitted,
     /// Executing. Device requests may be in flight.
     Executing,
+    /// Answered, but the other node may still execute it.
+    InDoubt,
     /// Removed from the set.
     Ended,
 }
@@ -330,14 +371,33 @@ impl Task {
 
     /// Completes when the task is aborted, for a transport that waits for its data.
     pub async fn aborted(&self) {
+        self.until(Self::is_aborted).await;
+    }
+
+    /// Completes when the task must not start further requests.
+    pub(super) async fn stopped(&self) {
+        self.until(Self::is_stopped).await;
+    }
+
+    async fn until(&self, condition: fn(&Self) -> bool) {
         poll_fn(|context| {
-            if self.is_aborted() {
+            if condition(self) {
                 return Poll::Ready(());
             }
             *self.state.abort_waker.borrow_mut() = Some(context.waker().clone());
             Poll::Pending
         })
         .await;
+    }
+
+    pub(super) fn state(&self) -> &TaskState {
+        &self.state
+    }
+
+    /// Keeps drains waiting for the task until [`TaskSet::end_doubts`].
+    pub(super) fn set_in_doubt(&self) {
+        self.state.phase.set(Phase::InDoubt);
+        self.set.in_doubt.borrow_mut().push(self.state.clone());
     }
 
     /// Waits until the task's attribute allows it to start, then marks it as executing.
@@ -393,7 +453,7 @@ impl Task {
 
 impl Drop for Task {
     fn drop(&mut self) {
-        self.state.phase.set(Phase::Ended);
+        self.state.phase.update(|phase| if phase == Phase::InDoubt { phase } else { Phase::Ended });
         self.state.abort_waker.take();
         self.set.remove(self.state.sequence);
         self.set.leave(self.state.nexus);
@@ -416,8 +476,18 @@ pub struct Drain {
 impl Drain {
     /// Completes when none of the tasks can have any further effect.
     pub async fn wait(self) {
+        self.until_none(|phase| matches!(phase, Phase::Executing | Phase::InDoubt)).await;
+    }
+
+    /// Completes when this node has finished with the tasks. Yields false if one is in doubt.
+    pub(crate) async fn wait_here(self) -> bool {
+        self.until_none(|phase| phase == Phase::Executing).await;
+        self.tasks.iter().all(|task| task.phase.get() != Phase::InDoubt) || mutant::is(Mutant::DoubtIgnored)
+    }
+
+    async fn until_none(&self, is_awaited: fn(Phase) -> bool) {
         poll_fn(|context| {
-            let have_ended = self.tasks.iter().all(|task| task.phase.get() != Phase::Executing);
+            let have_ended = !self.tasks.iter().any(|task| is_awaited(task.phase.get()));
             if have_ended || mutant::is(Mutant::AbortNotAwaited) {
                 return Poll::Ready(());
             }

@@ -16,7 +16,7 @@ use super::chunk_semaphore::ChunkSemaphore;
 use super::command::{Command, Response};
 use super::copy::{CopyResolver, NoOtherUnits};
 use super::identity::{Identity, InitiatorPort, Nexus, NexusId, TargetPort};
-use super::logical_unit::{LogicalUnit, Services};
+use super::logical_unit::{LogicalUnit, NodeState, Services};
 use super::reservation::{PersistedReservations, ReservationStore, Volatile};
 use super::space::{PoolSpace, Space};
 use super::task_set::TaskAttribute;
@@ -40,6 +40,8 @@ pub(super) struct MemoryState {
     pub(super) held: Cell<bool>,
     /// Number of requests waiting for that reason.
     pub(super) waiting: Cell<usize>,
+    /// A watch waits while this is set.
+    pub(super) has_unsettled_write: Cell<bool>,
     watches: Watches,
 }
 
@@ -52,6 +54,7 @@ impl MemoryDevice {
             failure: RefCell::default(),
             held: Cell::new(false),
             waiting: Cell::new(0),
+            has_unsettled_write: Cell::new(false),
             watches: Watches::default(),
         };
         Self { shared: Rc::new(shared) }
@@ -140,6 +143,9 @@ impl BlockDevice for MemoryDevice {
     }
 
     async fn watch(&self, ranges: &[Range<u64>]) -> Result<Option<Watch>, DeviceError> {
+        while self.shared.has_unsettled_write.get() {
+            yield_now().await;
+        }
         let watch = Watch::default();
         ranges.iter().for_each(|range| self.shared.watches.add(range.clone(), &watch));
         Ok(Some(watch))
@@ -183,6 +189,11 @@ impl TestRuntime {
         self.spawned.borrow_mut().extend(tasks);
         self.spawned.borrow().len()
     }
+
+    /// Moves the clock beyond the time that a failover takes.
+    pub(super) fn outlast_failover(&self) {
+        self.now.update(|now| now.after(2 * super::limits::ANSWER_TIME));
+    }
 }
 
 impl Runtime for TestRuntime {
@@ -211,6 +222,9 @@ pub(super) struct Cluster {
     pub(super) is_movable: bool,
     pub(super) is_moved_by_hosts: Cell<bool>,
     pub(super) may_serve: Cell<bool>,
+    pub(super) is_store_stuck: Cell<bool>,
+    /// The host that all initiators belong to.
+    pub(super) host: Cell<Option<&'static str>>,
     /// What it does when it is asked to move the unit.
     pub(super) on_activate: RefCell<Activation>,
 }
@@ -222,6 +236,8 @@ impl Default for Cluster {
             is_movable: false,
             is_moved_by_hosts: Cell::new(false),
             may_serve: Cell::new(true),
+            is_store_stuck: Cell::new(false),
+            host: Cell::new(None),
             on_activate: RefCell::new(Box::new(refuse)),
         }
     }
@@ -246,6 +262,16 @@ impl AccessAuthority for Cluster {
 
     fn activate(&self, portal_group: u16) -> LocalBoxFuture<'_, Result<(), ActivationFailed>> {
         Box::pin(async move { (self.on_activate.borrow())(portal_group) })
+    }
+}
+
+impl NodeState for Cluster {
+    fn host_of(&self, _: &str) -> Option<String> {
+        self.host.get().map(str::to_owned)
+    }
+
+    fn is_store_stuck(&self) -> bool {
+        self.is_store_stuck.get()
     }
 }
 
@@ -364,6 +390,7 @@ impl Bench {
             space: space.clone(),
             access: cluster.clone(),
             chunks: ChunkSemaphore::default(),
+            node: cluster.clone(),
         };
         let unit = LogicalUnit::new(identity, device.clone(), services, saved).unwrap();
         let bench = Self { nexus: unit.attach(nexus(1)), unit, device, runtime, space, cluster };

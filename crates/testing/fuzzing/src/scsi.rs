@@ -103,6 +103,7 @@ pub fn unit_on<D: BlockDevice + 'static>(device: D, runtime: RuntimeHandle) -> R
         space: Rc::new(EmptyPool),
         access: Rc::new(AlwaysServing),
         chunks: ChunkSemaphore::default(),
+        node: Rc::new(()),
     };
     LogicalUnit::new(identity, device, services, &PersistedReservations::default())
         .expect("the default is valid")

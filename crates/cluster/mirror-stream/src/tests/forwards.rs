@@ -15,7 +15,8 @@ struct Front {
 struct Serving(Rc<dyn Fn(FromServing)>);
 
 impl ForwardHandler for Front {
-    fn connected(&self, link: Rc<dyn ForwardLink>) {
+    fn connected(&self, link: Rc<dyn ForwardLink>, version: u32) {
+        assert_eq!(version, gemel_scsi::forward::message::FENCING_VERSION);
         self.link.replace(Some(link));
     }
 
@@ -27,7 +28,8 @@ impl ForwardHandler for Front {
         self.answers.borrow_mut().push(answer);
     }
 
-    fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<dyn ForwardIncoming> {
+    fn accept(&self, answer: Rc<dyn Fn(FromServing)>, version: u32) -> Rc<dyn ForwardIncoming> {
+        assert_eq!(version, gemel_scsi::forward::message::FENCING_VERSION);
         Rc::new(Serving(answer))
     }
 }

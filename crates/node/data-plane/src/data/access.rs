@@ -21,6 +21,8 @@ pub struct Access {
     chap: RefCell<HashMap<String, Vec<ChapRule>>>,
     write_access: RefCell<HashMap<VolumeId, WriteAccess>>,
     pinned: RefCell<HashMap<VolumeId, Version>>,
+    /// The host of each initiator that has one.
+    pub(crate) hosts: RefCell<HashMap<String, String>>,
     pub(crate) require_chap: bool,
     /// Whether this node is out of contact with its cluster, which may have changed rules and volumes.
     pub(crate) may_be_outdated: Cell<bool>,

@@ -60,6 +60,10 @@ impl AccessFollower {
         let comparable = before.as_deref().filter(|before| before.has_same_hosts(state));
         if comparable.is_none() {
             self.access.set_chap(chap(state));
+            let members = state
+                .hosts()
+                .flat_map(|(host, names)| names.iter().map(move |name| (name.to_string(), host.to_string())));
+            self.access.hosts.replace(members.collect());
         }
         let mut ids = state.changed_volumes(before.as_deref());
         if comparable.is_none() {

@@ -138,7 +138,9 @@ impl ExportedLuns {
             return (AccessState::Transitioning, AccessState::Standby);
         }
         // Soon the peer is reachable again or this node takes over. After that time, hosts should use the other path.
-        let is_hopeful = lun.unreached.elapsed() < MAX_TRANSITION;
+        let may_take_over = lun.record.in_sync.contains(&self.own);
+        let is_hopeful =
+            lun.unreached.elapsed() < if may_take_over { MAX_TRANSITION } else { MAX_RECONNECTION };
         let own = if is_hopeful { AccessState::Transitioning } else { AccessState::Standby };
         (own, AccessState::ActiveOptimized)
     }
@@ -215,6 +217,8 @@ impl Hosts<Store> for HostAccess {
 
 /// How long a path is reported as transitioning when commands cannot be forwarded: longer than a failover.
 const MAX_TRANSITION: Duration = Duration::from_secs(5);
+/// The same, on a node that is out of sync: longer than it takes to connect over another link.
+const MAX_RECONNECTION: Duration = Duration::from_secs(1);
 
 /// How long to wait for the previous primary's last responses after a planned move.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);

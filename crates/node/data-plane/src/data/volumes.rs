@@ -15,6 +15,7 @@ use super::reservations::{ReservationSaver, has_sanitize_mark};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
@@ -26,7 +27,7 @@ use gemel_scsi::asymmetric_access::AccessAuthority;
 use gemel_scsi::chunk_semaphore::ChunkSemaphore;
 use gemel_scsi::copy::CopyResolver;
 use gemel_scsi::identity::{Identity, InitiatorPort, TargetPort};
-use gemel_scsi::logical_unit::{LogicalUnit, Services};
+use gemel_scsi::logical_unit::{LogicalUnit, NodeState, Services};
 use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
 use gemel_scsi::space::{PoolSpace, Space};
 use gemel_store::Store;
@@ -251,6 +252,7 @@ impl Volumes {
             }),
             access: serving.clone(),
             chunks: self.chunks.clone(),
+            node: Rc::new(ThisNode { pool: self.pool.clone(), access: self.access.clone() }),
         }
     }
 
@@ -288,6 +290,7 @@ impl Volumes {
 
     pub(crate) fn apply_access(&self, id: VolumeId, unit: &Unit) {
         unit.set_write_access(self.access.write_access(id));
+        unit.hosts_changed();
         if unit.device().is_some_and(|volume| volume.pin(self.access.pinned(id))) {
             unit.contents_changed();
         }
@@ -469,5 +472,20 @@ impl PoolSpace for VolumeSpace {
             volume_used_bytes: self.pool.store().volume_used_bytes(self.volume),
             threshold_percent: 100 - self.soft_threshold_percent,
         }
+    }
+}
+
+struct ThisNode {
+    pool: Rc<DiskPool>,
+    access: Rc<Access>,
+}
+
+impl NodeState for ThisNode {
+    fn host_of(&self, initiator: &str) -> Option<String> {
+        self.access.hosts.borrow().get(initiator).cloned()
+    }
+
+    fn is_store_stuck(&self) -> bool {
+        self.pool.health() == StoreHealth::Stuck
     }
 }

@@ -274,6 +274,7 @@ impl ConnectionTask {
         let credentials = self.transport.machine().and_then(Connection::used_credentials).cloned();
         let attachment = self.attachment.insert(Rc::new(Attachment { credentials, ..attachment }));
         self.transport.apply(Instruction::SetThrottle(attachment.session.throttle().clone()));
+        self.transport.answer_probes(attachment.session.probe());
         self.server.session_began(self.id, (self.peer, self.portal), attachment);
         let is_shared = attachment.volume.is_none();
         self.transport.apply(if is_shared {

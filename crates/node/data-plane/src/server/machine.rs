@@ -74,6 +74,10 @@ impl Machine for Connection {
         }
     }
 
+    fn probe(&mut self, now: Instant) {
+        Self::probe(self, now);
+    }
+
     fn needs_policy(&self) -> bool {
         Self::needs_policy(self)
     }

@@ -20,6 +20,7 @@ mod nvme;
 mod placement;
 mod policy;
 mod portals;
+mod prober;
 mod reads;
 mod refusals;
 mod remote;

@@ -20,6 +20,7 @@ use super::transfers::Ended;
 use super::transport::{Machine, Transport};
 use gemel_base::read_plan::{Outcome, Transfer};
 use gemel_base::runtime::Instant;
+use gemel_scsi::probe::HostProbe;
 use gemel_threads::{InFlight, IoThreads};
 
 /// A connection's transport half, wherever it runs.
@@ -124,6 +125,11 @@ impl<M: Machine> Placement<M> {
         self.send(Request::Transfer(task, transfer));
     }
 
+    /// See [`Transport::answer_probes`].
+    pub fn answer_probes(&mut self, probe: &HostProbe) {
+        self.send(Request::AnswerProbes(probe.clone()));
+    }
+
     /// Answers [`Ahead::NeedsSearcher`].
     pub(crate) fn set_searcher(&mut self, unit: u64, searcher: UnitSearcher) {
         self.send(Request::SetSearcher(unit, Box::new(searcher)));
@@ -190,7 +196,7 @@ impl<M: Machine> Placement<M> {
             if assignment.idle_intervals >= MAX_IDLE_INTERVALS || !self.workers.threads.is_loaded() {
                 assignment.remote.recall();
             }
-            assignment.remote.probe();
+            assignment.remote.ping();
         }
         let Poll::Ready((transport, deferred)) =
             assignment.remote.poll(context, &mut self.reported, &mut self.transferred)

@@ -17,6 +17,7 @@ use super::transfers::Ended;
 use super::transport::{MAX_ITERATIONS, Machine, PortableTransport, Transport};
 use gemel_base::read_plan::{Outcome, Transfer};
 use gemel_peer::quorum::clock_ms;
+use gemel_scsi::probe::HostProbe;
 use gemel_threads::Thread;
 
 /// The ordering thread's handle to a transport on an I/O thread.
@@ -26,9 +27,9 @@ pub struct Remote<M: Machine> {
     returned: LocalBoxFuture<'static, PortableTransport<M>>,
     /// From the recall on: the instructions that wait for the transport.
     deferred: Option<Vec<Request<M>>>,
-    /// When the unanswered probe was sent.
-    probed_ms: Option<u64>,
-    /// When the last answered probe was sent.
+    /// When the unanswered ping was sent.
+    pinged_ms: Option<u64>,
+    /// When the last answered ping was sent.
     confirmed_ms: u64,
 }
 
@@ -36,15 +37,16 @@ pub enum Request<M: Machine> {
     Apply(M::Instruction),
     Transfer(M::Task, Transfer),
     SetSearcher(u64, Box<UnitSearcher>),
+    AnswerProbes(HostProbe),
     /// Checks that the I/O thread is running.
-    Probe,
+    Ping,
     Return,
 }
 
 enum Report<M: Machine> {
     Event((M::Event, Ahead)),
     Transferred(M::Task, Outcome),
-    ProbeAnswered,
+    Pong,
     /// Only the ordering thread can answer the next PDU.
     NeedsPolicy,
 }
@@ -55,7 +57,7 @@ impl<M: Machine> Remote<M> {
         let (requests, received) = Sender::channel(thread.clone());
         let (reporter, reports) = Sender::channel(Thread::current().expect("called on the ordering thread"));
         let returned = Box::pin(thread.call(0, move || serve(transport, received, reporter)));
-        Self { requests, reports, returned, deferred: None, probed_ms: None, confirmed_ms: clock_ms() }
+        Self { requests, reports, returned, deferred: None, pinged_ms: None, confirmed_ms: clock_ms() }
     }
 
     /// Queues an instruction or a transfer for the next [`Self::flush`].
@@ -64,10 +66,10 @@ impl<M: Machine> Remote<M> {
     }
 
     /// Asks the I/O thread to confirm that it is running, unless an answer is outstanding.
-    pub(crate) fn probe(&mut self) {
-        if self.probed_ms.is_none() && self.deferred.is_none() {
-            self.probed_ms = Some(clock_ms());
-            self.requests.batch.push(Request::Probe);
+    pub(crate) fn ping(&mut self) {
+        if self.pinged_ms.is_none() && self.deferred.is_none() {
+            self.pinged_ms = Some(clock_ms());
+            self.requests.batch.push(Request::Ping);
         }
     }
 
@@ -101,9 +103,7 @@ impl<M: Machine> Remote<M> {
                 match report {
                     Report::Event(event) => events.push_back(event),
                     Report::Transferred(task, outcome) => ended.push_back((task, outcome)),
-                    Report::ProbeAnswered => {
-                        self.confirmed_ms = self.probed_ms.take().unwrap_or(self.confirmed_ms)
-                    }
+                    Report::Pong => self.confirmed_ms = self.pinged_ms.take().unwrap_or(self.confirmed_ms),
                     Report::NeedsPolicy => self.recall(),
                 }
             }
@@ -120,9 +120,10 @@ impl<M: Machine> Request<M> {
         match self {
             Self::Apply(instruction) => transport.apply(instruction),
             Self::Transfer(task, transfer) => transport.transfer(task, transfer),
+            Self::AnswerProbes(probe) => transport.answer_probes(probe),
             // The transport has returned meanwhile.
             Self::SetSearcher(..) => {}
-            Self::Probe | Self::Return => unreachable!("the I/O thread answers these itself"),
+            Self::Ping | Self::Return => unreachable!("the I/O thread answers these itself"),
         }
     }
 }
@@ -166,7 +167,7 @@ fn turn<M: Machine>(
         // Without a sender, the ordering thread is exiting.
         for request in batch.unwrap_or_else(|| vec![Request::Return]) {
             match request {
-                Request::Probe => reports.push(Report::ProbeAnswered),
+                Request::Ping => reports.push(Report::Pong),
                 Request::SetSearcher(unit, searcher) => ahead.set_searcher(unit, searcher),
                 Request::Return => return Poll::Ready(()),
                 other => other.apply(transport),

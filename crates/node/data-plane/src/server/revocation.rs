@@ -38,14 +38,16 @@ impl Server {
         }
         let mut drains = self.drop_stale_paths(|volume| change.narrowed.contains(&volume));
         // The initiator that asked for a copy may be among those that have lost access.
-        drains.extend(
-            change.narrowed.iter().filter_map(|id| volumes.get(*id)).map(|volume| volume.unit.end_copies()),
-        );
+        let narrowed = Vec::from_iter(change.narrowed.iter().filter_map(|id| volumes.get(*id)));
+        drains.extend(narrowed.iter().map(|volume| volume.unit.end_copies()));
         let may_be_writing = |attachment: &Attachment| {
             attachment.session.is_closed() && attachment.volume.is_none() && !change.narrowed.is_empty()
         };
         let ended =
             self.drop_sessions(|attachment| !self.targets.allows(attachment) || may_be_writing(attachment));
+        // A session ends without waiting for its commands in doubt.
+        let ended =
+            ended.then(move |()| join_all(narrowed.iter().map(|volume| volume.unit.drain_doubts().wait())));
         let drained = futures::future::join(ended, join_all(drains.into_iter().map(Drain::wait)));
         let drained = drained.map(drop).boxed_local().shared();
         gemel_threads::spawn_local(drained.clone());

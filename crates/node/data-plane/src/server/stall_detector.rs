@@ -3,9 +3,10 @@
 //! During a stall, a host whose commands wait in this node's socket fails over to the other node. When this thread
 //! resumes, the queued commands are older than the host's writes there, and must be neither executed nor forwarded
 //! (I16). So every connection is dropped after a stall. No host abandons a path in less than [`STALL_THRESHOLD_MS`].
-//! If this node was the primary, its lease has expired by then too.
+//! If this node was the primary, its lease has expired by then too. The serving node's fence covers stalls of any length
+//! (I26), but one of release 1.1 has none.
 //!
-//! An I/O thread can stall on its own. So each connection on one probes it, and is dropped if the last answered probe
+//! An I/O thread can stall on its own. So each connection on one pings it, and is dropped if the last answered ping
 //! is older than the threshold.
 
 use std::cell::Cell;

@@ -19,12 +19,14 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use super::ahead::Preview;
+use super::prober::{Need, Prober};
 use super::transfers::{Ended, Transfers};
 use crate::clock;
 use gemel_base::buffer::BufferPool;
 use gemel_base::read_plan::Transfer;
 use gemel_base::runtime::Instant;
 use gemel_base::stream_machine::StreamMachine;
+use gemel_scsi::probe::HostProbe;
 
 /// The state machine of a protocol's connection.
 pub trait Machine: StreamMachine<Event: Send> + Sized + 'static {
@@ -44,6 +46,8 @@ pub trait Machine: StreamMachine<Event: Send> + Sized + 'static {
     fn apply(&mut self, instruction: Self::Instruction, now: Instant);
     /// Applies [`Self::read_done`].
     fn complete_read(&mut self, task: Self::Task, data: &[Bytes], now: Instant);
+    /// Queues bytes for the host to acknowledge, if it can.
+    fn probe(&mut self, now: Instant);
     fn is_closing(&self) -> bool;
     fn is_disconnected(&self) -> bool;
     /// Whether it must be on the ordering thread to go on.
@@ -63,6 +67,8 @@ pub struct Transport<M: Machine> {
     timer: Pin<Box<Sleep>>,
     /// The timer's deadline.
     timer_at: Option<Instant>,
+    /// When the prober looks again.
+    look_at: Option<Instant>,
     /// Bytes received in this turn.
     received: usize,
     /// Bytes sent in this turn.
@@ -84,6 +90,8 @@ struct Shared {
     memory: Arc<MemorySignal>,
     traffic: Arc<Traffic>,
     buffers: BufferPool,
+    prober: Option<Prober>,
+    sent_bytes: u64,
 }
 
 /// The bytes that all connections have moved.
@@ -101,7 +109,14 @@ impl<M: Machine> Transport<M> {
         traffic: Arc<Traffic>,
         machine: impl FnOnce(Instant, Waker) -> M,
     ) -> Self {
-        let shared = Shared { start: clock::now(), memory: Arc::default(), traffic, buffers };
+        let shared = Shared {
+            start: clock::now(),
+            memory: Arc::default(),
+            traffic,
+            buffers,
+            prober: None,
+            sent_bytes: 0,
+        };
         let machine = machine(shared.now(), shared.memory.clone().into());
         Self::assemble(Some(stream), machine, Ended::<M>::new(), shared)
     }
@@ -116,6 +131,7 @@ impl<M: Machine> Transport<M> {
             now,
             timer,
             timer_at: None,
+            look_at: None,
             received: 0,
             sent: 0,
         }
@@ -155,6 +171,12 @@ impl<M: Machine> Transport<M> {
     /// Passes an instruction to the state machine.
     pub fn apply(&mut self, instruction: M::Instruction) {
         self.machine.apply(instruction, self.now);
+    }
+
+    /// Answers the probes of the connection's session from now on.
+    pub fn answer_probes(&mut self, probe: HostProbe) {
+        probe.add_transport(self.shared.memory.clone().into());
+        self.shared.prober = Some(Prober::new(probe));
     }
 
     /// Fetches the data of a planned read, and responds with it.
@@ -203,6 +225,22 @@ impl<M: Machine> Transport<M> {
     /// Sends until the output is empty, the socket would block, or the turn is used up. Returns whether anything
     /// happened.
     pub(crate) fn poll_transmit(&mut self, context: &mut Context<'_>) -> bool {
+        self.look_at = None;
+        let (Some(prober), Some(stream), false) =
+            (&mut self.shared.prober, &self.stream, self.machine.is_closing())
+        else {
+            return self.send_output(context);
+        };
+        match prober.poll(stream, self.shared.sent_bytes, self.now) {
+            Some(Need::Bytes) if self.machine.is_flushed() => self.machine.probe(self.now),
+            Some(Need::Look(Duration::ZERO)) => wake_after_others(context),
+            Some(Need::Look(delay)) => self.look_at = Some(self.now.after(delay)),
+            Some(Need::Bytes) | None => {}
+        }
+        self.send_output(context)
+    }
+
+    fn send_output(&mut self, context: &mut Context<'_>) -> bool {
         let Some(stream) = &self.stream else { return false };
         let mut any = false;
         while !self.machine.is_flushed() {
@@ -218,6 +256,7 @@ impl<M: Machine> Transport<M> {
             match sent {
                 Ok(count) => {
                     self.sent += count;
+                    self.shared.sent_bytes += count as u64;
                     self.shared.traffic.sent_bytes.fetch_add(count as u64, Ordering::Relaxed);
                     self.machine.handle_transmitted(count, self.now);
                     any = true;
@@ -261,7 +300,9 @@ impl<M: Machine> Transport<M> {
     /// Sets the timer to the state machine's next deadline, unless it expires earlier anyway. False if it has already
     /// expired.
     fn set_timer(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(next) = self.machine.next_timeout() else { return true };
+        let Some(next) = self.machine.next_timeout().into_iter().chain(self.look_at).min() else {
+            return true;
+        };
         if self.timer_at.is_some_and(|at| at <= next) {
             return true;
         }
@@ -320,7 +361,7 @@ impl Shared {
     }
 }
 
-/// Tells a transport, from any thread, that memory it waits for may be available.
+/// Tells a transport, from any thread, that memory it waits for may be available, or that a command waits for a probe.
 #[derive(Default)]
 struct MemorySignal {
     is_set: AtomicBool,

@@ -281,6 +281,14 @@ impl Connection {
         self.advance();
     }
 
+    /// Pings the initiator of a session, so that it has something to acknowledge.
+    pub fn probe(&mut self, now: Instant) {
+        self.channel.now = now;
+        if let Phase::FullFeature(full) = &mut self.phase {
+            full.send_ping(&mut self.channel);
+        }
+    }
+
     /// Asks the initiator to log out, for example at shutdown. The connection is dropped if it does not do so in time.
     pub fn begin_async_logout(&mut self, now: Instant) {
         self.channel.now = now;

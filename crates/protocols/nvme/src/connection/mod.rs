@@ -4,6 +4,7 @@
 //! [`Connection::admit`], the connection has a deadline and holds a few kilobytes. Afterwards, transfers beyond a capsule wait
 //! for the node's memory budget, in order. An admin queue neither takes from that budget nor waits for it.
 
+mod probe;
 pub(crate) mod receive;
 mod throttling;
 pub(crate) mod transmit;
@@ -420,6 +421,9 @@ impl Connection {
     fn respond(&mut self, task: Task, reply: &Reply, data: &[Bytes]) {
         let Some(format) = self.format.filter(|_| self.closing.is_none()) else { return };
         let (id, bytes) = (task.entry.id(), data.iter().map(Bytes::len).sum::<usize>());
+        if bytes == 0 && reply.result == 0 && self.finish_probe(id, reply.status.0 << 1) {
+            return;
+        }
         if bytes > 0 && !task.entry.sends_data() {
             let header = pdu::transfer_header(id, 0, bytes as u32);
             format.put_lead(&mut self.transmitter.headers, (pdu::CONTROLLER_DATA, pdu::LAST), &header, bytes);

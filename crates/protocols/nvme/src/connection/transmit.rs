@@ -10,6 +10,10 @@ use gemel_base::budget::Charge;
 
 #[derive(Default)]
 pub(crate) struct Transmitter {
+    /// Bytes of a probe, which precede all others.
+    pub(super) ahead: Vec<u8>,
+    /// While a probe's completion is unfinished: its bytes so far, and the head that it reports. Nothing else is sent.
+    pub(super) sent_ahead: Option<(usize, u16)>,
     pieces: VecDeque<Bytes>,
     /// Headers that follow the pieces.
     pub(crate) headers: Vec<u8>,
@@ -37,16 +41,25 @@ impl Transmitter {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pieces.is_empty() && self.headers.is_empty()
+        self.ahead.is_empty()
+            && (self.sent_ahead.is_some() || self.pieces.is_empty() && self.headers.is_empty())
     }
 
     pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        if !self.ahead.is_empty() || self.sent_ahead.is_some() {
+            let length = if self.sent_ahead.is_some() { self.ahead.len().min(1) } else { self.ahead.len() };
+            slices[0] = IoSlice::new(&self.ahead[..length]);
+            return usize::from(length > 0);
+        }
         let all = self.pieces.iter().map(|piece| &piece[..]).chain([&self.headers[..]]);
         let filled = slices.iter_mut().zip(all.filter(|piece| !piece.is_empty()));
         filled.map(|(slice, piece)| *slice = IoSlice::new(piece)).count()
     }
 
     pub(crate) fn advance(&mut self, mut count: usize) {
+        if !self.ahead.is_empty() {
+            return drop(self.ahead.drain(..count));
+        }
         self.sent += count as u64;
         while let Some(piece) = self.pieces.front_mut().filter(|_| count > 0) {
             let taken = count.min(piece.len());

@@ -24,6 +24,7 @@ use gemel_nvme::command::{Reply, Request};
 use gemel_nvme::fields::Fields;
 use gemel_nvme::host::{Association, Host};
 use gemel_nvme::status::Status;
+use gemel_scsi::probe::HostProbe;
 use gemel_testkit::executor::Executor;
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 
@@ -135,6 +136,7 @@ struct Wire<'a> {
     replies: BTreeMap<u16, Reply>,
     /// Whether the node wants to close the connection.
     has_ended: Rc<Cell<bool>>,
+    answers_probes: bool,
 }
 
 impl Bench {
@@ -159,6 +161,7 @@ impl Bench {
             link,
             replies: BTreeMap::new(),
             has_ended,
+            answers_probes: true,
         }
     }
 
@@ -182,7 +185,7 @@ impl Wire<'_> {
         for _ in 0..8 {
             self.link.receive_from(&mut self.host);
             self.link.run();
-            let output = self.link.take_output();
+            let output = self.take_output();
             let mut rest = &output[..];
             while !rest.is_empty() {
                 let buffer = self.host.receive_buffer();
@@ -194,6 +197,19 @@ impl Wire<'_> {
             self.replies.extend(std::iter::from_fn(|| self.host.poll_completion()));
             self.bench.pass(1);
         }
+    }
+
+    /// What the node sends. The host acknowledges it at once, and so answers a probe.
+    fn take_output(&mut self) -> Vec<u8> {
+        let session = self.link.queue.session();
+        let probe = session.map(|session| session.probe()).filter(|_| self.answers_probes);
+        let request = probe.as_ref().and_then(HostProbe::pending);
+        request.iter().for_each(|_| self.link.connection.probe());
+        let output = self.link.take_output();
+        if let Some((probe, request)) = probe.zip(request).filter(|_| !output.is_empty()) {
+            probe.confirm(request.generation);
+        }
+        output
     }
 
     fn begin(&mut self, request: Request) -> u16 {

@@ -43,6 +43,41 @@ fn a_transport_fault_is_not_announced_while_a_write_is_running() {
     assert_eq!((closed.now_or_never(), bench.disk.block(0)), (Some(()), filled(1, 1)));
 }
 
+/// Each probe sends two more bytes of the write's completion, which other completions must not interrupt.
+#[test]
+fn a_host_reads_whole_completions_however_often_it_is_probed() {
+    for probes in 0..12 {
+        let bench = Bench::new();
+        let (_admin, mut io) = bench.connect();
+        io.good(write(1, 1));
+        bench.disk.hold(true);
+        let held = io.begin(write(0, 2));
+        for probe in 0..probes {
+            io.link.connection.probe();
+            assert_eq!(io.link.connection.is_flushed(), probe >= 10);
+            io.exchange();
+        }
+        let read = io.begin(Request::read(1, (1, 1), 512));
+        bench.disk.hold(false);
+        assert_eq!(io.reply(held).unwrap().status, Status::SUCCESS);
+        assert_eq!(io.reply(read).unwrap().data.concat(), filled(1, 1));
+    }
+}
+
+#[test]
+fn a_write_on_an_abandoned_controller_does_not_overwrite_the_hosts_newer_data() {
+    let bench = Bench::new();
+    let ((_first, mut old), (_second, mut new)) = (bench.connect(), bench.connect());
+    old.answers_probes = false;
+    new.good(write(0, 2));
+    let late = old.begin(write(0, 1));
+    bench.pass(3000);
+    assert_ne!(old.reply(late).unwrap().status, Status::SUCCESS);
+    assert_eq!(bench.disk.block(0), filled(2, 1));
+    old.answers_probes = true;
+    old.good(write(0, 3));
+}
+
 #[test]
 fn before_admission_a_connection_has_a_deadline_and_two_small_commands() {
     let bench = Bench::new();

@@ -38,6 +38,7 @@ fn without_device(state: AccessState) -> Bench {
     let bench = Bench::pair();
     bench.set_states(state, AccessState::ActiveOptimized);
     run(bench.unit.detach_device());
+    bench.runtime.outlast_failover();
     bench.clear_pending(bench.nexus);
     bench
 }
@@ -174,6 +175,8 @@ fn a_state_change_notifies_every_nexus_once_and_a_transition_does_not() {
         (response.status == Status::CheckCondition).then(|| sense_of(&response))
     };
     bench.set_states(AccessState::Transitioning, AccessState::Transitioning);
+    assert_eq!(bench.send(&[0; 6]).status, Status::Busy, "the host simply retries during a failover");
+    bench.runtime.outlast_failover();
     assert_eq!(attention(bench.nexus), Some((2, 0x040a)));
     bench.set_states(AccessState::ActiveOptimized, AccessState::Standby);
     assert_eq!(attention(bench.nexus), None, "back to what it was");

@@ -1,9 +1,8 @@
 //! The forwarding node's side: tracks the volumes that the other node serves, the commands in flight there, and the
 //! commands in limbo.
 //!
-//! Guarantees: each command completes exactly once. A command with an unknown outcome completes only when it can no
-//! longer take effect (see the parent module). Nothing is sent before the serving node has announced that it serves the
-//! volume.
+//! Guarantees: each command completes exactly once. No probe is answered on a connection that has commands in doubt (see
+//! the parent module). Nothing is sent before the serving node has announced that it serves the volume.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +13,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use super::message::{ForwardedNexus, FromServing, ToServing};
+use super::message::{FENCING_VERSION, ForwardedNexus, FromServing, ToServing};
 use super::{ForwardPath, Forwarded, ForwardedCommand, Management, Outcome};
 use crate::attention::{is_abort, is_reset};
 use crate::command::{Status, total_length};
@@ -22,6 +21,7 @@ use crate::identity::{Nexus, NexusId};
 use crate::limits;
 use crate::mutant::{self, Mutant};
 use crate::operation::{Kind, Operation};
+use crate::probe::ProbeRequest;
 use crate::reservation::PersistedReservations;
 use crate::sense::AdditionalSense;
 use gemel_base::signal::Signal;
@@ -35,7 +35,10 @@ pub trait ForwardingUnit {
     fn begin_forwarding(&self, path: Rc<dyn ForwardPath>, reservations: &PersistedReservations);
     /// Stops forwarding.
     fn end_forwarding(&self);
-
+    /// Records that the commands in doubt can no longer take effect.
+    fn end_doubts(&self);
+    /// Probes the host of a nexus, and calls `confirm` if it answers.
+    fn probe_host(&self, nexus: NexusId, is_awaited: bool, confirm: Box<dyn FnOnce()>);
     /// Refuses the commands that are held back for a nexus whose tasks the serving node has aborted.
     fn abort_backlog(&self, nexus: NexusId);
     /// Takes over the unit attentions that were pending for a nexus at the serving node when forwarding ended.
@@ -58,6 +61,8 @@ pub struct Forwarder {
 
 struct Shared {
     link: RefCell<Option<Rc<dyn ForwardLink>>>,
+    /// Whether the node at its other end fences a host's paths.
+    is_fenced: Cell<bool>,
     is_welcome: Cell<bool>,
     is_closed: Cell<bool>,
     channels: RefCell<BTreeMap<VolumeId, Rc<Channel>>>,
@@ -82,6 +87,7 @@ struct Channel {
     term: Cell<Option<u64>>,
     in_flight: RefCell<BTreeMap<ForwardedNexus, BTreeMap<u64, InFlight>>>,
     limbo: RefCell<Vec<InFlight>>,
+    is_in_doubt: Cell<bool>,
     /// A copy of the unit attentions pending for each nexus at the serving node.
     attentions: RefCell<BTreeMap<u64, Vec<AdditionalSense>>>,
     /// The local nexus that holds a RESERVE reservation at the serving node.
@@ -101,6 +107,7 @@ impl Forwarder {
         Self {
             shared: Rc::new(Shared {
                 link: RefCell::default(),
+                is_fenced: Cell::new(false),
                 is_welcome: Cell::new(false),
                 is_closed: Cell::new(false),
                 channels: RefCell::default(),
@@ -122,6 +129,7 @@ impl Forwarder {
             term: Cell::new(None),
             in_flight: RefCell::default(),
             limbo: RefCell::default(),
+            is_in_doubt: Cell::new(false),
             attentions: RefCell::default(),
             reserved_by: Cell::new(None),
         };
@@ -172,9 +180,10 @@ impl Forwarder {
         }
     }
 
-    /// Handles a new connection to the other node.
-    pub fn connected(&self, link: Rc<dyn ForwardLink>) {
+    /// Handles a new connection to the other node, with the agreed version of the protocol.
+    pub fn connected(&self, link: Rc<dyn ForwardLink>, version: u32) {
         self.disconnected();
+        self.shared.is_fenced.set(version >= FENCING_VERSION && !mutant::is(Mutant::LimboAwaited));
         if !self.shared.is_closed.get() {
             *self.shared.link.borrow_mut() = Some(link);
         }
@@ -187,7 +196,7 @@ impl Forwarder {
         self.shared.announced.take();
         self.shared.each(|volume, channel| {
             let was_forwarding = channel.end_term();
-            channel.enter_limbo();
+            channel.lose_connection(self.shared.is_fenced.get());
             if was_forwarding {
                 (self.shared.changed)(volume);
             }
@@ -256,6 +265,7 @@ impl Forwarder {
                     let _ = waiting.send(is_done); // nobody is waiting if the session has ended
                 }
             }
+            FromServing::Probe(place, request) => self.probe(place, request),
         }
         self.shared.progress.notify();
     }
@@ -273,6 +283,18 @@ impl Forwarder {
         let path = Path { shared: self.shared.clone(), channel, volume, term };
         unit.begin_forwarding(Rc::new(path), &reservations);
         (self.shared.changed)(volume);
+    }
+
+    fn probe(&self, place: ForwardedNexus, request: ProbeRequest) {
+        let unit = self.of_term(place.volume, place.term).and_then(|channel| channel.unit.upgrade());
+        let (Some(unit), Some(link)) = (unit, self.shared.link.borrow().clone()) else { return };
+        let shared = self.shared.clone();
+        let confirm = move || {
+            if shared.link.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, &link)) {
+                link.send(ToServing::Confirmed(place, request.generation).encode());
+            }
+        };
+        unit.probe_host(NexusId(place.nexus), request.is_awaited, Box::new(confirm));
     }
 
     fn of_term(&self, volume: VolumeId, term: u64) -> Option<Rc<Channel>> {
@@ -324,8 +346,9 @@ impl Channel {
         self.term.get().is_none() && in_flight.values().flat_map(BTreeMap::values).all(|one| one.is_harmless)
     }
 
-    /// Releases read-only commands for execution elsewhere. The others wait until they can no longer take effect.
-    fn enter_limbo(&self) {
+    /// Releases read-only commands for execution elsewhere. The others are in doubt, and are answered if that
+    /// is safe.
+    fn lose_connection(&self, is_fenced: bool) {
         let in_flight = self.in_flight.take().into_values().flatten().map(|(_, one)| one);
         let (harmless, unknown): (Vec<_>, Vec<_>) = in_flight.partition(|one| one.is_harmless);
         harmless.into_iter().for_each(|one| one.end(Forwarded::NotBegun));
@@ -333,6 +356,9 @@ impl Channel {
             unknown.into_iter().for_each(|one| one.end(Forwarded::Lost));
         } else if mutant::is(Mutant::LimboRepeated) {
             unknown.into_iter().for_each(|one| one.end(Forwarded::NotBegun));
+        } else if is_fenced {
+            self.is_in_doubt.set(true);
+            unknown.into_iter().for_each(|one| one.end(Forwarded::InDoubt));
         } else {
             self.limbo.borrow_mut().extend(unknown);
         }
@@ -340,10 +366,13 @@ impl Channel {
 
     fn end_limbo(&self, how: &Forwarded) {
         self.limbo.take().into_iter().for_each(|one| one.end(how.clone()));
+        if let Some(unit) = self.unit.upgrade().filter(|_| self.is_in_doubt.take()) {
+            unit.end_doubts();
+        }
     }
 
     fn end_all(&self, how: &Forwarded) {
-        self.enter_limbo();
+        self.lose_connection(false);
         self.end_limbo(how);
     }
 
@@ -476,6 +505,10 @@ impl ForwardPath for Path {
         })
     }
 
+    fn is_in_doubt(&self) -> bool {
+        self.channel.is_in_doubt.get()
+    }
+
     fn manage(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, bool> {
         let number = self.shared.next_management.get();
         self.shared.next_management.set(number + 1);
@@ -501,8 +534,9 @@ mod tests {
         }
         fn begin_forwarding(&self, _: Rc<dyn ForwardPath>, _: &PersistedReservations) {}
         fn end_forwarding(&self) {}
+        fn end_doubts(&self) {}
+        fn probe_host(&self, _: NexusId, _: bool, _: Box<dyn FnOnce()>) {}
         fn abort_backlog(&self, _: NexusId) {}
-
         fn adopt_attentions(&self, _: NexusId, _: &[AdditionalSense]) {}
         fn follow_reservations(&self, _: &PersistedReservations) {}
     }

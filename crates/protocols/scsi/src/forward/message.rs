@@ -12,6 +12,7 @@ use crate::cdb::Cdb;
 use crate::command::{Response, Status, total_length};
 use crate::identity::{InitiatorPort, Nexus, TargetPort};
 use crate::limits;
+use crate::probe::{Generation, ProbeRequest};
 use crate::reservation::PersistedReservations;
 use crate::sense::AdditionalSense;
 use crate::task_set::TaskAttribute;
@@ -52,6 +53,8 @@ pub enum ToServing {
         number: u64,
         function: Management,
     },
+    /// The host has answered a probe.
+    Confirmed(ForwardedNexus, Generation),
 }
 
 /// A message from the serving node to the forwarding node.
@@ -77,7 +80,12 @@ pub enum FromServing {
         /// Whether it was done.
         is_done: bool,
     },
+    /// Asks whether the host of a nexus still uses its session. Only from [`FENCING_VERSION`] on.
+    Probe(ForwardedNexus, ProbeRequest),
 }
+
+/// The version of the forward protocol from which the serving node fences a host's paths. Release 1.1 has version 1.
+pub const FENCING_VERSION: u32 = 2;
 
 /// The reason why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -139,6 +147,11 @@ impl ToServing {
                 header.put(&tag.to_be_bytes());
                 (4, &[][..])
             }
+            Self::Confirmed(place, generation) => {
+                header.place(*place);
+                header.put(&generation.0.to_be_bytes());
+                (5, &[][..])
+            }
         };
         header.into_message(kind, data)
     }
@@ -187,6 +200,10 @@ impl ToServing {
                     _ => return Err(DecodeError::Malformed),
                 };
                 fields.end(Self::Manage { place, number, function })?
+            }
+            5 => {
+                let generation = Generation(fields.u64()?);
+                fields.end(Self::Confirmed(place, generation))?
             }
             _ => return Err(DecodeError::Malformed),
         })
@@ -249,6 +266,12 @@ impl FromServing {
                 header.put(&[u8::from(*is_done)]);
                 (70, &[][..])
             }
+            Self::Probe(place, ProbeRequest { generation, is_awaited }) => {
+                header.place(*place);
+                header.put(&generation.0.to_be_bytes());
+                header.put(&[u8::from(*is_awaited)]);
+                (71, &[][..])
+            }
         };
         header.into_message(kind, data)
     }
@@ -295,13 +318,13 @@ impl FromServing {
                 }
             }
             70 => {
-                let number = fields.u64()?;
-                let is_done = match fields.take()? {
-                    [0] => false,
-                    [1] => true,
-                    _ => return Err(DecodeError::Malformed),
-                };
+                let (number, is_done) = (fields.u64()?, fields.flag()?);
                 fields.end(Self::Managed { number, is_done })
+            }
+            71 => {
+                let (place, generation, is_awaited) =
+                    (fields.place()?, Generation(fields.u64()?), fields.flag()?);
+                fields.end(Self::Probe(place, ProbeRequest { generation, is_awaited }))
             }
             _ => Err(DecodeError::Malformed),
         }
@@ -399,6 +422,14 @@ impl Fields<'_> {
         let (field, rest) = self.0.split_first_chunk().ok_or(DecodeError::Malformed)?;
         self.0 = rest;
         Ok(*field)
+    }
+
+    fn flag(&mut self) -> Result<bool, DecodeError> {
+        match self.take()? {
+            [0] => Ok(false),
+            [1] => Ok(true),
+            _ => Err(DecodeError::Malformed),
+        }
     }
 
     fn u16(&mut self) -> Result<u16, DecodeError> {

@@ -33,16 +33,15 @@
 //!
 //! # When the connection is lost
 //!
-//! The forwarding node does not know whether a forwarded write will still take effect. It must not give a response that
-//! makes the host write again while the first write may still land (I16). So it keeps the command *in limbo* until
-//! either:
+//! The forwarding node does not know whether a forwarded write will still take effect. The write is *in doubt* until either:
 //! - the serving node sends Welcome on a new connection. That node aborts all tasks of forwarded nexuses when it loses
 //!   a connection, and sends Welcome once they have drained, or if it is a new process; or
 //! - this node has the device itself. The former serving node has then been deposed, and its writes are settled.
 //!
-//! The command then completes with BUSY and the host retries it, or it gets no response if the session has ended.
-//! Read-only commands need not wait, and are executed wherever the volume is served next. The reasoning is in
-//! docs/internals/protocol.md.
+//! The host is told at once to retry. That is safe because the serving node fences the host's paths, and no probe is answered
+//! on a lost connection (I26). Meanwhile this node executes none of the unit's commands, and refuses to confirm an abort (I16).
+//! A serving node of release 1.1 has no fence, so its writes stay *in limbo*: unanswered for as long as they are in doubt.
+//! Read-only commands are executed wherever the volume is served next.
 //!
 //! # Unit attentions
 //!
@@ -127,6 +126,8 @@ pub enum Forwarded {
     NotBegun,
     /// The command may or may not have been executed, but can no longer take effect.
     Lost,
+    /// The connection was lost, and the command may still take effect.
+    InDoubt,
     /// Too many commands or bytes are in flight.
     Full,
     /// The node is stopping, or the volume is gone.
@@ -160,6 +161,8 @@ pub trait ForwardPath {
         command: ForwardedCommand,
         is_harmless: bool,
     ) -> LocalBoxFuture<'static, Forwarded>;
+    /// Whether the commands that ended as [`Forwarded::InDoubt`] still are.
+    fn is_in_doubt(&self) -> bool;
     /// Forwards a task management function immediately. The future waits for its drain and returns whether it was done.
     fn manage(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, bool>;
 }

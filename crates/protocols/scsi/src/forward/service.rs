@@ -10,13 +10,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
-use super::message::{ForwardedNexus, FromServing, ToServing};
+use super::message::{FENCING_VERSION, ForwardedNexus, FromServing, ToServing};
 use super::{ForwardedAnswer, ForwardedCommand, Management, Outcome};
 use crate::command::{RETRY_STATUS, Response, total_length};
 use crate::identity::{Nexus, NexusId};
 use crate::limits;
 use crate::logical_unit::LogicalUnit;
 use crate::mutant::{self, Mutant};
+use crate::probe::{HostProbe, ProbeRequest};
 use crate::sense::AdditionalSense;
 use crate::task_set::Drain;
 use crate::write_access::without_host_id;
@@ -55,6 +56,8 @@ struct Served<D> {
 pub struct Connection<D: BlockDevice + 'static> {
     shared: Rc<Shared<D>>,
     answer: Rc<dyn Fn(FromServing)>,
+    /// Whether the other node can probe its hosts.
+    is_fenced: bool,
     is_welcome: Cell<bool>,
     is_over: Rc<Cell<bool>>,
     nexuses: RefCell<BTreeMap<ForwardedNexus, Attached<D>>>,
@@ -68,6 +71,7 @@ type LoadTracker = Box<dyn Fn(usize) -> Box<dyn Any>>;
 struct Attached<D> {
     unit: Rc<LogicalUnit<D>>,
     id: NexusId,
+    probe: Option<HostProbe>,
     /// Number of its unfinished commands.
     executing: Rc<Cell<usize>>,
 }
@@ -134,11 +138,13 @@ impl<D: BlockDevice + 'static> Service<D> {
         self.shared.newest.borrow().upgrade().is_some_and(|newest| newest.is_welcome.get())
     }
 
-    /// Accepts a connection from the other node, replacing any earlier one. `answer` sends on it.
-    pub fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<Connection<D>> {
+    /// Accepts a connection from the other node, replacing any earlier one. `answer` sends on it, in the agreed `version` of
+    /// the protocol.
+    pub fn accept(&self, answer: Rc<dyn Fn(FromServing)>, version: u32) -> Rc<Connection<D>> {
         let connection = Rc::new(Connection {
             shared: self.shared.clone(),
             answer,
+            is_fenced: version >= FENCING_VERSION,
             is_welcome: Cell::new(false),
             is_over: Rc::default(),
             nexuses: RefCell::default(),
@@ -208,6 +214,10 @@ impl<D: BlockDevice + 'static> Connection<D> {
             }
             ToServing::Command(place, command) => self.execute(place, command),
             ToServing::Manage { place, number, function } => self.manage(place, number, function),
+            ToServing::Confirmed(place, generation) => {
+                let probe = self.nexuses.borrow().get(&place).and_then(|attached| attached.probe.clone());
+                probe.into_iter().for_each(|probe| probe.confirm(generation));
+            }
         }
         Ok(())
     }
@@ -215,6 +225,16 @@ impl<D: BlockDevice + 'static> Connection<D> {
     fn send(&self, message: FromServing) {
         if !self.is_over.get() {
             (self.answer)(message);
+        }
+    }
+
+    /// Like [`Self::send`], for work that outlives the connection.
+    fn sender(&self) -> impl Fn(FromServing) + use<D> {
+        let (answer, is_over) = (self.answer.clone(), self.is_over.clone());
+        move |message| {
+            if !is_over.get() {
+                answer(message);
+            }
         }
     }
 
@@ -259,14 +279,12 @@ impl<D: BlockDevice + 'static> Connection<D> {
         {
             return Err(TooManyNexuses);
         }
-        let (answer, is_over) = (self.answer.clone(), self.is_over.clone());
-        let notify = move |pending: Vec<AdditionalSense>| {
-            if !is_over.get() {
-                answer(FromServing::Attentions(place, pending));
-            }
-        };
-        let id = unit.attach_forwarded(nexus, pending, Rc::new(notify));
-        let attached = Attached { unit, id, executing: Rc::default() };
+        let (attentions, probes) = (self.sender(), self.sender());
+        let notify = move |pending| attentions(FromServing::Attentions(place, pending));
+        let relay = move |request: ProbeRequest| probes(FromServing::Probe(place, request));
+        let probe = self.is_fenced.then(HostProbe::unconfirmed);
+        let id = unit.attach_forwarded(nexus, (pending, Rc::new(notify)), (probe.clone(), Box::new(relay)));
+        let attached = Attached { unit, id, probe, executing: Rc::default() };
         self.nexuses.borrow_mut().insert(place, attached);
         Ok(())
     }
@@ -275,7 +293,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         let tag = command.tag;
         let attached = self.nexuses.borrow();
         let attached = attached.get(&place).filter(|_| self.unit(place).is_some());
-        let Some(Attached { unit, id, executing }) = attached.filter(|attached| attached.unit.serves())
+        let Some(Attached { unit, id, executing, .. }) = attached.filter(|attached| attached.unit.serves())
         else {
             return self
                 .send(FromServing::Answer(place, ForwardedAnswer { tag, outcome: Outcome::NotBegun }));
@@ -297,16 +315,13 @@ impl<D: BlockDevice + 'static> Connection<D> {
             total_length(&command.data_out) + command.expected_in.min(limits::TRANSFER_BYTES) as usize;
         let load = self.track.borrow().as_ref().map(|track| track(bytes));
         let (unit, executing) = (unit.clone(), executing.clone());
-        let (answer, is_over, shared) = (self.answer.clone(), self.is_over.clone(), self.shared.clone());
+        let (send, shared) = (self.sender(), self.shared.clone());
         self.shared.runtime.spawn(Box::pin(async move {
             let response = unit.execute(task, command.into_command()).await;
             drop(load);
             executing.set(executing.get() - 1);
             shared.drained.notify();
-            if !is_over.get() {
-                let outcome = Outcome::Ended(response);
-                answer(FromServing::Answer(place, ForwardedAnswer { tag, outcome }));
-            }
+            send(FromServing::Answer(place, ForwardedAnswer { tag, outcome: Outcome::Ended(response) }));
         }));
     }
 
@@ -320,13 +335,9 @@ impl<D: BlockDevice + 'static> Connection<D> {
         if is_for_all && !self.shared.allows(place.volume, unit, *id) {
             return self.send(FromServing::Managed { number, is_done: false });
         }
-        let (done, is_over) = (self.answer.clone(), self.is_over.clone());
-        let managed = unit.manage_here(*id, function);
+        let (send, managed) = (self.sender(), unit.manage_here(*id, function));
         self.shared.runtime.spawn(Box::pin(async move {
-            managed.await;
-            if !is_over.get() {
-                done(FromServing::Managed { number, is_done: true });
-            }
+            send(FromServing::Managed { number, is_done: managed.await });
         }));
     }
 
@@ -338,7 +349,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
                 nexuses.keys().filter(|place| place.volume == volume).copied().collect();
             of_volume.iter().filter_map(|place| nexuses.remove(place)).collect()
         };
-        for Attached { unit, id, executing } in released {
+        for Attached { unit, id, executing, .. } in released {
             let shared = self.shared.clone();
             // Counted as a drain, in case the connection is lost in the meantime.
             shared.draining.set(shared.draining.get() + 1);

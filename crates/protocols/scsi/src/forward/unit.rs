@@ -1,9 +1,10 @@
 //! The logical unit's part in forwarding: it sends commands to the serving node, or hosts the forwarding node's
 //! nexuses.
 
+use std::pin::pin;
 use std::rc::Rc;
 
-use futures::future::LocalBoxFuture;
+use futures::future::{Either, LocalBoxFuture, select};
 
 use super::forwarder::ForwardingUnit;
 use super::{ForwardPath, Forwarded, ForwardedCommand, Management};
@@ -13,6 +14,7 @@ use crate::logical_unit::LogicalUnit;
 use crate::mutant::{self, Mutant};
 use crate::nexuses::AttentionWatch;
 use crate::operation::{Access, Kind, Operation};
+use crate::probe::{Generation, HostProbe, ProbeRequest};
 use crate::reservation::PersistedReservations;
 use crate::reservation::state::PersistentState;
 use crate::sense::AdditionalSense;
@@ -23,14 +25,14 @@ use gemel_volume::device::BlockDevice;
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Attaches the nexus of a session on another node, with the unit attentions that were pending there. It gets no
     /// further unit attention, because it is already logged in to this same logical unit. `watch` is called with the
-    /// pending conditions on each change of its queue.
+    /// pending conditions on each change of its queue, and `relay` with each probe.
     pub(crate) fn attach_forwarded(
         &self,
         nexus: Nexus,
-        pending: &[AdditionalSense],
-        watch: AttentionWatch,
+        (pending, watch): (&[AdditionalSense], AttentionWatch),
+        (probe, relay): (Option<HostProbe>, Box<dyn Fn(ProbeRequest)>),
     ) -> NexusId {
-        let id = self.attach_nexus(nexus, None);
+        let id = self.attach_nexus(nexus, None, probe, Some(relay));
         self.take_attentions(id);
         for code in pending {
             self.attention(id, *code);
@@ -52,8 +54,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         PersistedReservations::from(&*self.reservations.persistent())
     }
 
-    /// Starts a task management function on the local tasks. The future waits for its drain.
-    pub(crate) fn manage_here(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, ()> {
+    /// Starts a task management function on the local tasks. The future waits for its drain, and yields false if a
+    /// task is in doubt.
+    pub(crate) fn manage_here(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, bool> {
         let drain = match function {
             // An unknown task has already ended.
             Management::AbortTask(tag) => self.tasks.abort_task(nexus, tag),
@@ -62,8 +65,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             Management::Reset => Some(self.reset(Some(nexus))),
         };
         Box::pin(async move {
-            if let Some(drain) = drain {
-                drain.wait().await;
+            match drain {
+                Some(drain) => drain.wait_here().await,
+                None => true,
             }
         })
     }
@@ -74,13 +78,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Starts a task management function immediately, here and on the serving node. Yields false if it could not be
     /// done on both.
     pub fn manage(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, bool> {
-        let Some(path) = self.forwarding() else {
-            let managed = self.manage_here(nexus, function);
-            return Box::pin(async move {
-                managed.await;
-                true
-            });
-        };
+        let Some(path) = self.forwarding() else { return self.manage_here(nexus, function) };
         if matches!(function, Management::ClearTaskSet | Management::Reset) {
             self.revoke_permits(|other| other != nexus);
         }
@@ -95,10 +93,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let passed_on = path.manage(nexus, function);
         Box::pin(async move {
             let is_done = passed_on.await;
-            if let Some(own) = own {
-                own.wait().await;
+            if let Some(own) = own
+                && !own.wait_here().await
+            {
+                return false;
             }
-            // If the function was not done, the requester's own tasks have still ended with the connection.
+            // If the function was not done, the requester's own tasks have still ended.
             is_done || matches!(function, Management::AbortTask(_) | Management::AbortTaskSet)
         })
     }
@@ -152,6 +152,17 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             Forwarded::NotBegun => return None,
             Forwarded::Lost if mutant::is(Mutant::LostIsGood) => Some(Response::of(Status::Good)),
             Forwarded::Lost => Some(Response::of(RETRY_STATUS)),
+            Forwarded::InDoubt => {
+                if path.is_in_doubt() {
+                    task.set_in_doubt();
+                }
+                // Even if it was aborted: silence would tell the host that it has no effect.
+                return Some(Response::from_outcome(
+                    Err(self.refusal(nexus)),
+                    0,
+                    self.mode_pages.borrow().descriptor_sense(),
+                ));
+            }
             Forwarded::Full => Some(Response::of(Status::TaskSetFull)),
             Forwarded::Closed => None,
         };
@@ -188,6 +199,23 @@ impl<D: BlockDevice + 'static> ForwardingUnit for LogicalUnit<D> {
 
     fn end_forwarding(&self) {
         self.forwarding.take();
+    }
+
+    fn end_doubts(&self) {
+        self.tasks.end_doubts();
+    }
+
+    fn probe_host(&self, nexus: NexusId, is_awaited: bool, confirm: Box<dyn FnOnce()>) {
+        let Some(path) = self.host_path(nexus) else { return };
+        let Some(probe) = path.probe.clone() else { return confirm() };
+        let (before, timeout) =
+            (Generation::current(), self.services.runtime.sleep(self.services.node.answer_time()));
+        probe.request(is_awaited);
+        self.services.runtime.spawn(Box::pin(async move {
+            if let Either::Left(_) = select(pin!(probe.confirmed_after(before)), timeout).await {
+                confirm();
+            }
+        }));
     }
 
     fn abort_backlog(&self, nexus: NexusId) {

@@ -127,6 +127,7 @@ fn task_management_acts_while_the_device_is_gone() {
     assert!(poll(&mut drained).is_ready());
     run(detached);
     run(bench.unit.reset(Some(bench.nexus)).wait());
+    bench.runtime.outlast_failover();
     assert_eq!(sense_of(&bench.send(&[0; 6])), (6, 0x2903));
     run(bench.unit.clear_task_set(bench.nexus).wait());
     run(bench.unit.detach(bench.nexus).wait());
@@ -190,10 +191,11 @@ fn a_sanitize_operation_ends_with_the_device_and_its_host_is_notified() {
     let mut detached = bench.unit.detach_device();
     assert!(poll(&mut detached).is_pending());
     bench.device.state().held.set(false);
-    assert_eq!(bench.runtime.poll(), 0);
+    bench.runtime.poll();
     assert!(poll(&mut detached).is_ready());
     assert!(!bench.unit.is_sanitizing());
     assert_eq!(run(sanitize).unwrap().status, Status::Busy);
+    assert_eq!(bench.runtime.poll(), 0);
 }
 
 #[test]

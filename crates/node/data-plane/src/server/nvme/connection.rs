@@ -208,7 +208,10 @@ impl QueueTask {
             Purpose::Admin => {
                 drop(server.admin_queues.borrow_mut().insert(*id, (peer.ip(), self.queue.clone())))
             }
-            Purpose::Io => self.attachment = self.session(),
+            Purpose::Io => {
+                self.attachment = self.session();
+                self.queue.session().inspect(|session| self.transport.answer_probes(session.probe()));
+            }
         }
         self.transport.apply(Instruction::Admit(self.queue.throttle()));
     }

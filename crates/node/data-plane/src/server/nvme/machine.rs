@@ -60,6 +60,10 @@ impl Machine for Connection {
         self.closing() == Some(CloseReason::Disconnected)
     }
 
+    fn probe(&mut self, _: Instant) {
+        Self::probe(self);
+    }
+
     fn needs_policy(&self) -> bool {
         false
     }

@@ -48,7 +48,7 @@ fn reservations(random: &mut ChaCha8Rng) -> PersistedReservations {
 fn to_serving(random: &mut ChaCha8Rng) -> ToServing {
     let place =
         ForwardedNexus { volume: VolumeId(random.random()), term: random.random(), nexus: random.random() };
-    match random.random_range(0..4) {
+    match random.random_range(0..5) {
         0 => {
             let length = random.random_range(1..=NAME_BYTES);
             let name = "é".repeat(length / 2) + &"n".repeat(length % 2);
@@ -66,6 +66,7 @@ fn to_serving(random: &mut ChaCha8Rng) -> ToServing {
             let cdb = Cdb::new(&cdb);
             ToServing::Command(place, ForwardedCommand { tag, attribute, cdb, expected_in, data_out })
         }
+        3 => ToServing::Confirmed(place, Generation(random.random())),
         _ => {
             let function = match random.random_range(0..4) {
                 0 => Management::AbortTask(random.random()),
@@ -96,13 +97,17 @@ fn from_serving(random: &mut ChaCha8Rng) -> FromServing {
         1 => Outcome::Ended(None),
         _ => Outcome::Ended(Some(response(random))),
     };
-    match random.random_range(0..8) {
+    match random.random_range(0..9) {
         0 => FromServing::Welcome,
         1 => FromServing::Serving { volume, term, reservations: reservations(random) },
         2 => FromServing::Stopped { volume, term },
         3 => FromServing::Attentions(place, codes(random)),
         4 => FromServing::Reservations { volume, term, reservations: reservations(random) },
         5 => FromServing::Managed { number: random.random(), is_done: random.random() },
+        6 => FromServing::Probe(
+            place,
+            ProbeRequest { generation: Generation(random.random()), is_awaited: random.random() },
+        ),
         _ => FromServing::Answer(place, ForwardedAnswer { tag: random.random(), outcome }),
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 
 use super::{BLOCKS, Common, HOSTS, SlowDevice, data_of, poll, stamp_of};
@@ -191,6 +192,7 @@ impl Host {
 
     /// Collects the operations that have completed.
     pub(super) fn poll(&mut self, units: &[Unit; 2]) {
+        let doubts = || units[self.node].drain_doubts().wait().map(|()| true).boxed_local();
         let mut ended = Vec::new();
         for (tag, asked) in &mut self.asked {
             if let Some(response) = poll(asked.execution.as_mut()) {
@@ -208,6 +210,15 @@ impl Host {
                     assert!(medium.applied.contains(&stamp), "GOOD for write {stamp}, which took no effect");
                 }
                 // A write with a response has ended. Without one, it ends when its abort completes.
+                What::Write(stamp) if response.is_some() && poll(doubts().as_mut()).is_none() => {
+                    let why = "its doubt has ended";
+                    self.ending.push(Ending {
+                        done: doubts(),
+                        writes: vec![stamp],
+                        why,
+                        ends_session: false,
+                    });
+                }
                 What::Write(stamp) if response.is_some() => {
                     medium.dead.entry(stamp).or_insert("it was answered");
                 }

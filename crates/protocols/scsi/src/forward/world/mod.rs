@@ -3,7 +3,8 @@
 //!
 //! The simulation checks that:
 //! - a write takes effect at most once, and never after its command has failed, or after its abort, the end of its
-//!   session or the preemption of its nexus has been acknowledged (I16, I17);
+//!   session or the preemption of its nexus has been acknowledged (I16, I17). For a write in doubt, the failure and the
+//!   end of the session count once the doubt has ended;
 //! - a write that was answered GOOD has taken effect;
 //! - in the end every command is answered, and none is counted as in flight.
 
@@ -33,6 +34,8 @@ pub(super) const HOSTS: usize = 4;
 /// State shared by the whole simulation.
 pub(super) struct Common {
     pub(super) random: RefCell<ChaCha8Rng>,
+    /// Of the forward protocol.
+    pub(super) version: u32,
     /// Steps since the start.
     pub(super) now: Cell<u64>,
     spawned: RefCell<Vec<LocalBoxFuture<'static, ()>>>,

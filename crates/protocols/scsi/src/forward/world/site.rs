@@ -107,6 +107,7 @@ impl Site {
             space: Rc::new(Cell::new(AMPLE)),
             access: Rc::new(Authority { index, decided: decided.clone() }),
             chunks: ChunkSemaphore::default(),
+            node: Rc::new(()),
         };
         let unit = LogicalUnit::without_device(
             Identity { target_ports, ..identity() },
@@ -194,9 +195,9 @@ impl Site {
                 back.from_serving.borrow_mut().push_back(message.encode().concat().into());
             }
         };
-        self.front.connected(wire.clone());
+        self.front.connected(wire.clone(), self.common.version);
         *self.call.borrow_mut() = Some(wire.clone());
-        let connection = other.service.accept(Rc::new(answer));
+        let connection = other.service.accept(Rc::new(answer), self.common.version);
         *other.taken.borrow_mut() = Some((wire, connection));
     }
 

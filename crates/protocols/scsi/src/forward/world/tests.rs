@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -12,6 +13,7 @@ use super::site::{Decided, Site};
 use super::{Common, HOSTS, VOLUME, data_of, poll};
 use crate::command::{Command, Response, Status};
 use crate::forward::Management;
+use crate::forward::message::FENCING_VERSION;
 use crate::identity::{InitiatorPort, Nexus, NexusId, TargetPort};
 use crate::limits;
 use crate::mutant::{self, Mutant};
@@ -48,8 +50,9 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, version: u32) -> Self {
         let common = Rc::new(Common {
+            version,
             random: RefCell::new(ChaCha8Rng::seed_from_u64(seed)),
             now: Default::default(),
             spawned: Default::default(),
@@ -149,7 +152,7 @@ impl World {
 }
 
 fn run_seed(seed: u64) -> Met {
-    let mut world = World::new(seed);
+    let mut world = World::new(seed, if seed.is_multiple_of(2) { FENCING_VERSION } else { 1 });
     for _ in 0..STEPS {
         world.step(false);
     }
@@ -193,7 +196,11 @@ fn random_runs_keep_their_promises() {
 
 /// A world in which the other node forwards, and a session of its own.
 fn forwarding_world() -> (World, NexusId) {
-    let mut world = World::new(11);
+    forwarding_world_of(FENCING_VERSION)
+}
+
+fn forwarding_world_of(version: u32) -> (World, NexusId) {
+    let mut world = World::new(11, version);
     let initiator = InitiatorPort { name: "iqn.2007-10.test:own".into(), isid: [0x80, 0, 0, 0, 0, 9] };
     let target_port = TargetPort { relative_id: 2, portal_group: 2 };
     let session = world.sites[1].unit.attach(Nexus { initiator, target_port });
@@ -398,7 +405,10 @@ fn a_reserve_holder_is_notified_when_the_connection_is_lost() {
 
 #[test]
 fn a_planned_move_can_wait_for_the_last_responses() {
-    let (world, session) = forwarding_world();
+    let (mut world, session) = forwarding_world();
+    // A path's first write waits for a probe.
+    let first = Command::with_data(&[0x0a, 0, 0, 1, 1, 0], vec![data_of(76)]);
+    assert_eq!(execute(&mut world, session, first).status, Status::Good);
     let mut write = begin_write(&world, session);
     assert!(poll(write.as_mut()).is_none());
     let [former, next] = &world.sites;
@@ -422,8 +432,34 @@ fn a_planned_move_can_wait_for_the_last_responses() {
 }
 
 #[test]
-fn a_write_in_limbo_is_to_be_sent_again_when_it_can_have_no_effect_any_more() {
+pub(crate) fn a_write_in_doubt_is_answered_at_once_but_cannot_be_aborted() {
     let (world, session) = forwarding_world();
+    let (unit, mut write) = (&world.sites[1].unit, begin_write(&world, session));
+    assert!(poll(write.as_mut()).is_none());
+    let mut early = unit.manage(session, Management::AbortTask(5));
+    cut(&world);
+    world.sites[1].notice_as_front();
+    world.sites[1].tell();
+    assert_eq!(poll(write.as_mut()), Some(Some(Response::of(Status::Busy))));
+    drop(write);
+    assert_eq!(poll(early.as_mut()), Some(false));
+    for function in
+        [Management::AbortTask(5), Management::AbortTaskSet, Management::ClearTaskSet, Management::Reset]
+    {
+        assert_eq!(poll(unit.manage(session, function).as_mut()), Some(false), "{function:?}");
+    }
+    // The session ends at once, but the removal of its LUN would wait.
+    assert!(unit.detach(session).wait_here().now_or_never().is_some());
+    let mut removed = unit.drain_doubts().wait().boxed_local();
+    assert!(poll(removed.as_mut()).is_none());
+    world.sites[1].take_device();
+    assert!(poll(removed.as_mut()).is_some());
+    assert_eq!(poll(unit.manage(session, Management::Reset).as_mut()), Some(true));
+}
+
+#[test]
+fn a_write_to_a_node_without_a_fence_stays_in_limbo_while_it_may_take_effect() {
+    let (world, session) = forwarding_world_of(1);
     let mut execution = write_in_limbo(&world, session);
     // There is no response while the other node is unreachable, even after the session has ended.
     let drain = world.sites[1].unit.detach(session);
@@ -439,7 +475,7 @@ fn a_write_in_limbo_is_to_be_sent_again_when_it_can_have_no_effect_any_more() {
 /// Not NOT READY, 04/0A, which qemu's initiator gives its guest as an error.
 #[test]
 fn a_write_in_limbo_ends_with_busy() {
-    let (world, session) = forwarding_world();
+    let (world, session) = forwarding_world_of(1);
     let mut write = write_in_limbo(&world, session);
     assert!(poll(write.as_mut()).is_none());
     world.sites[1].take_device();
