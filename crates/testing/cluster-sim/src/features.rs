@@ -33,6 +33,8 @@ pub(super) enum Feature {
     /// A node loses a table of its map, before the other faults.
     MapDamage,
     FullPool,
+    /// The nodes forward commands, and one host uses both nodes equally.
+    Forwarding,
     /// The last host uses NVMe.
     Nvme,
     /// Hosts use hundreds of blocks, in longer commands.
@@ -90,6 +92,7 @@ pub(super) const ALL: &Chances = &[
     (Feature::MapDamage, 15),
     (Feature::FullPool, 25),
     (Feature::Nvme, 30),
+    (Feature::Forwarding, 70),
     (Feature::WideHosts, 30),
     (Feature::IdleVolume, 25),
     (Feature::Rollbacks, 30),
@@ -133,6 +136,7 @@ pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercis
             Feature::DiskFaults => "disk faults",
             Feature::MapDamage => "resyncs for a damaged map",
             Feature::FullPool => "writes refused for lack of space",
+            Feature::Forwarding => "forwarded commands",
             Feature::Rollbacks => "rollbacks",
             Feature::FinalRollbacks => "rollback markers renewed",
             Feature::Clones => "clones made",

@@ -1,5 +1,5 @@
-//! Simulated hosts: initiators with a session on each node. They read and write through the active path, abort commands
-//! that hang, log in again, and use persistent reservations. The first has a session for each volume. The others
+//! Simulated hosts: initiators with a session on each node. They read and write, abort commands that hang, abandon a
+//! path without waiting and repeat its writes on the other, log in again, and use persistent reservations. The first has a session for each volume. The others
 //! have their volumes as LUNs of one target, from which a LUN is sometimes removed for a moment. In some runs, the last
 //! uses NVMe.
 
@@ -133,7 +133,8 @@ impl Host {
     /// Usually the node that serves the volume, sometimes a random one.
     fn choose_node(&self) -> usize {
         let random = &self.cluster.random;
-        match self.cluster.server(self.volume).filter(|_| random.below(8) > 0) {
+        let uses_both = self.cluster.has(Feature::Forwarding) && self.index == 1;
+        match self.cluster.server(self.volume).filter(|_| !uses_both && random.below(8) > 0) {
             Some(node) => node,
             None => random.index(2),
         }
@@ -166,7 +167,11 @@ impl Host {
                     .iter()
                     .for_each(|session| session.remove_for_a_moment(self.lun()));
             }
-            _ => drop(self.write(node, range).await),
+            _ if self.write(node, range).await || random.coin() => {}
+            _ => {
+                self.cluster.count_event("writes repeated on the other path");
+                self.write(1 - node, range).await;
+            }
         }
     }
 
@@ -230,8 +235,12 @@ impl Host {
         command: Command,
         what: &'static str,
     ) -> bool {
-        let Some(response) = self.send(operation, command).await else { return false };
-        let is_good = command::is_good(&response);
+        let response = self.send(operation, command).await;
+        let is_good = response.as_ref().is_some_and(command::is_good);
+        if !is_good {
+            self.cluster.abandon(operation);
+        }
+        let Some(response) = response else { return false };
         if is_good {
             self.cluster.count_event(what);
             self.answered.set(self.answered.get() + 1);
@@ -419,8 +428,8 @@ impl Host {
             }
             let initiator = InitiatorPort { name, isid: [0x80, 0, 0, volume.0 as u8, 0, index] };
             let nexus = Nexus { initiator, target_port: target_port(node) };
-            let _ = sender.send(Rc::new(Session {
-                incarnation: at,
+            let session = Rc::new(Session {
+                incarnation: at.clone(),
                 units: controller.as_ref().map_or_else(
                     || {
                         Rc::new(session::Session::new(
@@ -438,10 +447,14 @@ impl Host {
                 collecting: RefCell::default(),
                 removed: RefCell::default(),
                 is_left: Cell::default(),
+                left: Signal::default(),
+                sent: Signal::default(),
                 open: RefCell::default(),
                 is_over: Cell::default(),
                 over: Signal::default(),
-            }));
+            });
+            at.world.spawn(Box::pin(session.clone().answer_probes()));
+            let _ = sender.send(session);
         }));
         let ended = select(incarnation.ended.wait(), self.cluster.clock.sleep(micros(30_000)));
         let session = match select(logged_in, ended).await {
@@ -493,7 +506,7 @@ impl Host {
         let answer = session.clone().submit(self.lun(), operation, command);
         let timeout = self.timeout.get().unwrap_or(micros(20_000 + self.cluster.random.below(60_000)));
         let timeout = self.cluster.clock.sleep(timeout);
-        let given_up = select(session.incarnation.ended.wait(), timeout);
+        let given_up = select(select(session.incarnation.ended.wait(), session.left.wait()), timeout);
         match select(answer, given_up).await {
             // Responses on an abandoned session are ignored.
             Either::Left((answer, _)) => answer.ok().filter(|_| !session.is_left.get()),
@@ -514,7 +527,8 @@ impl Host {
         }
         self.cluster.count_event("commands aborted");
         let timeout = self.cluster.clock.sleep(micros(20_000));
-        if let Either::Right(_) = select(session.clone().abort(self.lun(), operation), timeout).await {
+        let aborted = select(session.clone().abort(self.lun(), operation), timeout).await;
+        if !matches!(aborted, Either::Left((Ok(()), _))) {
             session.leave();
         }
     }

@@ -172,7 +172,7 @@ impl Unmirrorer for DataPlane {
         if self.node.has_replica(volume) {
             return Err(Wait::default());
         }
-        self.luns.borrow_mut().remove(&volume);
+        self.remove_lun(volume);
         if self.store.newest(volume).is_some() {
             self.store.drop_volume(volume).await.map_err(Message::plain)?;
         }

@@ -5,12 +5,13 @@
 //! Time runs a hundred times faster than on a LAN: one millisecond of cluster time is ten microseconds here. The
 //! product's code gets only the inputs that it gets in production: messages, connection changes, ticks, disk I/O and
 //! commands. Small stand-ins replace the code around it in `daemon` and `peer`: [`member`] (the quorum thread),
-//! [`network`] (quorum and mirror connections), [`room`] (a machine) and [`unit`] (logical units whose device is
+//! [`network`] (quorum and mirror connections), [`forwarding`], [`room`] (a machine) and [`unit`] (logical units whose device is
 //! attached and detached).
 //!
 //! The oracles:
 //! - [`oracle`]: each sector's history is linearizable, no write takes effect after it has ended, and at most one node
 //!   serves a volume;
+//! - [`host_paths`]: an abandoned write never follows its host's newer one, and commands are answered in time;
 //! - [`reservations`]: persistent reservations are linearizable and fence preempted hosts;
 //! - [`snapshots`]: a snapshot shows one point in time and never changes;
 //! - [`replication`]: a third site shows only states that its source had;
@@ -23,8 +24,10 @@
 mod command;
 mod faults;
 mod features;
+mod forwarding;
 mod full_pool;
 mod growth;
+mod host_paths;
 mod hosts;
 mod identity;
 mod jobs;
@@ -117,6 +120,7 @@ struct Cluster {
     rooms: [Room; 3],
     network: Network,
     oracle: Oracle,
+    abandoned: host_paths::Abandoned,
     reservations: Reservations,
     snapshots: Snapshots,
     setting: RunSettings,
@@ -160,6 +164,7 @@ impl Cluster {
             rooms: std::array::from_fn(|member| Room::new(member, seed, features, &random)),
             network: Network::default(),
             oracle: Oracle::default(),
+            abandoned: Default::default(),
             reservations: Reservations::default(),
             snapshots: Snapshots::default(),
             setting,

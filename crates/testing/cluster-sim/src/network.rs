@@ -87,7 +87,7 @@ impl Network {
     }
 
     /// Whether two members accept each other's certificates, and a common version of a protocol.
-    fn fit(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> bool {
+    pub(super) fn fit(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> bool {
         self.agreed(one, other, protocol).is_some() && one.accepts(other) && other.accepts(one)
     }
 
@@ -101,7 +101,7 @@ impl Network {
         self.wires.borrow().iter().filter(|wire| has_end(&wire.ends)).for_each(|wire| wire.end(&own.cluster));
     }
 
-    fn agreed(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> Option<u32> {
+    pub(super) fn agreed(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> Option<u32> {
         let of = |incarnation: &Incarnation| {
             let oldest = format::version_of(incarnation.member.state().format());
             self.supports[incarnation.index].get().without_control_before(oldest).of(protocol)
@@ -109,7 +109,7 @@ impl Network {
         of(one).agree(of(other))
     }
 
-    fn passes_both_ways(&self, one: usize, other: usize) -> bool {
+    pub(super) fn passes_both_ways(&self, one: usize, other: usize) -> bool {
         self.passes(one, other) && self.passes(other, one)
     }
 
@@ -120,29 +120,31 @@ impl Network {
         let newest = usable.next();
         let older = usable.next().filter(|_| incarnation.cluster.random.below(3) == 0);
         if let Some((channel, end)) = older.or(newest) {
-            let at = channel.lanes[1 - end].arrival(incarnation);
-            // The receiving end may be gone.
-            let _ = channel.lanes[1 - end].sender.unbounded_send((at, frame));
+            channel.lanes[1 - end].send(incarnation, frame);
         }
     }
 }
 
 /// One direction of a connection. Messages arrive in order.
-struct Lane<T> {
+pub(super) struct Lane<T> {
     sender: UnboundedSender<(Instant, T)>,
     last: Cell<Instant>,
 }
 
 impl<T> Lane<T> {
-    fn new() -> (Self, UnboundedReceiver<(Instant, T)>) {
+    pub(super) fn new() -> (Self, UnboundedReceiver<(Instant, T)>) {
         let (sender, receiver) = unbounded();
         (Self { sender, last: Cell::default() }, receiver)
     }
 
-    fn arrival(&self, sender: &Incarnation) -> Instant {
-        let at = earliest_arrival(sender).max(self.last.get());
-        self.last.set(at);
-        at
+    pub(super) fn send(&self, sender: &Incarnation, message: T) {
+        self.last.update(|last| earliest_arrival(sender).max(last));
+        // The receiving end may be gone.
+        let _ = self.sender.unbounded_send((self.last.get(), message));
+    }
+
+    pub(super) fn close(&self) {
+        self.sender.close_channel();
     }
 }
 
@@ -273,7 +275,7 @@ impl ReplicaLink for MirrorConnection {
 impl MirrorConnection {
     fn reply(&self, reply: Reply) {
         if !self.is_broken.get() {
-            let _ = self.to_primary.sender.unbounded_send((self.to_primary.arrival(&self.ends[1]), reply));
+            self.to_primary.send(&self.ends[1], reply);
         }
     }
 
@@ -470,7 +472,11 @@ fn both_live(cluster: &Cluster, ends: &[Rc<Incarnation>; 2]) -> bool {
 }
 
 /// Whether a connection must close: a machine is down, or traffic has been blocked for too long.
-fn is_over(cluster: &Cluster, ends: &[Rc<Incarnation>; 2], held_up_since: &Cell<Option<Instant>>) -> bool {
+pub(super) fn is_over(
+    cluster: &Cluster,
+    ends: &[Rc<Incarnation>; 2],
+    held_up_since: &Cell<Option<Instant>>,
+) -> bool {
     if !both_live(cluster, ends) {
         return true;
     }

@@ -7,7 +7,8 @@
 //! A *service period* lasts from the time a node attaches a volume for hosts until any node next does so. A command
 //! without a response may take effect once or never, and not after any of these (I15, I16):
 //! - the volume's next service period begins on either node, because writes in doubt are settled before that;
-//! - the node has acknowledged the loss of its nexus, or its abort;
+//! - the node has acknowledged its abort;
+//! - the node has refused it or acknowledged the loss of its nexus, unless it is a forwarded command in doubt;
 //! - a PREEMPT AND ABORT against its host has completed with GOOD.
 //!
 //! A command that has never reached a device has no effect at all.
@@ -61,6 +62,12 @@ pub(super) struct Operation {
     /// The node that received the command has acknowledged its end.
     is_over: Cell<bool>,
     pub has_arrived: Cell<bool>,
+    /// The node that received it has finished with it.
+    pub is_answered: Cell<bool>,
+    /// It was forwarded on a connection that was then lost.
+    pub is_in_doubt: Cell<bool>,
+    /// Its host has given it up, and has since written to the same sectors.
+    pub is_overwritten: Cell<bool>,
     pub had_conflict: Cell<bool>,
     pub outcome: RefCell<Outcome>,
 }
@@ -120,6 +127,9 @@ impl Oracle {
             limit: Cell::new(u64::MAX),
             is_over: Cell::default(),
             has_arrived: Cell::default(),
+            is_answered: Cell::default(),
+            is_in_doubt: Cell::default(),
+            is_overwritten: Cell::default(),
             had_conflict: Cell::default(),
             outcome: RefCell::new(Outcome::Open),
         });
@@ -363,6 +373,7 @@ impl Cluster {
         }
         if period == self.oracle.period(volume) {
             self.check_fence(operation);
+            self.check_paths(operation, period);
             self.check_group_is_whole(operation);
         }
     }

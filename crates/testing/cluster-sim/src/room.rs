@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use super::forwarding::Forwarding;
 use super::member::{Clock, File, Member};
 use super::unit::ExportedLun;
 use super::{Cluster, Feature, NAMES, VOLUMES, WITNESS, micros, name, network, pool};
@@ -84,6 +85,7 @@ pub(super) struct DataPlane {
     pub verifications: RefCell<BTreeMap<VolumeId, gemel_jobs::verification::Verification>>,
     pub store: Rc<Store>,
     pub node: Node<Store>,
+    pub forwarding: Forwarding,
     pub cut_clock: Rc<CutClock>,
     /// The control state by which the units are suspended, if it has a group rollback.
     pub suspending: RefCell<Option<ControlState>>,
@@ -298,6 +300,7 @@ impl DataPlane {
             verifications: Default::default(),
             store,
             node,
+            forwarding: Forwarding::new(incarnation),
             cut_clock: CutClock::new(index > 0),
             suspending: RefCell::default(),
             seen_index,
@@ -315,6 +318,9 @@ impl DataPlane {
         incarnation.world.spawn(Box::pin(data.clone().run_jobs()));
         if cluster.has(Feature::MirrorChanges) || cluster.has(Feature::Pairing) {
             incarnation.world.spawn(Box::pin(data.clone().open_local_volumes()));
+        }
+        if cluster.has(Feature::Forwarding) {
+            incarnation.world.spawn(Box::pin(data.clone().connect_forwarding()));
         }
         if cluster.has(Feature::FullPool) {
             incarnation.world.spawn(Box::pin(data.clone().report_space()));

@@ -2,10 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use futures::future::{Either, select};
 
 use super::oracle::Operation;
 use super::room::Incarnation;
@@ -14,7 +18,7 @@ use super::{micros, nvme, transport};
 use gemel_base::runtime::Runtime;
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
-use gemel_scsi::command::{Command, Response};
+use gemel_scsi::command::{Command, Response, Status};
 use gemel_scsi::forward::Management;
 use gemel_scsi::session::{self, Inventory, Presence};
 use gemel_scsi::target::lun_field;
@@ -31,6 +35,9 @@ pub(super) struct Session {
     pub removed: RefCell<BTreeSet<u64>>,
     /// The host has abandoned the session.
     pub is_left: Cell<bool>,
+    pub left: Signal,
+    /// The node has sent a response.
+    pub sent: Signal,
     /// With their LUNs.
     pub open: RefCell<BTreeMap<u64, (u16, Rc<Operation>)>>,
     /// The node has noticed that.
@@ -85,7 +92,17 @@ impl Session {
         world.spawn(Box::pin(async move {
             self.incarnation.world.sleep(self.delay()).await;
             operation.has_arrived.set(true);
-            let response = self.execute(lun, &operation, command).await;
+            operation.is_answered.set(false);
+            let execution = pin!(self.execute(lun, &operation, command));
+            let watch = pin!(self.incarnation.watch_answer_time(&operation));
+            let Either::Left((response, _)) = select(execution, watch).await else { return };
+            operation.is_answered.set(true);
+            if response.as_ref().is_some_and(|response| response.status == Status::Busy)
+                && !operation.is_in_doubt.get()
+            {
+                self.incarnation.cluster.oracle.rule_out(&operation);
+            }
+            self.sent.notify();
             self.incarnation.world.sleep(self.delay()).await;
             self.open.borrow_mut().remove(&operation.number);
             let is_removed = self.removed.borrow_mut().remove(&operation.number);
@@ -120,6 +137,26 @@ impl Session {
         }
         let execution = transport::execute(task, command, (&self.incarnation, &self.collecting));
         oracle.execute(vec![operation.clone()], execution).await
+    }
+
+    /// Sends the host bytes to acknowledge, as the data plane does, until the host has closed the connection.
+    pub(super) async fn answer_probes(self: Rc<Self>) {
+        let (probe, world) = (self.units.probe(), &self.incarnation.world);
+        poll_fn(|context| Poll::Ready(probe.add_transport(context.waker().clone()))).await;
+        while !self.is_left.get() {
+            let is_awaited = |_: &mut Context<'_>| match probe.pending() {
+                Some(request) if request.is_awaited => Poll::Ready(()),
+                _ => Poll::Pending,
+            };
+            select(poll_fn(is_awaited), select(self.sent.wait(), self.left.wait())).await;
+            let Some(request) = probe.pending() else { continue };
+            world.sleep(self.delay()).await;
+            if !self.is_left.get() {
+                world.sleep(self.delay()).await;
+                self.incarnation.cluster.count_event("probes answered");
+                probe.confirm(request.generation);
+            }
+        }
     }
 
     /// Sends ABORT TASK. The receiver completes when the node has responded.
@@ -170,10 +207,11 @@ impl Session {
     }
 
     pub(super) fn acknowledge_end(&self) {
-        self.open
-            .borrow()
-            .values()
-            .for_each(|(_, operation)| self.incarnation.cluster.acknowledge_end(operation));
+        for (_, operation) in
+            self.open.borrow().values().filter(|(_, operation)| !operation.is_in_doubt.get())
+        {
+            self.incarnation.cluster.acknowledge_end(operation);
+        }
     }
 
     /// Abandons the session. The node notices after a delay and ends the session's commands.
@@ -181,9 +219,13 @@ impl Session {
         if self.is_left.replace(true) {
             return;
         }
+        self.left.notify();
         let session = self.clone();
         self.incarnation.world.spawn(Box::pin(async move {
-            session.incarnation.world.sleep(session.delay()).await;
+            // The host's reset may be lost, and the node then notices only when it sends.
+            let cluster = &session.incarnation.cluster;
+            let is_late = cluster.has_faults.get() && cluster.random.below(4) == 0;
+            session.incarnation.world.sleep(session.delay() * if is_late { 100 } else { 1 }).await;
             match session.controller.as_ref().map(nvme::Controller::close) {
                 Some(closed) => {
                     session.is_noticed.set(true);

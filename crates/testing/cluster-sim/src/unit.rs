@@ -5,16 +5,19 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::oracle::Operation;
 use super::room::{DataPlane, Incarnation};
-use super::{Cluster, NAMES, SIZE_BYTES, name};
+use super::{Cluster, Feature, NAMES, SIZE_BYTES, name};
 use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::VolumeId;
+use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
@@ -22,8 +25,10 @@ use gemel_pair::{Hosts, ServedStore};
 use gemel_scsi::asymmetric_access::{AccessAuthority, AccessState, ActivationFailed, GroupAccess};
 use gemel_scsi::chunk_semaphore::ChunkSemaphore;
 use gemel_scsi::copy::NoOtherUnits;
+use gemel_scsi::forward::forwarder::ForwardingUnit;
 use gemel_scsi::identity::{Identity, TargetPort};
-use gemel_scsi::logical_unit::{LogicalUnit, Services};
+use gemel_scsi::limits::ANSWER_TIME;
+use gemel_scsi::logical_unit::{LogicalUnit, NodeState, Services};
 use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
 use gemel_scsi::space::{PoolSpace, Space};
 use gemel_store::Store;
@@ -32,6 +37,7 @@ use gemel_volume::Volume;
 use gemel_volume::device::{
     AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry, SmallWrite,
 };
+use gemel_volume::watch::Watch;
 
 pub(super) type Unit = LogicalUnit<Device>;
 
@@ -40,6 +46,8 @@ pub(super) struct ExportedLun {
     pub unit: Rc<Unit>,
     saver_epoch: Rc<Cell<u32>>,
     pub record: VolumeRecord,
+    /// The state of the node that does not serve.
+    other: AccessState,
 }
 
 /// The portal group of a node.
@@ -112,9 +120,14 @@ impl DataPlane {
             {
                 return self.is_awaiting.set(true);
             }
-            self.luns.borrow_mut().remove(&volume);
+            self.remove_lun(volume);
             drop(incarnation.member.propose(Command::VolumePurged { volume, node: node.clone() }));
         }
+    }
+
+    pub(super) fn remove_lun(&self, volume: VolumeId) {
+        self.forwarding.front.remove(volume);
+        self.luns.borrow_mut().remove(&volume);
     }
 
     /// Creates a volume's logical unit, unless it has one.
@@ -138,20 +151,26 @@ impl DataPlane {
             volume: record.id,
             epoch: saver_epoch.clone(),
         };
+        let authority =
+            Rc::new(Authority { index: incarnation.index, volume: record.id, data: Rc::downgrade(self) });
         let services = Services {
             runtime: incarnation.world.clone(),
             reservations: Rc::new(saver),
             copies: Rc::new(NoOtherUnits),
             space: Rc::new(UnlimitedSpace),
-            access: Rc::new(Authority {
-                index: incarnation.index,
-                volume: record.id,
-                data: Rc::downgrade(self),
-            }),
+            access: authority.clone(),
+            node: authority,
             chunks: ChunkSemaphore::default(),
         };
         let unit = LogicalUnit::without_device(identity, geometry(record), services);
-        self.luns.borrow_mut().insert(record.id, ExportedLun { unit, saver_epoch, record: record.clone() });
+        let forwarding: Rc<dyn ForwardingUnit> = unit.clone();
+        let other = match self.cluster.has(Feature::Forwarding) {
+            true => AccessState::ActiveNonOptimized,
+            false => AccessState::Standby,
+        };
+        let lun = ExportedLun { unit, saver_epoch, record: record.clone(), other };
+        self.luns.borrow_mut().insert(record.id, lun);
+        self.forwarding.front.add(record.id, Rc::downgrade(&forwarding));
     }
 
     pub(super) fn update(&self, own: usize, record: &VolumeRecord) {
@@ -187,11 +206,11 @@ fn reservations(record: &VolumeRecord) -> PersistedReservations {
 }
 
 impl ExportedLun {
-    /// The access states of both portal groups: `state` for the serving node, standby for the other.
+    /// The access states of both portal groups, with `state` for the serving node.
     fn access(&self, serving: usize, state: AccessState) -> Vec<GroupAccess> {
         let group = |node: usize| GroupAccess {
             portal_group: portal_group(node),
-            state: if node == serving { state } else { AccessState::Standby },
+            state: if node == serving { state } else { self.other },
             preferred: node == primary_of(&self.record),
         };
         (0..2).map(group).collect()
@@ -215,9 +234,14 @@ impl HostAccess {
             format!("{} serves volume {} in epoch {}", NAMES[incarnation.index], record.id.0, record.epoch)
         });
         let device = Device { volume, period, cluster: incarnation.cluster.clone() };
+        let data = incarnation.data().ok_or("no data plane")?;
+        data.forwarding.front.serves_itself(record.id);
         let attached = lun.unit.attach_device(device, &reservations(&lun.record));
         lun.unit.set_access_states(&lun.access(incarnation.index, AccessState::ActiveOptimized));
-        incarnation.data().inspect(|data| data.store.bind_space(record.id, true));
+        data.store.bind_space(record.id, true);
+        if record.redundancy == Redundancy::Mirrored {
+            data.forwarding.service.serve(record.id, &lun.unit);
+        }
         attached.map_err(|error| error.to_string())
     }
 }
@@ -242,8 +266,13 @@ impl Hosts<Store> for HostAccess {
             .cluster
             .trace(|| format!("{} stops serving volume {}", NAMES[incarnation.index], volume.0));
         lun.unit.set_access_states(&lun.access(incarnation.index, AccessState::Transitioning));
-        incarnation.data().inspect(|data| data.store.bind_space(volume, false));
-        lun.unit.detach_device()
+        let detached = lun.unit.detach_device();
+        if let Some(data) = incarnation.data() {
+            data.store.bind_space(volume, false);
+            data.forwarding.service.stop(volume);
+            data.forwarding.front.begin(volume);
+        }
+        detached
     }
 
     fn permitted(&self, volume: VolumeId) {
@@ -278,6 +307,16 @@ impl AccessAuthority for Authority {
 
     fn activate(&self, _: u16) -> LocalBoxFuture<'_, Result<(), ActivationFailed>> {
         Box::pin(std::future::ready(Err(ActivationFailed("only the simulator moves volumes".to_owned()))))
+    }
+}
+
+impl NodeState for Authority {
+    fn is_store_stuck(&self) -> bool {
+        self.data.upgrade().is_some_and(|data| data.incarnation().member.store.get() == StoreHealth::Stuck)
+    }
+
+    fn answer_time(&self) -> Duration {
+        ANSWER_TIME / 100
     }
 }
 
@@ -444,6 +483,10 @@ impl BlockDevice for Device {
     async fn share(&self, start: u64, source: &Self, from: u64, length: u64) -> Result<bool, DeviceError> {
         let _use = self.begin();
         self.volume.share(start, &source.volume, from, length).await
+    }
+
+    async fn watch(&self, ranges: &[Range<u64>]) -> Result<Option<Watch>, DeviceError> {
+        self.volume.watch(ranges).await
     }
 
     async fn allocation(

@@ -10,6 +10,7 @@ mod explorer;
 mod invariants;
 mod mutants;
 mod oracle;
+mod paths;
 mod rules;
 mod state;
 

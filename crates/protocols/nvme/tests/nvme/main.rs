@@ -202,7 +202,7 @@ impl Wire<'_> {
     /// What the node sends. The host acknowledges it at once, and so answers a probe.
     fn take_output(&mut self) -> Vec<u8> {
         let session = self.link.queue.session();
-        let probe = session.map(|session| session.probe()).filter(|_| self.answers_probes);
+        let probe = session.map(|session| session.probe().clone()).filter(|_| self.answers_probes);
         let request = probe.as_ref().and_then(HostProbe::pending);
         request.iter().for_each(|_| self.link.connection.probe());
         let output = self.link.take_output();
