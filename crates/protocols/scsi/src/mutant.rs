@@ -82,7 +82,11 @@ seeded_bugs! {
 }
 
 /// The mutants that random runs of the whole cluster find. The others are found here or in `forward/world`.
-pub const FOUND_IN_CLUSTER_WORLD: [Mutant; 14] = [
+pub const FOUND_IN_CLUSTER_WORLD: [Mutant; 18] = [
+    Mutant::PathsNotFenced,
+    Mutant::WritesOvertake,
+    Mutant::NeverCutOff,
+    Mutant::LimboAwaited,
     Mutant::AbortNotAwaited,
     Mutant::AbortedTaskBegins,
     Mutant::ReservationsForgotten,

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use super::cdb::Cdb;
 use super::command::{Failure, RETRY_STATUS};
@@ -50,13 +49,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) async fn wait_for_resumption(&self, task: &Task, cdb: &Cdb) {
         let Ok(operation) = Operation::find(cdb) else { return };
         for _ in 0..MAX_POLLS {
-            if task.is_aborted() || !self.has_device() || self.check_not_suspended(operation.access).is_ok() {
+            let is_over = task.is_aborted() || self.time_left(task).is_zero();
+            if is_over || !self.has_device() || self.check_not_suspended(operation.access).is_ok() {
                 return;
             }
-            self.services.runtime.sleep(POLL).await;
+            self.services.runtime.sleep(self.services.node.answer_time() / POLLS_PER_ANSWER_TIME).await;
         }
     }
 }
 
-const POLL: Duration = Duration::from_millis(20);
+/// A command is held for a second at most.
+const POLLS_PER_ANSWER_TIME: u32 = 125;
 const MAX_POLLS: usize = 50;

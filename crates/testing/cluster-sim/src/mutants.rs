@@ -184,6 +184,24 @@ fn the_mutants_of_planned_reads_are_found_by_scenarios() {
     }
 }
 
+/// Runs with few features are fast. `make mutants` finds these mutants among all features.
+#[test]
+fn late_writes_and_unanswered_commands_are_found_from_random_seeds() {
+    use Feature::*;
+    let run = |seed| run_features(seed, &[Forwarding, Nvme, Partitions, Stalls, SlowLinks]).map(drop);
+    for (mutant, symptom) in [
+        (scsi::Mutant::PathsNotFenced, "(I26)"),
+        (scsi::Mutant::NeverCutOff, "does not answer"),
+        (scsi::Mutant::LimboAwaited, "does not answer"),
+    ] {
+        let is_found =
+            |seed| scsi::with(mutant, || run(seed)).is_err_and(|problem| problem.contains(symptom));
+        let seed = (1..40).find(|seed| is_found(*seed)).unwrap_or_else(|| panic!("{mutant:?}"));
+        println!("{mutant:?}: seed {seed}");
+        run(seed).unwrap();
+    }
+}
+
 /// The other mutants of NVMe need a keep-alive timer, or an admin queue that outlives its I/O queue. Their own crate finds them.
 #[test]
 fn an_nvme_controller_that_does_not_wait_for_its_predecessor_is_found() {
