@@ -4,6 +4,7 @@ use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use bytes::Bytes;
 use gemel_base::buffer::BufferPool;
 use gemel_base::dhchap_key::DhchapKey;
 use gemel_iscsi::initiator::{ChapCredential, Command, LoginSettings};
@@ -16,7 +17,7 @@ use gemel_nvme::io::{ACQUIRE, REGISTER};
 use gemel_nvme::status::Status;
 
 use crate::support::demo::signal;
-use crate::support::initiator::{Session, read_command};
+use crate::support::initiator::{Session, read_command, write_command};
 use crate::support::pair::Pair;
 use crate::support::service::wait_until;
 
@@ -88,8 +89,7 @@ impl Site {
 }
 
 impl Queue {
-    /// The reply, if the command succeeds.
-    fn run(&mut self, request: Request) -> Option<Reply> {
+    fn send(&mut self, request: Request) -> Option<()> {
         let Self(stream, host) = self;
         host.submit(request);
         while !host.is_flushed() {
@@ -98,6 +98,13 @@ impl Queue {
             let count = stream.write_vectored(&slices).ok()?;
             host.handle_transmitted(count);
         }
+        Some(())
+    }
+
+    /// The reply, if the command succeeds.
+    fn run(&mut self, request: Request) -> Option<Reply> {
+        self.send(request)?;
+        let Self(stream, host) = self;
         loop {
             let count = stream.read(host.receive_buffer()).ok().filter(|count| *count > 0)?;
             host.handle_received(count).unwrap();
@@ -269,6 +276,40 @@ fn a_forwarding_node_serves_and_notifies_a_host_beside_the_backlog_of_a_limited_
 
     other.run(reserve(ACQUIRE, 0x101, [2, 1])).unwrap();
     assert_eq!(admin.run(Request::new(0x0c, 0, &[])).unwrap().result, 0x80_0006);
+}
+
+/// The pause is too short for any timer to notice.
+#[test]
+fn a_write_that_waited_in_a_paused_node_does_not_overwrite_its_hosts_newer_data() {
+    let (site, block) = (Site::start(), |byte| Bytes::from(vec![byte; 4096]));
+    let write = |byte| Request::write(1, (0, 8), block(byte));
+    let connect = |node| {
+        let ((admin, connects), mut io) = (site.controller(node, NQN, 1)?, site.queue(node)?);
+        let mut session = site.session(node, 0, None)?;
+        io.run(connects[0].clone())?;
+        let mut is_written = || session.write(0, 0, block(0)).is_ok_and(|outcome| outcome.is_good());
+        ((0..3).any(|_| is_written()) && io.run(write(0)).is_some()).then_some((admin, io, session))
+    };
+    for (old, new) in [("b", "a"), ("a", "b"), ("b", "a")] {
+        let [(old_admin, mut old_io, mut old_session), (_admin, mut io, mut session)] =
+            [old, new].map(|node| eventually("a path works", || connect(node)));
+        signal("-STOP", site.pair.pid(old));
+        old_io.send(write(1)).unwrap();
+        old_session.connection.submit(write_command(0, 0, 8, block(1)));
+        old_session.flush().unwrap();
+        drop((old_admin, old_io, old_session));
+        std::thread::scope(|scope| {
+            scope.spawn(|| eventually("NVMe writes", || io.run(write(2))));
+            scope.spawn(|| wait_until("iSCSI writes", || session.write(0, 0, block(2)).unwrap().is_good()));
+            std::thread::sleep(Duration::from_millis(100));
+            signal("-CONT", site.pair.pid(old));
+        });
+        // The node has dealt with the old path once it serves a new one.
+        let mut again = eventually("it logs in", || site.session(old, 0, None));
+        let data = eventually("iSCSI reads", || again.read(0, 0, 8).ok().filter(|read| read.is_good())).data;
+        let reply = eventually("NVMe reads", || io.run(Request::read(1, (0, 8), 512)));
+        assert!(data == block(2) && reply.data.concat() == block(2), "{old} wrote late");
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Bytes that are damaged, missing or hostile.
 
 use super::*;
+use gemel_base::stream_machine::StreamMachine;
 use gemel_fuzzing::nvme::{self as fuzzing, take_sent};
 use gemel_nvme::connection::{CloseReason, Fault};
 use gemel_nvme::discovery::DISCOVERY_NAME;
