@@ -67,8 +67,9 @@ elif [ "$1" != demo ] && [ "$1" != site ]; then
     need iscsi-test-cu libiscsi-bin
     need xz xz-utils
     need zstd zstd
-    # For network namespaces whose links are cut.
+    # For network namespaces whose links are cut, or lose packets.
     need ip iproute2
+    need nft nftables
     # To inject system call failures.
     need strace strace
     # To parse the files in deploy/hosts, and for the Linux host.

@@ -181,6 +181,8 @@ member-link-lost =
        *[other] { $member } is no longer reachable at { $addresses }: { $links } links remain
     }
 member-link-restored = { $member } is reachable at { $addresses } again
+member-link-degraded = a link to { $member } is bad: { $fault }
+member-link-recovered = the link to { $member } at { $address } no longer shows its fault
 single-node-has-no-members = a single node has no other members
 other-member-not-found = { $name } is not one of the other members: see `gemel cluster show`
 room-member-not-found = there is no node or witness named { $name }: see `gemel cluster show`

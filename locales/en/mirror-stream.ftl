@@ -16,6 +16,7 @@ mirror-link-node-stopping = this node is stopping
 mirror-link-closed-at = { $address }: { $reason }
 mirror-link-closed-by-peer = the peer closed the connection
 mirror-link-replaced = the connection was replaced by a newer one, or the node is stopping
+mirror-link-left-for-better = the connection moves to a better link
 mirror-link-timed-out = the connection timed out
 mirror-link-nothing-received = nothing received for { $seconds } s
 mirror-link-second-hello = protocol error: received a second hello

@@ -209,6 +209,12 @@ status-link-lost =
        *[other] node { $node } cannot reach { $member } at { $addresses }: { $links } links remain
     }
 action-repair-link = repair the network path to that address (cables, switches, MTU, firewall); the link is then used again automatically
+status-link-degraded = node { $node } has a bad link to { $member }: { $faults }; { $consequence }
+link-fault-loss = { $address } loses packets (about { $outbound } % outbound, { $inbound } % inbound)
+link-fault-delay = { $address } is slow (a round trip of { $milliseconds } ms)
+link-fault-small-packets = { $address } drops large packets (an MTU of { $bytes } bytes works)
+link-is-avoided = the other link carries the traffic
+link-is-not-avoided = there is no better link
 status-member-unreachable = { $member } is unreachable ({ $reason }); { $consequence }
 member-not-connected = no connection
 status-member-rejected = { $member } and this node refuse to connect to each other ({ $reason }); { $consequence }

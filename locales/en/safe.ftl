@@ -18,6 +18,7 @@ safe-hosts-may-hold-still = all data. However, hosts may still be quiesced, with
 
 safe-member-unreachable = all acknowledged writes. Volumes that are in sync stay online when any one of the three members fails.
 safe-link-lost = all data. The remaining links carry all traffic.
+safe-link-degraded = all data. Traffic uses a better link if there is one.
 safe-no-majority = all acknowledged writes. An isolated node stops serving within seconds, unless it has the only up-to-date copy.
 safe-no-vote = all acknowledged writes. The other node and the witness form a quorum without this node.
 safe-vote-lost = all acknowledged writes. The other two members form a quorum.

@@ -181,6 +181,8 @@ member-link-lost =
        *[other] { $member } n’est plus joignable à l’adresse { $addresses } : il reste { $links } liaisons
     }
 member-link-restored = { $member } est de nouveau joignable à l’adresse { $addresses }
+member-link-degraded = une liaison avec { $member } est mauvaise : { $fault }
+member-link-recovered = la liaison avec { $member } à l’adresse { $address } ne montre plus son défaut
 single-node-has-no-members = un nœud unique n’a pas d’autres membres
 other-member-not-found = { $name } n’est pas l’un des autres membres : voir `gemel cluster show`
 room-member-not-found = il n’y a pas de nœud ni de témoin nommé { $name } : voir `gemel cluster show`

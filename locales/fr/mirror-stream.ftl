@@ -16,6 +16,7 @@ mirror-link-node-stopping = ce nœud est en cours d’arrêt
 mirror-link-closed-at = { $address } : { $reason }
 mirror-link-closed-by-peer = le pair a fermé la connexion
 mirror-link-replaced = la connexion a été remplacée par une plus récente, ou le nœud est en cours d’arrêt
+mirror-link-left-for-better = la connexion passe sur une meilleure liaison
 mirror-link-timed-out = la connexion a expiré
 mirror-link-nothing-received = aucune donnée reçue depuis { $seconds } s
 mirror-link-second-hello = erreur de protocole : second message hello reçu

@@ -208,6 +208,12 @@ status-link-lost =
        *[other] le nœud { $node } ne joint plus { $member } à l’adresse { $addresses } : il reste { $links } liaisons
     }
 action-repair-link = réparer le chemin réseau vers cette adresse (câbles, commutateurs, MTU, pare-feu) ; la liaison est ensuite réutilisée automatiquement
+status-link-degraded = le nœud { $node } a une mauvaise liaison avec { $member } : { $faults } ; { $consequence }
+link-fault-loss = { $address } perd des paquets (environ { $outbound } % en sortie, { $inbound } % en entrée)
+link-fault-delay = { $address } répond lentement (aller-retour de { $milliseconds } ms)
+link-fault-small-packets = { $address } perd les gros paquets (un MTU de { $bytes } octets fonctionne)
+link-is-avoided = l’autre liaison porte le trafic
+link-is-not-avoided = il n’y a pas de meilleure liaison
 status-member-unreachable = { $member } est injoignable ({ $reason }) ; { $consequence }
 member-not-connected = aucune connexion
 status-member-rejected = { $member } et ce nœud refusent de se connecter l’un à l’autre ({ $reason }) ; { $consequence }

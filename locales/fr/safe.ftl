@@ -18,6 +18,7 @@ safe-hosts-may-hold-still = toutes les données. Mais les hôtes sont peut-être
 
 safe-member-unreachable = toutes les écritures acquittées. Les volumes synchronisés restent en ligne quand un seul des trois membres, nœud ou témoin, tombe en panne.
 safe-link-lost = toutes les données. Les liaisons restantes portent tout le trafic.
+safe-link-degraded = toutes les données. Le trafic emprunte une meilleure liaison s’il y en a une.
 safe-no-majority = toutes les écritures acquittées. Un nœud isolé cesse de servir en quelques secondes, sauf s’il a la seule copie à jour.
 safe-no-vote = toutes les écritures acquittées. L’autre nœud et le témoin forment un quorum sans ce nœud.
 safe-vote-lost = toutes les écritures acquittées. Les deux autres membres forment un quorum.

@@ -8,75 +8,8 @@ use gemel_iscsi::initiator::{Command, LoginSettings};
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, holds_within, other};
 use crate::support::host::{Host, Load};
 use crate::support::initiator::{Session, SessionError, TIME_LIMIT, write_command};
+use crate::support::loaded_rooms::{MAX_STALL, Site, VOLUME};
 use crate::support::rooms::{LAN, Rooms};
-
-const VOLUME: &str = "data";
-/// XenServer's high availability gives up after 30 s; we never come near.
-const MAX_STALL: Duration = Duration::from_secs(8);
-
-/// A cluster in namespaces, with a mirrored volume and hosts at work on it.
-struct Site {
-    cluster: Cluster,
-    load: Load,
-    target: String,
-}
-
-impl Site {
-    fn start() -> Option<Self> {
-        let rooms = Rooms::build_or_skip()?;
-        let enter = rooms.host_namespace_switch();
-        let cluster = Cluster::start_on(Network::Rooms(rooms), ClusterSettings::default());
-        let target = cluster.create_volume(VOLUME, "64M", &["--primary", "a"]);
-        cluster.wait_in_sync("a", VOLUME);
-        let hosts = (0..3).map(|number| host(&cluster, &target, number)).collect();
-        let load = Load::start(hosts, enter);
-        load.pace();
-        load.settle();
-        Some(Self { cluster, load, target })
-    }
-
-    fn rooms(&self) -> &Rooms {
-        self.cluster.rooms()
-    }
-
-    fn serving(&self) -> String {
-        self.cluster.volume("b", VOLUME, "primary")
-    }
-
-    /// Asserts that host I/O resumes within the limit.
-    fn assert_io_continues(&self, what: &str) {
-        self.load.wait_for_more();
-        // A problem may show up only after the first responses.
-        std::thread::sleep(Duration::from_secs(4));
-        self.load.wait_for_more();
-        let stall = self.load.take_longest_stall();
-        println!("{what}: {stall:?} without an answer");
-        assert!(stall < MAX_STALL, "{what}: a host waited for {stall:?}");
-    }
-
-    /// Restores all links, waits for the resync, and verifies every block on both replicas.
-    fn end(self) {
-        for (one, other) in [("a", "b"), ("a", "w"), ("b", "w"), ("a", "h"), ("b", "h")] {
-            self.rooms().restore(one, other);
-        }
-        let Self { cluster, load, .. } = self;
-        NODES.iter().for_each(|node| cluster.wait_in_sync(node, VOLUME));
-        load.wait_for_more();
-        // The hosts check everything on the one replica, then on the other.
-        let Network::Rooms(rooms) = &cluster.network else { unreachable!("it was started in rooms") };
-        let enter = rooms.host_namespace_switch();
-        let hosts = load.finish();
-        let serving = cluster.volume("a", VOLUME, "primary");
-        cluster.move_volume(VOLUME, other(&serving));
-        Load::start(hosts, enter).finish();
-    }
-}
-
-fn host(cluster: &Cluster, target: &str, number: u64) -> Host {
-    let portals = NODES.map(|node| cluster.portal(node));
-    let first = number * 4096;
-    Host::new(&format!("host-{number}"), target, portals, first..first + 200)
-}
 
 #[test]
 #[ignore = "the simulator has this scenario; make test-full runs it"]
@@ -159,12 +92,7 @@ fn one_of_two_links_between_the_rooms_is_enough() {
         site.rooms().restore("a", "b");
         site.load.settle();
     }
-    // The alerts of node a about lost links, if it responds.
-    let lost = || {
-        let status = site.cluster.try_ask("a", &["status"])?;
-        let items = status["attention"].as_array()?.iter().filter(|item| item["kind"] == "link-lost");
-        Some(items.map(|item| item["message"].to_string()).collect::<String>())
-    };
+    let lost = || site.alerts("link-lost");
     let is_none_lost = || lost().is_some_and(|lost| lost.is_empty());
     site.cluster.wait_until("no link is lost any more", is_none_lost);
     site.rooms().cut_link(2);
@@ -173,6 +101,32 @@ fn one_of_two_links_between_the_rooms_is_enough() {
     site.rooms().restore("a", "b");
     let is_back = || site.cluster.has_event("a", "link-back", "10.77.2.2") && is_none_lost();
     site.cluster.wait_until("the link is back", is_back);
+    site.end();
+}
+
+#[test]
+fn a_bad_link_is_named_and_avoided_until_it_is_repaired() {
+    let Some(site) = Site::start() else { return };
+    let degraded = || site.alerts("link-degraded");
+    for (link, dropped, fault) in [
+        (1, "numgen random mod 10 == 0", "10.77.1.2:3263 loses packets (about 0 % outbound"),
+        (2, "meta length > 1400", "10.77.2.2:3263 drops large packets (an MTU of 1400 bytes"),
+    ] {
+        if let Err(reason) = site.rooms().drop_arriving("a", link, dropped) {
+            return gemel_test_support::skip(&reason);
+        }
+        site.cluster.wait_until(fault, || degraded().is_some_and(|alerts| alerts.contains(fault)));
+        site.cluster.wait_until("no connection uses it", || site.rooms().connections("a", link) == 0);
+        site.assert_io_continues(fault);
+        site.rooms().stop_dropping("a");
+        site.cluster.wait_until("the alert has ended", || degraded().is_some_and(|alerts| alerts.is_empty()));
+        site.cluster.wait_until("it is used again", || site.rooms().connections("a", link) > 0);
+    }
+    assert!(["link-degraded", "link-recovered"].iter().all(|kind| site.cluster.has_event(
+        "a",
+        kind,
+        "10.77.1.2"
+    )));
     site.end();
 }
 

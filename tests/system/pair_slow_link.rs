@@ -93,6 +93,15 @@ fn a_link_that_slows_with_a_long_queue_keeps_its_replica() {
     burst_after(12, Line { queue: Duration::from_secs(4), ..line(5) });
 }
 
+#[test]
+fn a_long_round_trip_is_reported_while_it_lasts() {
+    let Some((cluster, _)) = start() else { return };
+    let Some(link) = slow_down(&cluster, line(100)) else { return };
+    cluster.wait_until("the link is named", || cluster.alerts("a").contains("10.77.1.2:3263 is slow"));
+    drop(link);
+    cluster.wait_until("the status is ok", || cluster.gemel("a", &["status"]).status.success());
+}
+
 /// Writes 4 MiB over the slow line, after `fast_bursts` times as much over the fast links.
 fn burst_after(fast_bursts: usize, line: Line) {
     let Some((cluster, target)) = start() else { return };

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::connection::{Call, Connection, Role, spawn_lane};
@@ -32,8 +33,8 @@ use gemel_base::woken::when_woken;
 use gemel_message::{Message, message};
 use gemel_mirror::{FromReplica, ToReplica};
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MIN_REDIAL_DELAY, root_cause};
-use gemel_peer::status;
 use gemel_peer::tls::until_authority_is_replaced;
+use gemel_peer::{probe, status};
 use gemel_scsi::forward::message::ToServing;
 
 /// The connections of one listener that have not been admitted or rejected yet.
@@ -107,8 +108,11 @@ async fn listen(server: Rc<Server>, listener: tokio::net::TcpListener) {
     }
 }
 
-/// Checks a caller, and either hands its connection to the server or rejects it.
-async fn answer(server: Weak<Server>, handshake: Arc<Handshake>, stream: TcpStream, address: SocketAddr) {
+/// Answers a probe. Checks any other caller, and either hands its connection to the server or rejects it.
+async fn answer(server: Weak<Server>, handshake: Arc<Handshake>, mut stream: TcpStream, address: SocketAddr) {
+    if timeout(HANDSHAKE_TIMEOUT, probe::answer(&mut stream)).await.unwrap_or(true) {
+        return;
+    }
     let Some((call, greeting)) = Call::accept(&handshake, stream).await else { return };
     let admitted = greeting.and_then(|greeting| {
         let server = server

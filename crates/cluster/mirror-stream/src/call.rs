@@ -61,6 +61,8 @@ impl Dialer {
         // Consecutive connections that timed out early. If that happens on every address, the peer is slow and the
         // links are not dead.
         let mut timeouts = 0;
+        // Hosts must repeat the forwarded commands that are under way.
+        let mut steering = self.greeting.health.steering(self.handler.service() == Service::Mirrors);
         for (index, address) in addresses.iter().enumerate().cycle() {
             let began = Instant::now();
             let doublings = (timeouts / addresses.len() as u32).min(MAX_TIMEOUT_DOUBLINGS);
@@ -69,6 +71,9 @@ impl Dialer {
                 biased;
                 () = when_woken(until_authority_is_replaced(&self.greeting.keys)) => {
                     Err(LinkFailure::unreachable(message!("mirror-link-replaced")))
+                }
+                () = when_woken(steering.until_better(address)) => {
+                    Err(LinkFailure::unreachable(message!("mirror-link-left-for-better")))
                 }
                 ended = self.call(&addresses, index, silence) => ended,
             };
@@ -196,27 +201,42 @@ impl<'a> Connected<'a> {
         std::future::pending().await
     }
 
-    /// Dials a lane, and again whenever it has ended. The session does not depend on it.
-    async fn keep_lane(&self, session: u64, mut lane: u64, kind: LaneKind, address: &str) -> Infallible {
-        let (greeting, mut wait) = (&self.caller.greeting, MAX_REDIAL_DELAY);
+    /// Dials a lane at `home`, or at a better address while there is one, and again whenever it has ended. The session does not
+    /// depend on it.
+    async fn keep_lane(&self, session: u64, mut lane: u64, kind: LaneKind, home: &str) -> Infallible {
+        let (health, mut wait) = (&self.caller.greeting.health, MAX_REDIAL_DELAY);
         loop {
-            let (role, began) = (Role::Lane { session, lane }, Instant::now());
-            if let Ok(connection) = Connection::dial(greeting, address, Service::Mirrors, role).await {
-                let (outbox, (_keep, over)) = (Outbox::default(), oneshot::channel());
-                self.link.dispatch(|to| to.handle_lane_opened(lane, kind, outbox.clone()));
-                // Half the timeout leaves time to send its messages again before mirroring is suspended.
-                let silence = greeting.timeout / 2;
-                let _ = spawn_lane(lane, move || run_lane(connection, outbox, silence, over)).await;
-                self.link.dispatch(|to| to.handle_lane_closed(lane));
-                tracing::info!(address, lane, "an additional mirror connection closed");
-            }
-            if began.elapsed() >= STABLE {
-                wait = MAX_REDIAL_DELAY;
-            }
-            tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(STABLE);
+            let (address, began) = (health.choose(home), Instant::now());
+            let use_and_wait = async {
+                self.use_lane(session, lane, kind, &address).await;
+                if began.elapsed() >= STABLE {
+                    wait = MAX_REDIAL_DELAY;
+                }
+                tokio::time::sleep(wait).await;
+            };
+            wait = tokio::select! {
+                biased;
+                () = use_and_wait => (wait * 2).min(STABLE),
+                () = when_woken(health.until_choice_changes(home, &address)) => MAX_REDIAL_DELAY,
+            };
+            self.link.dispatch(|to| to.handle_lane_closed(lane));
             lane += LANE_SLOTS;
         }
+    }
+
+    /// Dropping the future closes the lane's connection.
+    async fn use_lane(&self, session: u64, lane: u64, kind: LaneKind, address: &str) {
+        let (greeting, role) = (&self.caller.greeting, Role::Lane { session, lane });
+        let Ok(connection) = Connection::dial(greeting, address, Service::Mirrors, role).await else {
+            return;
+        };
+        let (outbox, (_keep, over)) = (Outbox::default(), oneshot::channel());
+        self.link.dispatch(|to| to.handle_lane_opened(lane, kind, outbox.clone()));
+        // Half the timeout leaves time to send its messages again before mirroring is suspended.
+        let silence = greeting.timeout / 2;
+        let _ = spawn_lane(lane, move || run_lane(connection, outbox, silence, over)).await;
+        self.link.dispatch(|to| to.handle_lane_closed(lane));
+        tracing::info!(address, lane, "an additional mirror connection closed");
     }
 }
 

@@ -12,14 +12,13 @@
 //! long as they have lasted, so that hosts do not wait out the next cut of a flapping link.
 
 use std::collections::BTreeMap;
-use std::mem::offset_of;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gemel_base::sync::Mutex;
+use gemel_peer::tcp::TcpInfo;
 
 /// How much longer a connection may be silent after a flood, and the peer may take to answer.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
@@ -52,8 +51,8 @@ impl Seen {
 
 impl Congestion {
     /// Looks at a connection's packets since `before`.
-    pub(super) fn observe(&self, before: Packets, now: Packets) {
-        let is_heavy = |lost: fn(Packets) -> u32, all: fn(Packets) -> u32| {
+    pub(super) fn observe(&self, before: TcpInfo, now: TcpInfo) {
+        let is_heavy = |lost: fn(TcpInfo) -> u32, all: fn(TcpInfo) -> u32| {
             let lost = lost(now).wrapping_sub(lost(before));
             lost >= MIN_LOST_PACKETS && lost >= all(now).wrapping_sub(all(before)) / 4
         };
@@ -78,7 +77,7 @@ impl Congestion {
     }
 
     /// Looks at a connection over `link` that has received nothing lately.
-    pub(super) fn observe_silence(&self, link: IpAddr, packets: Packets) {
+    pub(super) fn observe_silence(&self, link: IpAddr, packets: TcpInfo) {
         let mut seen = self.0.lock();
         let is_busy = seen.data.get(&link).is_some_and(|at| at.elapsed() < DATA_IS_RECENT);
         if is_busy && packets.unacknowledged > 0 && packets.since_acknowledgement >= LONG_SILENCE {
@@ -89,49 +88,6 @@ impl Congestion {
     /// Whether the link was flooded lately, at most [`GRACE`] ago.
     pub(super) fn is_recent(&self) -> bool {
         self.0.lock().is_flooded(Instant::now())
-    }
-}
-
-/// The kernel's counters of a TCP connection. Those that it lacks are zero.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Packets {
-    sent: u32,
-    retransmitted: u32,
-    received: u32,
-    pub(super) out_of_order: u32,
-    /// Those with data that the other side has acknowledged.
-    delivered: u32,
-    round_trip: Duration,
-    unacknowledged: u32,
-    since_acknowledgement: Duration,
-}
-
-impl Packets {
-    pub(super) fn of(socket: &impl AsRawFd) -> Self {
-        let mut info = [0_u32; size_of::<libc::tcp_info>() / 4];
-        let (descriptor, mut length) = (socket.as_raw_fd(), size_of_val(&info) as libc::socklen_t);
-        // SAFETY: the kernel writes at most `length` bytes, which `info` has. If it fails, `info` stays zero.
-        unsafe {
-            libc::getsockopt(
-                descriptor,
-                libc::IPPROTO_TCP,
-                libc::TCP_INFO,
-                info.as_mut_ptr().cast(),
-                &raw mut length,
-            )
-        };
-        Self {
-            sent: info[offset_of!(libc::tcp_info, tcpi_segs_out) / 4],
-            retransmitted: info[offset_of!(libc::tcp_info, tcpi_total_retrans) / 4],
-            received: info[offset_of!(libc::tcp_info, tcpi_segs_in) / 4],
-            out_of_order: info[offset_of!(libc::tcp_info, tcpi_rcv_ooopack) / 4],
-            delivered: info[offset_of!(libc::tcp_info, tcpi_delivered) / 4],
-            round_trip: Duration::from_micros(info[offset_of!(libc::tcp_info, tcpi_rtt) / 4].into()),
-            unacknowledged: info[offset_of!(libc::tcp_info, tcpi_unacked) / 4],
-            since_acknowledgement: Duration::from_millis(
-                info[offset_of!(libc::tcp_info, tcpi_last_ack_recv) / 4].into(),
-            ),
-        }
     }
 }
 
@@ -157,8 +113,8 @@ mod tests {
         let is_noticed = |(sent, retransmitted, unacknowledged), (received, out_of_order)| {
             let congestion = Congestion::default();
             congestion.observe(
-                Packets::default(),
-                Packets { sent, retransmitted, unacknowledged, received, out_of_order, ..Packets::default() },
+                TcpInfo::default(),
+                TcpInfo { sent, retransmitted, unacknowledged, received, out_of_order, ..TcpInfo::default() },
             );
             congestion.is_recent()
         };
@@ -172,7 +128,7 @@ mod tests {
     fn a_long_queue_counts_while_data_gets_through() {
         let is_noticed = |delivered, milliseconds| {
             let (congestion, round_trip) = (Congestion::default(), Duration::from_millis(milliseconds));
-            congestion.observe(Packets::default(), Packets { delivered, round_trip, ..Packets::default() });
+            congestion.observe(TcpInfo::default(), TcpInfo { delivered, round_trip, ..TcpInfo::default() });
             congestion.0.lock().queue.is_some()
         };
         assert!(is_noticed(14, 400));
@@ -202,7 +158,7 @@ mod tests {
                 .lock()
                 .data
                 .insert([10, 0, busy, 1].into(), Instant::now() + Duration::from_secs(600));
-            let packets = Packets { unacknowledged, since_acknowledgement, ..Packets::default() };
+            let packets = TcpInfo { unacknowledged, since_acknowledgement, ..TcpInfo::default() };
             congestion.observe_silence([10, 0, 1, 1].into(), packets);
             congestion.0.lock().queue.is_some()
         };

@@ -24,6 +24,7 @@ use super::transport::{Ending, Transport};
 use super::{CONNECTION_WINDOW_BYTES, Handshake, STREAM_WINDOW_BYTES, Service, TRANSPORT_FRAME_BYTES};
 use gemel_base::buffer::BufferPool;
 use gemel_message::message;
+use gemel_peer::health::LinkHealth;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, LinkFailure};
 use gemel_peer::settings::PeerAddress;
 use gemel_peer::status;
@@ -36,6 +37,7 @@ pub(super) struct Connection {
     pub(super) version: u32,
     transport: Result<Transport, Status>,
     congestion: Congestion,
+    health: LinkHealth,
 }
 
 /// A connection's role in its session. The caller requests it in the call's metadata, and the server repeats it.
@@ -106,7 +108,12 @@ impl Connection {
             .check(&hello, service.protocol(), std::slice::from_ref(peer))
             .map_err(refused)?
             .version;
-        Ok(Self { role, version, transport: Ok(transport), congestion: handshake.congestion.clone() })
+        Ok(Self::new(handshake, role, version, transport))
+    }
+
+    fn new(handshake: &Handshake, role: Role, version: u32, transport: Transport) -> Self {
+        let (congestion, health) = (handshake.congestion.clone(), handshake.health.clone());
+        Self { role, version, transport: Ok(transport), congestion, health }
     }
 
     /// Moves it to the calling thread, where it will send from `outbox`. With `buffers`, it receives mirrored writes into them.
@@ -127,7 +134,8 @@ impl Connection {
     ) -> Ending {
         match &mut self.transport {
             Ok(transport) => {
-                transport.run(Liveness::new(silence, self.congestion.clone(), main), handle, has_room).await
+                let liveness = Liveness::new(silence, self.congestion.clone(), self.health.clone(), main);
+                transport.run(liveness, handle, has_room).await
             }
             Err(status) => Ending::Closed(status.clone()),
         }
@@ -190,12 +198,7 @@ impl Call {
         role.write(response.headers_mut());
         self.transport.sending = Some(self.respond.send_response(response, false).ok()?);
         self.transport.encoder.put_hello(&handshake.introduction.hello(service.protocol()));
-        Some(Connection {
-            role,
-            version,
-            transport: Ok(self.transport),
-            congestion: handshake.congestion.clone(),
-        })
+        Some(Connection::new(handshake, role, version, self.transport))
     }
 
     /// Rejects the call, and gives the caller time to read why.

@@ -4,7 +4,7 @@
 //! to mirror the volumes that it serves, and one connection to forward commands for the volumes that the peer serves.
 //! A session is a main connection and several *lanes*: further connections, over all links, that carry large writes and
 //! resync data towards the replica (`dispatch`, `merge`). It ends with its main connection, and survives the loss of a
-//! lane.
+//! lane. All connections leave a bad link while there is a better one ([`gemel_peer::health`]), and lanes return to it afterwards.
 //!
 //! Lanes and the connections for forwarded commands run on the I/O threads, if there are any. Everything else, including
 //! the handlers, runs on the `LocalSet` in which [`MirrorConnections::start`] is called, so a lone small write never changes threads.
@@ -61,6 +61,7 @@ use gemel_cluster::versions::Protocol;
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
 use gemel_pair::Node;
+use gemel_peer::health::LinkHealth;
 use gemel_peer::hello::LocalIdentity;
 use gemel_peer::settings::PeerAddress;
 use gemel_peer::tls::Keys;
@@ -203,6 +204,8 @@ pub struct MirrorSetup {
     pub keys: Keys,
     /// The other node.
     pub peer: PeerAddress,
+    /// The health of the links to it.
+    pub health: LinkHealth,
     /// Non-blocking listening sockets.
     pub listeners: Vec<TcpListener>,
     /// Called when one node rejects the other: once per reason, until a connection has been established.
@@ -259,9 +262,16 @@ impl MirrorConnections {
         mirrors: Rc<dyn MirrorHandler>,
         forwards: Option<Rc<dyn ForwardHandler>>,
     ) -> Result<Self, MirrorSetupError> {
-        let MirrorSetup { introduction, keys, peer, listeners, tell_refused, timeout, buffers } = setup;
-        let greeting =
-            Arc::new(Handshake { introduction, keys, peer, timeout, congestion: Congestion::default() });
+        let MirrorSetup { introduction, keys, peer, health, listeners, tell_refused, timeout, buffers } =
+            setup;
+        let greeting = Arc::new(Handshake {
+            introduction,
+            keys,
+            peer,
+            health,
+            timeout,
+            congestion: Congestion::default(),
+        });
         let handlers = [Handler::Mirrors(mirrors)].into_iter().chain(forwards.map(Handler::Forwards));
         let services: Vec<_> =
             handlers.map(|handler| ServiceHandler { handler, status: Rc::default() }).collect();
@@ -303,6 +313,7 @@ struct Handshake {
     /// A connection is dead after receiving nothing for this long.
     timeout: Duration,
     congestion: Congestion,
+    health: LinkHealth,
 }
 
 /// How often the timeout of mirror connections may double while they keep timing out.

@@ -17,21 +17,24 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::congestion::{Congestion, GRACE, Packets};
+use super::congestion::{Congestion, GRACE};
 use super::frame::{Outbox, Outgoing};
 use super::tls::Tls;
 use gemel_base::woken::Woken;
+use gemel_peer::health::{LinkHealth, Route};
+use gemel_peer::tcp::TcpInfo;
 
 /// Watches one connection.
 pub(super) struct Liveness {
     timeout: Duration,
     congestion: Congestion,
+    health: LinkHealth,
     /// For a lane: the queue of its main connection, which gets its heartbeats too.
     main: Option<Outbox>,
     tick: Pin<Box<Sleep>>,
     woken: Woken,
     /// The bytes read, and the kernel's counters, at the last tick.
-    received: (u64, Packets),
+    received: (u64, TcpInfo),
     /// Counted in ticks, so that time in which this thread did not run is not blamed on the peer.
     silence: Duration,
     flow: Flow,
@@ -54,9 +57,24 @@ impl Flow {
 }
 
 impl Liveness {
-    pub(super) fn new(timeout: Duration, congestion: Congestion, main: Option<Outbox>) -> Self {
+    pub(super) fn new(
+        timeout: Duration,
+        congestion: Congestion,
+        health: LinkHealth,
+        main: Option<Outbox>,
+    ) -> Self {
         let (woken, received, silence, flow) = Default::default();
-        Self { timeout, congestion, main, tick: Box::pin(sleep(TICK)), woken, received, silence, flow }
+        Self {
+            timeout,
+            congestion,
+            health,
+            main,
+            tick: Box::pin(sleep(TICK)),
+            woken,
+            received,
+            silence,
+            flow,
+        }
     }
 
     /// Queues pings and heartbeats. True when nothing has arrived for the timeout; the connection must then be closed.
@@ -80,9 +98,15 @@ impl Liveness {
     fn handle_tick(&mut self, tls: &Tls, pings: &mut PingPong, outbox: &Outbox) -> bool {
         self.tick.as_mut().reset(Instant::now() + TICK);
         self.woken.waker().wake_by_ref();
-        let (bytes, packets) = (tls.received_bytes(), tls.with_socket(Packets::of));
+        let (bytes, packets) = (tls.received_bytes(), tls.with_socket(TcpInfo::of));
         let before = std::mem::replace(&mut self.received, (bytes, packets));
         self.congestion.observe(before.1, packets);
+        let carried = u64::from(packets.carried_bytes.wrapping_sub(before.1.carried_bytes));
+        if carried >= BUSY_BYTES
+            && let Some(route) = tls.with_socket(Route::of)
+        {
+            self.health.count_traffic(route, carried);
+        }
         let out_of_order = packets.out_of_order.wrapping_sub(before.1.out_of_order);
         let arrived = bytes - before.0 + u64::from(out_of_order) * PACKET_BYTES;
         self.silence = if arrived == 0 { self.silence + TICK } else { Duration::ZERO };

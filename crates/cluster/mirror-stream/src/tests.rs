@@ -30,6 +30,7 @@ use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::versions::{Protocol, SupportedVersions};
 use gemel_mirror::{FromReplica, ReplicaLink, StreamId, ToReplica};
 use gemel_peer::authority::Authority;
+use gemel_peer::health::LinkHealth;
 use gemel_peer::hello::LocalIdentity;
 use gemel_peer::settings::PeerAddress;
 use gemel_peer::tls::Keys;
@@ -62,15 +63,17 @@ impl Room {
     /// The setup of a node, with the addresses of its peer.
     fn setup(&self, own: &str, listener: TcpListener, peer: &[SocketAddr]) -> MirrorSetup {
         let other = if own == "a" { "b" } else { "a" };
+        let peer = PeerAddress {
+            name: other.parse().unwrap(),
+            addresses: vec!["127.0.0.1:9".to_owned()],
+            mirror: peer.iter().map(SocketAddr::to_string).collect(),
+            witness: false,
+        };
         MirrorSetup {
             introduction: introduction(own),
             keys: self.keys(own),
-            peer: PeerAddress {
-                name: other.parse().unwrap(),
-                addresses: vec!["127.0.0.1:9".to_owned()],
-                mirror: peer.iter().map(SocketAddr::to_string).collect(),
-                witness: false,
-            },
+            health: LinkHealth::new(std::slice::from_ref(&peer)),
+            peer,
             listeners: vec![listener],
             tell_refused: Arc::new(|_, _| {}),
             timeout: gemel_pair::Timeouts::LAN.replica,

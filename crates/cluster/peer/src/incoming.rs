@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use gemel_admission::{Admitted, ConnectionLimiter, Slots};
+use super::probe;
+use gemel_admission::{Admitted, ConnectionLimiter, ConnectionPermit, Slots};
 
 /// Maximum TLS handshakes in progress at one listener.
 const MAX_HANDSHAKES: usize = 128;
@@ -26,12 +27,18 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct Incoming {
     listener: TcpListener,
     limiter: ConnectionLimiter,
+    answers_probes: bool,
 }
 
 impl Incoming {
     /// Accepts connections from `listener`. The limit is shared by all listeners with the same `limiter`.
     pub fn new(listener: TcpListener, limiter: ConnectionLimiter) -> Self {
-        Self { listener, limiter }
+        Self { listener, limiter, answers_probes: false }
+    }
+
+    /// The same for a port that members [`probe`].
+    pub(crate) fn with_probes(self) -> Self {
+        Self { answers_probes: true, ..self }
     }
 
     /// The connections that complete a TLS handshake within `timeout`.
@@ -47,17 +54,23 @@ impl Incoming {
                 let accepted = tokio::select! {
                     biased;
                     Some(ended) = handshakes.join_next() => match ended {
-                        Ok(Some(Ok(stream))) => break stream,
+                        Ok(Some(Some(stream))) => break stream,
                         _ => continue,
                     },
                     accepted = incoming.accept() => accepted,
                 };
-                let Ok((connection, address)) = accepted else {
+                let Ok((mut stream, permit, address)) = accepted else {
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
                 let slot = slots.take(address, timeout);
-                let handshake = acceptor().accept(connection);
+                let (acceptor, answers_probes) = (acceptor(), incoming.answers_probes);
+                let handshake = async move {
+                    if answers_probes && probe::answer(&mut stream).await {
+                        return None;
+                    }
+                    acceptor.accept(Admitted::counted(stream, permit)).await.ok()
+                };
                 handshakes.spawn(async move { slot.run(handshake).await });
             };
             Some((Ok(stream), state))
@@ -65,14 +78,14 @@ impl Incoming {
     }
 
     /// The next connection whose address is below its limit. Cancelling this loses no connection.
-    async fn accept(&self) -> io::Result<(Admitted<TcpStream>, IpAddr)> {
+    async fn accept(&self) -> io::Result<(TcpStream, ConnectionPermit, IpAddr)> {
         loop {
             let (stream, from) = self.listener.accept().await?;
             let address = from.ip().to_canonical();
             if let Some(permit) = self.limiter.enter(address) {
                 // Small messages must not be delayed. If the option cannot be set, the socket is unusable anyway.
                 stream.set_nodelay(true)?;
-                return Ok((Admitted::counted(stream, permit), address));
+                return Ok((stream, permit, address));
             }
         }
     }

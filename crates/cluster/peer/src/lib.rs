@@ -3,8 +3,8 @@
 //! This crate does the I/O for [`gemel_cluster`]: the log file ([`log_file`]), messages over mutual TLS ([`tls`],
 //! [`hello`], [`link`]), and the clock and thread ([`quorum`]). [`authority`] issues member certificates,
 //! [`console_authority`] issues console certificates within [`console_names`], and [`joining`] admits new members.
-//! [`sealing`] hides secrets from the witness, [`settings`] is the configuration shared by nodes and witness, and `probe`
-//! detects failed network paths. [`remote`] pairs and connects two clusters for replication.
+//! [`sealing`] hides secrets from the witness, [`settings`] is the configuration shared by nodes and witness, and
+//! [`health`] judges the links by [`probe`]s. [`remote`] pairs and connects two clusters for replication.
 //!
 //! Left to others: the consensus rules, and the connections for mirrored writes (`gemel-mirror-stream`).
 
@@ -13,19 +13,21 @@ pub mod backup;
 pub mod console_authority;
 pub mod console_names;
 pub mod dial;
+pub mod health;
 pub mod hello;
 pub mod incoming;
 pub mod joining;
 pub mod key_files;
 pub mod link;
 pub mod log_file;
-mod probe;
+pub mod probe;
 pub mod quorum;
 pub mod remote;
 mod rotation;
 pub mod sealing;
 pub mod settings;
 pub mod status;
+pub mod tcp;
 #[cfg(test)]
 mod tests;
 pub mod tls;

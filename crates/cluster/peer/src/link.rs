@@ -1,7 +1,8 @@
 //! Links between members: dialing, the exchange of hellos, and frames in both directions.
 //!
 //! Each member dials every other member, trying its addresses in turn, and also accepts connections. Two members
-//! therefore usually have two links, and either is enough. Guarantees: nothing but a ping is sent or received before
+//! therefore usually have two links, and either is enough. A dialer leaves a bad address for a better one ([`super::health`]).
+//! Guarantees: nothing but a ping is sent or received before
 //! both hellos have been checked; a link that receives nothing for [`IDLE_TIMEOUT`] is closed; sending never blocks, and a
 //! message to a full or broken link is dropped.
 //!
@@ -15,12 +16,13 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use rustls_pki_types::CertificateDer;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::dial::dial;
+use super::health::LinkHealth;
 use super::hello::{LocalIdentity, PeerIdentity};
 use super::messages::control_frame::Content;
 use super::messages::peer_client::PeerClient;
@@ -57,14 +59,6 @@ pub enum LinkEvent {
     },
     /// A link could not be established.
     Failed { name: NodeName, trouble: LinkFailure },
-    /// A peer's addresses were probed.
-    Probed {
-        name: NodeName,
-        /// The addresses that do not respond although others do.
-        silent: Vec<String>,
-        /// The number of links that remain.
-        left: usize,
-    },
 }
 
 /// Why there is no connection to another member.
@@ -214,12 +208,23 @@ impl Links {
     }
 
     /// Dials a peer, and redials for as long as this future is polled.
-    pub async fn call(self: Arc<Self>, peer: PeerAddress) {
-        let mut wait = MIN_REDIAL_DELAY;
+    pub async fn call(self: Arc<Self>, peer: PeerAddress, health: LinkHealth) {
+        let (mut wait, mut steering, mut former) = (MIN_REDIAL_DELAY, health.steering(true), None);
         // Each failure is reported once per address, until a link has been established.
         let mut said = BTreeMap::new();
         for address in peer.addresses.iter().cycle() {
-            match self.call_at(&peer, address).await {
+            let (keep, replaced) = oneshot::channel();
+            let with_port = with_port(address, PEER_PORT);
+            let call =
+                tokio::spawn(self.clone().call_at(peer.clone(), with_port.clone(), former.take(), replaced));
+            let ended = tokio::select! {
+                Ok(ended) = call => ended,
+                () = steering.until_better(&with_port) => {
+                    former = Some(keep);
+                    continue;
+                }
+            };
+            match ended {
                 Ok(()) => {
                     wait = MIN_REDIAL_DELAY;
                     said.clear();
@@ -239,9 +244,15 @@ impl Links {
         }
     }
 
-    /// Runs one connection until it ends. Returns an error if no link was established.
-    async fn call_at(&self, peer: &PeerAddress, address: &str) -> Result<(), LinkFailure> {
-        let address = with_port(address, PEER_PORT);
+    /// Runs one connection until it ends or is `replaced`. Returns an error if no link was established. Dropping `former` ends the
+    /// connection that this one replaces.
+    async fn call_at(
+        self: Arc<Self>,
+        peer: PeerAddress,
+        address: String,
+        former: Option<oneshot::Sender<()>>,
+        replaced: oneshot::Receiver<()>,
+    ) -> Result<(), LinkFailure> {
         let channel = dial(&self.keys, (&peer.name, peer.kind()), &address, |endpoint| endpoint).await;
         let channel = channel.map_err(LinkFailure::unreachable)?;
         let mut client = PeerClient::new(channel)
@@ -264,7 +275,9 @@ impl Links {
             let reason = message!("link-wrong-member", found = peer_identity.name, expected = peer.name);
             return Err(LinkFailure::refused(reason));
         }
-        self.read(peer_identity, frames, incoming).await;
+        // The former link's task runs once this one has reported the new link, so the member stays reachable.
+        drop(former);
+        self.read(peer_identity, frames, incoming, replaced).await;
         Ok(())
     }
 
@@ -282,13 +295,15 @@ impl Links {
         }
     }
 
-    /// Reads from a link until it ends.
+    /// Reads from a link until it ends or is `replaced`.
     async fn read(
         &self,
         peer_identity: PeerIdentity,
         frames: mpsc::Sender<Result<ControlFrame, Status>>,
         mut incoming: Streaming<ControlFrame>,
+        replaced: impl Future,
     ) {
+        let mut replaced = std::pin::pin!(replaced);
         let link = self.last_number.fetch_add(1, Ordering::Relaxed);
         let name = peer_identity.name.clone();
         // A link does not outlast its CA. The two links between two members end at different times.
@@ -304,6 +319,7 @@ impl Links {
             let received = tokio::select! {
                 received = timeout(IDLE_TIMEOUT, incoming.message()) => received,
                 () = frames.closed() => break,
+                _ = &mut replaced => break,
             };
             let Ok(Ok(Some(frame))) = received else { break };
             if self.keys.generation() != generation {
@@ -379,7 +395,9 @@ impl Peer for ControlService {
             .try_send(Ok(hello))
             .map_err(|_| status::new(Code::ResourceExhausted, message!("link-queue-full")))?;
         let peer_identity = PeerIdentity { key: Some(key), ..peer_identity };
-        tokio::spawn(async move { links.read(peer_identity, frames, incoming).await });
+        tokio::spawn(async move {
+            links.read(peer_identity, frames, incoming, std::future::pending::<()>()).await
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
     }
 }

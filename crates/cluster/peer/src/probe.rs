@@ -1,190 +1,272 @@
-//! Probes every address of a peer that has several. Connections fail over to the next address silently, so without
-//! probes the loss of a redundant path would go unnoticed.
+//! One measurement of the path to another member's port, and the answer to it.
 //!
-//! A probe connects and sends full-sized packets, independently of the connections in use. Guarantees: a path is marked down, or up
-//! again, only after [`PROBES_TO_CONFIRM`] consecutive probes agree. While no address of a service responds, the service or the
-//! peer is down, and the state of its paths is left unchanged.
+//! A probe is a TCP connection of its own, so it works alike on busy, idle and avoided links. Each end sends a *train* of
+//! spaced packets, of which the last has the full size, and reads from its kernel what became of them. The called end then
+//! reports its figures. A train has fewer packets than a new connection acknowledges without delay, so the round trips do not
+//! depend on the other end's threads.
+//!
+//! A probe has no TLS, and the port tells it from a handshake by its first byte. It carries only these figures, and has the
+//! limits of a handshake. Release 1.1.0 closes the connection, which proves that the path is up and gives its delay.
+//!
+//! Left to others: when to probe, and the conclusions ([`super::health`]).
 
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::link::{HANDSHAKE_TIMEOUT, LinkEvent};
-use super::settings::{PEER_PORT, PeerAddress, with_port};
+use super::health::Route;
+use super::link::HANDSHAKE_TIMEOUT;
+use super::tcp::TcpInfo;
 
-/// Probes a peer's addresses for as long as this future is polled. Returns at once if the peer has no redundant paths.
-pub(super) async fn watch(peer: PeerAddress, events: mpsc::Sender<LinkEvent>) {
-    let mut ways = NetworkPaths::new(&peer);
-    while !ways.0.is_empty() {
-        tokio::time::sleep(PERIOD).await;
-        ways.probe().await;
-        let event = LinkEvent::Probed { name: peer.name.clone(), silent: ways.silent(), left: ways.left() };
-        if events.send(event).await.is_err() {
-            return;
-        }
-    }
+/// The result of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Measured(Sample),
+    /// Packets of this size get through, and full ones do not.
+    SmallPackets {
+        max_bytes: u32,
+    },
+    NoAnswer,
 }
 
-/// The network paths to each service that has more than one.
-struct NetworkPaths(Vec<Vec<NetworkPath>>);
-
-struct NetworkPath {
-    address: String,
-    is_silent: bool,
-    /// Consecutive probes that contradict `is_silent`.
-    contrary: u32,
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sample {
+    pub outbound: Train,
+    pub inbound: Train,
+    /// The shortest round trip.
+    pub delay: Duration,
 }
 
-impl NetworkPaths {
-    fn new(peer: &PeerAddress) -> Self {
-        let control: Vec<String> =
-            peer.addresses.iter().map(|address| with_port(address, PEER_PORT)).collect();
-        let mirrors = if peer.witness { Vec::new() } else { peer.mirror_addresses() };
-        let way = |address: String| NetworkPath { address, is_silent: false, contrary: 0 };
-        let services = [control, mirrors].into_iter().filter(|addresses| addresses.len() > 1);
-        Self(services.map(|addresses| addresses.into_iter().map(way).collect()).collect())
-    }
-
-    /// Probes each address once, concurrently.
-    async fn probe(&mut self) {
-        let probes: Vec<_> = self.0.iter().flatten().map(|way| responds(way.address.clone())).collect();
-        let mut answers = join_all(probes).await.into_iter();
-        for ways in &mut self.0 {
-            let answers: Vec<bool> = answers.by_ref().take(ways.len()).collect();
-            if answers.contains(&true) {
-                ways.iter_mut().zip(answers).for_each(|(way, is_answered)| way.note(is_answered));
-            }
-        }
-    }
-
-    /// The addresses that do not respond although others do.
-    fn silent(&self) -> Vec<String> {
-        let silent = self.0.iter().flatten().filter(|way| way.is_silent);
-        silent.map(|way| way.address.clone()).collect()
-    }
-
-    /// The lowest number of working paths among the services that have lost a path.
-    fn left(&self) -> usize {
-        let reduced = self.0.iter().filter(|ways| ways.iter().any(|way| way.is_silent));
-        let left = reduced.map(|ways| ways.iter().filter(|way| !way.is_silent).count());
-        // While paths flap, all may be marked down although one has responded.
-        left.min().unwrap_or_default().max(1)
-    }
+/// What became of the packets in one direction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Train {
+    pub sent: u32,
+    pub lost: u32,
+    /// The longest round trip that no loss has prolonged.
+    pub peak: Duration,
 }
 
-impl NetworkPath {
-    fn note(&mut self, is_answered: bool) {
-        self.contrary = if is_answered == self.is_silent { self.contrary + 1 } else { 0 };
-        if self.contrary == PROBES_TO_CONFIRM {
-            (self.is_silent, self.contrary) = (!is_answered, 0);
-        }
-    }
-}
-
-/// A path with a wrong MTU carries only small packets, so connecting proves too little. The filler is no TLS handshake, and
-/// the service therefore ends the connection when the first packet of it arrives.
-async fn responds(address: String) -> bool {
+/// Probes HOST:PORT. The route is unknown if nothing has accepted the connection.
+pub(crate) async fn probe(address: &str) -> (Outcome, Option<Route>) {
     let Ok(Ok(mut stream)) = timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await else {
-        return false;
+        return (Outcome::NoAnswer, None);
     };
-    let exchange = async {
-        stream.write_all(&FILLER).await?;
-        stream.read_u8().await
+    let (route, address) = (Route::of(&stream), stream.peer_addr());
+    let outcome = match (call(&mut stream).await, address) {
+        (Ok(sample), _) => Outcome::Measured(sample),
+        (Err(unfinished), _) if unfinished.delay >= TIMEOUT / 8 => Outcome::Measured(unfinished),
+        (Err(unfinished), Ok(address)) => explain(address, unfinished).await,
+        (Err(_), Err(_)) => Outcome::NoAnswer,
     };
-    timeout(HANDSHAKE_TIMEOUT, exchange).await.is_ok()
+    (outcome, route)
 }
 
+/// Answers an accepted connection if it is a probe, and returns whether it was. The caller limits the time.
+pub async fn answer(stream: &mut TcpStream) -> bool {
+    let mut first = [0];
+    let is_probe = stream.peek(&mut first).await.is_ok() && first[0] == MAGIC[0];
+    if is_probe {
+        // The other end draws the conclusions from a failure.
+        let _ = respond(stream).await;
+    }
+    is_probe
+}
+
+/// Finds out why a probe did not finish, by repeating it with packets of several sizes.
+async fn explain(address: SocketAddr, unfinished: Sample) -> Outcome {
+    let attempt = async |max_bytes: Option<u32>| {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.ok()?;
+        if let Some(bytes) = max_bytes {
+            let header_bytes = if address.is_ipv4() { 40 } else { 60 };
+            SockRef::from(&socket).set_tcp_mss(bytes - header_bytes).ok()?;
+        }
+        let mut stream = timeout(HANDSHAKE_TIMEOUT, socket.connect(address)).await.ok()?.ok()?;
+        call(&mut stream).await.ok()
+    };
+    // The smallest goes alone, so that few connections pile up at a paused member.
+    let mut samples = vec![attempt(Some(PACKET_SIZES[0])).await];
+    if samples[0].is_some() {
+        let sizes = PACKET_SIZES[1..].iter().copied().map(Some).chain([None]);
+        samples.extend(join_all(sizes.map(attempt)).await);
+    }
+    conclude(&samples, unfinished)
+}
+
+/// `samples` has the finished probes for [`PACKET_SIZES`], and for the full size.
+fn conclude(samples: &[Option<Sample>], unfinished: Sample) -> Outcome {
+    let is_clean = |sample: &&Option<Sample>| sample.is_some_and(|sample| sample.lost() <= 1);
+    let (passed, rest) = samples.split_at(samples.iter().take_while(is_clean).count());
+    if !passed.is_empty() && !rest.is_empty() && rest.iter().all(Option::is_none) {
+        return Outcome::SmallPackets { max_bytes: PACKET_SIZES[passed.len() - 1] };
+    }
+    // A paused member's kernel acknowledges everything.
+    let is_lossy = unfinished.lost() > 0;
+    let finished = samples.iter().flatten().copied().next_back();
+    finished.or(is_lossy.then_some(unfinished)).map_or(Outcome::NoAnswer, Outcome::Measured)
+}
+
+/// The caller's side. The error has what was measured of an unfinished probe.
+async fn call(stream: &mut TcpStream) -> Result<Sample, Sample> {
+    let (mut sample, began) = (Sample::default(), Instant::now());
+    let exchange = async {
+        send_train(stream, &mut sample.outbound).await?;
+        receive_train(stream).await?;
+        let (sent, lost) = (stream.read_u16().await?.into(), stream.read_u16().await?.into());
+        sample.inbound = Train { sent, lost, peak: Duration::from_micros(stream.read_u32().await?.into()) };
+        io::Result::Ok(())
+    };
+    let ended = timeout(TIMEOUT, exchange).await;
+    let delay = TcpInfo::of(stream).min_round_trip;
+    match ended {
+        Ok(Ok(())) => Ok(Sample { delay, ..sample }),
+        // The previous release. It would have closed later if its deadline had passed.
+        Ok(Err(_)) if began.elapsed() < TIMEOUT / 2 => Ok(Sample { delay, ..Sample::default() }),
+        _ => Err(Sample { delay, ..sample }),
+    }
+}
+
+async fn respond(stream: &mut TcpStream) -> io::Result<()> {
+    receive_train(stream).await?;
+    let mut train = Train::default();
+    send_train(stream, &mut train).await?;
+    let peak_us = u32::try_from(train.peak.as_micros()).unwrap_or(u32::MAX);
+    let counts = [train.sent, train.lost].map(|count| (count as u16).to_be_bytes());
+    stream.write_all(&[counts.as_flattened(), &peak_us.to_be_bytes()].concat()).await
+}
+
+/// Sends a train, and waits until it is acknowledged. `train` has its figures at all times. A train begins with [`MAGIC`] and
+/// its whole length, in 16 bits.
+async fn send_train(stream: &mut TcpStream, train: &mut Train) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let (first, began) = (TcpInfo::of(stream), Instant::now());
+    let full = (first.segment_bytes as usize).clamp(HEADER_BYTES, MAX_PACKET_BYTES);
+    let small = full.min(SMALL_PACKET_BYTES);
+    let length = (PACKETS - 1) * small + full;
+    let mut bytes = [&MAGIC[..], &(length as u16).to_be_bytes()].concat();
+    bytes.resize(length, 0);
+    let (smaller, largest) = bytes.split_at(length - full);
+    let (mut packets, mut before) = (smaller.chunks(small).chain([largest]), first);
+    if first.retransmitted == 0 {
+        train.peak = first.round_trip;
+    }
+    loop {
+        match packets.next() {
+            Some(packet) => stream.write_all(packet).await?,
+            None if before.unacknowledged == 0 && before.unsent_bytes == 0 => return Ok(()),
+            None => stream.take_error()?.map_or(Ok(()), Err)?,
+        }
+        sleep(SPACING.max(began.elapsed() / 32)).await;
+        let now = TcpInfo::of(stream);
+        train.sent = now.sent_with_data - first.sent_with_data;
+        train.lost = (now.retransmitted - first.retransmitted).saturating_sub(now.duplicates);
+        train.peak = train.peak.max(last_round_trip(before, now).unwrap_or_default());
+        before = now;
+    }
+}
+
+/// Recovers a round trip from the change of the average. `None` unless exactly one packet was acknowledged, at its first attempt.
+fn last_round_trip(before: TcpInfo, now: TcpInfo) -> Option<Duration> {
+    let is_plain = now.delivered == before.delivered + 1
+        && now.retransmitted == before.retransmitted
+        && before.unacknowledged_retransmissions == 0;
+    is_plain.then(|| (now.round_trip * 8).saturating_sub(before.round_trip * 7))
+}
+
+async fn receive_train(stream: &mut TcpStream) -> io::Result<()> {
+    let mut magic = [0; MAGIC.len()];
+    stream.read_exact(&mut magic).await?;
+    if magic != MAGIC {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let length = usize::from(stream.read_u16().await?).saturating_sub(HEADER_BYTES);
+    stream.read_exact(&mut vec![0; length]).await.map(drop)
+}
+
+impl Sample {
+    pub(crate) fn lost(&self) -> u32 {
+        self.outbound.lost + self.inbound.lost
+    }
+
+    pub(crate) fn peak(&self) -> Duration {
+        self.outbound.peak.max(self.inbound.peak)
+    }
+}
+
+/// No TLS record begins with its first byte.
+const MAGIC: [u8; 12] = *b"\xffgemel-probe";
+const HEADER_BYTES: usize = MAGIC.len() + 2;
+/// Linux acknowledges the first sixteen at once.
+const PACKETS: usize = 15;
+const SPACING: Duration = Duration::from_millis(1);
+const SMALL_PACKET_BYTES: usize = 1000;
 /// More than a jumbo frame holds.
-static FILLER: [u8; 10_000] = [0; 10_000];
-/// The interval between probes.
-const PERIOD: Duration = Duration::from_secs(3);
-/// Consecutive probes needed to change a path's state, so that a flapping link is not reported every time.
-const PROBES_TO_CONFIRM: u32 = 3;
+const MAX_PACKET_BYTES: usize = 16 << 10;
+const _: () = assert!(PACKETS * SMALL_PACKET_BYTES + MAX_PACKET_BYTES <= u16::MAX as usize);
+/// Sizes of IP packets, ascending.
+const PACKET_SIZES: [u32; 7] = [256, 576, 1000, 1280, 1400, 1500, 4000];
+/// As long as the called end waits.
+const TIMEOUT: Duration = HANDSHAKE_TIMEOUT;
 
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
-    use tokio::runtime::Runtime;
-    use tokio::task::JoinHandle;
 
     use super::*;
 
-    /// A service that ends each connection after its first byte, and its address.
-    fn serve(runtime: &Runtime, address: &str) -> (JoinHandle<()>, String) {
-        let listener = runtime.block_on(TcpListener::bind(address)).unwrap();
+    async fn probe_of(serve: impl AsyncFnOnce(TcpStream)) -> Outcome {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let service = runtime.spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let _ = stream.read_u8().await;
-            }
-        });
-        (service, address)
-    }
-
-    fn stop(runtime: &Runtime, service: JoinHandle<()>) {
-        service.abort();
-        assert!(runtime.block_on(service).is_err());
+        tokio::join!(probe(&address), async { serve(listener.accept().await.unwrap().0).await }).0.0
     }
 
     #[tokio::test]
-    async fn an_address_that_connects_but_gets_no_data_through_does_not_respond() {
+    async fn both_directions_are_measured() {
+        let outcome = probe_of(async |mut stream| assert!(answer(&mut stream).await)).await;
+        let Outcome::Measured(sample) = outcome else { panic!("{outcome:?}") };
+        assert!(sample.outbound.sent.min(sample.inbound.sent) >= PACKETS as u32, "{sample:?}");
+        assert!(sample.lost() == 0 && sample.delay > Duration::ZERO, "{sample:?}");
+    }
+
+    #[tokio::test]
+    async fn the_previous_release_is_up_and_a_paused_member_is_not() {
+        let outcome = probe_of(async |mut stream| drop(stream.read_u8().await)).await;
+        assert!(matches!(outcome, Outcome::Measured(sample) if sample.lost() == 0), "{outcome:?}");
+        assert_eq!(probe_of(async |_stream| sleep(2 * TIMEOUT).await).await, Outcome::NoAnswer);
+    }
+
+    #[tokio::test]
+    async fn other_callers_get_nothing_and_keep_their_first_byte() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        assert!(!responds(listener.local_addr().unwrap().to_string()).await);
+        for (first, is_probe) in [(0x16, false), (0, false), (MAGIC[0], true)] {
+            let mut caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            caller.write_all(&[first; 100]).await.unwrap();
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert_eq!(answer(&mut stream).await, is_probe);
+            assert_eq!(TcpInfo::of(&stream).sent_with_data, 0);
+            assert!(is_probe || stream.read_exact(&mut [0; 100]).await.is_ok());
+        }
     }
 
     #[test]
-    fn one_address_that_stops_answering_is_noticed_and_a_peer_that_is_gone_is_not() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (first, kept) = serve(&runtime, "127.0.0.1:0");
-        let (second, lost) = serve(&runtime, "127.0.0.2:0");
-        let peer = PeerAddress {
-            name: "b".parse().unwrap(),
-            addresses: vec![kept, lost.clone()],
-            mirror: vec!["127.0.0.1:9".to_owned()],
-            witness: false,
+    fn only_a_sharp_limit_on_the_size_is_a_wrong_mtu() {
+        let losing =
+            |lost| Sample { outbound: Train { sent: 20, lost, ..Train::default() }, ..Sample::default() };
+        let (clean, lossy) = (Some(losing(0)), Some(losing(5)));
+        let outcome = |start: &[Option<Sample>]| {
+            let mut samples = [None; PACKET_SIZES.len() + 1];
+            samples[..start.len()].copy_from_slice(start);
+            conclude(&samples, losing(3))
         };
-        let mut ways = NetworkPaths::new(&peer);
-        let mut silent_after = |probes: u32| {
-            (0..probes).for_each(|_| runtime.block_on(ways.probe()));
-            ways.silent()
-        };
-        assert!(silent_after(PROBES_TO_CONFIRM).is_empty());
-        stop(&runtime, second);
-        assert!(silent_after(PROBES_TO_CONFIRM - 1).is_empty(), "it may be a moment");
-        assert_eq!(silent_after(1), [lost.as_str()]);
-        let (second, _) = serve(&runtime, &lost);
-        assert_eq!(silent_after(PROBES_TO_CONFIRM - 1), [lost.as_str()]);
-        assert!(silent_after(1).is_empty(), "it is back");
-        stop(&runtime, first);
-        stop(&runtime, second);
-        assert!(silent_after(PROBES_TO_CONFIRM).is_empty(), "the peer is gone, not a way to it");
-    }
-
-    #[test]
-    fn the_service_with_the_fewest_paths_gives_the_count() {
-        let addresses = ["192.0.2.2", "198.51.100.2", "203.0.113.2"].map(str::to_owned);
-        let mirror = addresses[..2].to_vec();
-        let name = "b".parse().unwrap();
-        let mut ways =
-            NetworkPaths::new(&PeerAddress { name, addresses: addresses.into(), mirror, witness: false });
-        ways.0[0][0].is_silent = true;
-        assert_eq!(ways.left(), 2);
-        ways.0[1][0].is_silent = true;
-        assert_eq!(ways.left(), 1);
-    }
-
-    #[test]
-    fn a_peer_with_one_address_is_not_probed() {
-        let (addresses, mirror) = (vec!["192.0.2.3".to_owned()], Vec::new());
-        let mut peer = PeerAddress { name: "w".parse().unwrap(), addresses, mirror, witness: true };
-        assert!(NetworkPaths::new(&peer).0.is_empty());
-        peer.addresses.push("198.51.100.3".to_owned());
-        assert_eq!(NetworkPaths::new(&peer).0.len(), 1, "a witness takes no mirrors");
-        peer.witness = false;
-        assert_eq!(NetworkPaths::new(&peer).0.len(), 2);
+        assert_eq!(outcome(&[clean; 6]), Outcome::SmallPackets { max_bytes: 1500 });
+        assert_eq!(outcome(&[clean; 8]), Outcome::Measured(losing(0)));
+        assert_eq!(outcome(&[clean, None, lossy]), Outcome::Measured(losing(5)));
+        assert_eq!(outcome(&[lossy]), Outcome::Measured(losing(5)));
+        assert_eq!(outcome(&[]), Outcome::Measured(losing(3)));
     }
 }

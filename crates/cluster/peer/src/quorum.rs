@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tonic::service::Routes;
 
 use self::worker::Worker;
+use super::health::{BadLink, LinkHealth};
 use super::link::LinkEvent;
 use super::log_file::{LogCopy, LogFile, LogFileError};
 use super::settings::PeerSettings;
@@ -108,6 +109,7 @@ pub struct QuorumHandle {
     peer_room: watch::Receiver<Option<Headroom>>,
     peer_usage: watch::Receiver<UnmirroredUsage>,
     lease: LeaseView,
+    link_health: LinkHealth,
     incarnation: u64,
     /// The reason for the last epoch that this member proposed for each volume. The data thread writes it, and the control
     /// thread reads it.
@@ -142,10 +144,7 @@ pub struct PeerStatus {
     pub reason: Message,
     /// Whether it responds, but one side rejects the other for `reason`.
     pub is_refused: bool,
-    /// The addresses that do not respond although others do. The witness does not probe.
-    pub silent_addresses: Vec<String>,
-    /// The number of working links while some addresses do not respond.
-    pub links_left: usize,
+    pub bad_links: Vec<BadLink>,
     /// The last reported health of its store.
     pub store: StoreHealth,
 }
@@ -349,6 +348,10 @@ impl QuorumHandle {
     /// The lease of this node.
     pub fn lease(&self) -> LeaseView {
         self.lease.clone()
+    }
+
+    pub fn link_health(&self) -> LinkHealth {
+        self.link_health.clone()
     }
 
     /// Checks that the quorum thread is running. Completes when the thread responds (true) or has exited (false).

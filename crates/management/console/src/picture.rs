@@ -62,10 +62,11 @@ pub(crate) fn draw(status: &Status, language: Language) -> String {
     }
     if nodes.len() == 2 {
         let is_mirrored = status.volumes.iter().all(|volume| volume.state() == VolumeState::InSync);
-        let is_link_lost = status.attention.iter().any(|item| {
-            item.kind == Kind::LinkLost.name() && nodes.iter().any(|node| node.name == item.about)
+        let has_bad_link = status.attention.iter().any(|item| {
+            matches!(Kind::named(&item.kind), Some(Kind::LinkLost | Kind::LinkDegraded))
+                && nodes.iter().any(|node| node.name == item.about)
         });
-        let class = match (nodes.iter().all(|node| is_reached(node)), is_mirrored && !is_link_lost) {
+        let class = match (nodes.iter().all(|node| is_reached(node)), is_mirrored && !has_bad_link) {
             (true, true) => "ok",
             (true, false) => "reduced",
             (false, _) => "gone",

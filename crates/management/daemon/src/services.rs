@@ -96,8 +96,12 @@ impl Services {
                 report: join_event_reporter(events.clone()),
             }))
         });
-        let others =
-            config.pair.as_ref().zip(keys.clone()).map(|(settings, keys)| PeerClients::new(settings, keys));
+        let health = control.core.quorum().map(|quorum| quorum.link_health()).unwrap_or_default();
+        let others = config
+            .pair
+            .as_ref()
+            .zip(keys.clone())
+            .map(|(settings, keys)| PeerClients::new(settings, keys).steered_by(health));
         let consoles = certificate::addresses(config);
         let mut listening = consoles.iter().zip(&config.console.listen);
         let for_others = listening.find(|(_, address)| !address.ip().is_loopback());

@@ -50,6 +50,8 @@ kinds! {
     MemberUnreachable = ("member-unreachable", "redundancy", Redundancy),
     /// Another member is unreachable at some of its addresses, but not at all of them.
     LinkLost = ("link-lost", "redundancy", Redundancy),
+    /// A link to another member loses packets, delays them, or passes only small ones.
+    LinkDegraded = ("link-degraded", "redundancy", Other),
     /// This node has no quorum.
     NoMajority = ("no-majority", "redundancy", Redundancy),
     /// This node cannot vote.

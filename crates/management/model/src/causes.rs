@@ -37,6 +37,7 @@ impl Kind {
                 (&["member-lost", "member-refused"], &["member-reached"])
             }
             Self::LinkLost => (&["link-lost"], &["link-back"]),
+            Self::LinkDegraded => (&["link-degraded"], &["link-recovered"]),
             Self::NoVote | Self::VoteLost => (&["member-reached", "member-replaced"], &[]),
             Self::Maintenance => (&["node-maintenance"], &[]),
             Self::StartedAfterStop => (&["volume-stopped", "volume-started"], &[]),

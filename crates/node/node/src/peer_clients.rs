@@ -9,6 +9,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_message::{Message, message};
 use gemel_peer::dial::dial;
+use gemel_peer::health::LinkHealth;
 use gemel_peer::settings::{PEER_PORT, PeerAddress, PeerSettings, with_port};
 use gemel_peer::tls::Keys;
 use gemel_rpc as rpc;
@@ -20,13 +21,19 @@ use gemel_rpc::management::management_client::ManagementClient;
 pub struct PeerClients {
     keys: Keys,
     nodes: Vec<PeerAddress>,
+    health: LinkHealth,
 }
 
 impl PeerClients {
     /// Clients for the nodes in the configuration.
     pub fn new(settings: &PeerSettings, keys: Keys) -> Self {
         let nodes = settings.peers.iter().filter(|peer| !peer.witness).cloned().collect();
-        Self { keys, nodes }
+        Self { keys, nodes, health: LinkHealth::default() }
+    }
+
+    /// The same clients, which try a bad link last.
+    pub fn steered_by(self, health: LinkHealth) -> Self {
+        Self { health, ..self }
     }
 
     /// The names of the other nodes.
@@ -43,7 +50,12 @@ impl PeerClients {
     /// Connects to a node at the first of its addresses that responds.
     pub async fn client(&self, name: &NodeName) -> Result<ManagementClient<Channel>, Status> {
         let mut failures = Vec::new();
-        for address in self.addresses(name.as_str()) {
+        let mut addresses = Vec::from_iter(self.addresses(name.as_str()));
+        addresses.sort_by_cached_key(|address| {
+            let address = with_port(address, PEER_PORT);
+            self.health.choose(&address) != address
+        });
+        for address in addresses {
             match self.connect(name, &with_port(address, PEER_PORT)).await {
                 Ok(channel) => return Ok(rpc::client(channel)),
                 Err(reason) => failures.push(message!("node-address-failed", address, reason)),

@@ -132,6 +132,38 @@ impl Rooms {
         }
     }
 
+    /// Drops those packets that reach a member over a link and match an expression of nftables.
+    pub fn drop_arriving(&self, member: &str, link: u8, expression: &str) -> Result<(), String> {
+        let rule = format!("iifname {} {expression} drop", device(link));
+        let table =
+            format!("table inet faults {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}");
+        ip(&["netns", "exec", &self.name(member), "nft", &table])
+    }
+
+    pub fn stop_dropping(&self, member: &str) {
+        ip(&["netns", "exec", &self.name(member), "nft", "delete table inet faults"])
+            .expect("there is a table");
+    }
+
+    /// How many of a member's connections over a link keep sending. Probes do not last, and idle connections rarely ping.
+    pub fn connections(&self, member: &str, link: u8) -> usize {
+        let has_just_sent = |line: &&str| {
+            let idle_ms =
+                line.split_whitespace().find_map(|word| word.strip_prefix("lastsnd:")?.parse().ok());
+            idle_ms.unwrap_or(0) < 1000
+        };
+        let ends = |line: &str| line.split_whitespace().skip(2).take(2).collect::<String>();
+        let list = || {
+            let mut command = Command::new("ip");
+            command.args(["netns", "exec", &self.name(member), "ss", "-HOtni", "state", "established"]);
+            let output = command.args(["src", &address(member, link)]).output().expect("ip can be run");
+            Vec::from_iter(String::from_utf8_lossy(&output.stdout).lines().filter(has_just_sent).map(ends))
+        };
+        let before = list();
+        std::thread::sleep(std::time::Duration::from_millis(2500));
+        list().iter().filter(|ends| before.contains(ends)).count()
+    }
+
     /// A function that moves the calling thread into the host's namespace, for the sockets that it opens afterwards.
     pub fn host_namespace_switch(&self) -> impl Fn() + Clone + Send + 'static {
         self.namespace_switch("h")

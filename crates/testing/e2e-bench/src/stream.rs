@@ -118,6 +118,7 @@ fn setup(
             mirror: vec![peer.to_string()],
             witness: false,
         },
+        health: Default::default(),
         listeners: vec![listener],
         tell_refused: Arc::new(|service, reason| eprintln!("{service}: {reason}")),
         timeout: Duration::from_secs(1),

@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
 use gemel_base::buffer::is_block_aligned;
+use gemel_peer::health::Outcome;
 use gemel_peer::messages::MirrorFrame;
 use gemel_peer::messages::mirror_server::{Mirror, MirrorServer};
 use gemel_threads::IoThreads;
@@ -64,6 +65,41 @@ fn lanes_work_on_io_threads() {
         use_two_links_and_lose_one(&Room::new()).await;
         threads.stop();
     });
+}
+
+#[test]
+fn a_bad_link_is_left_and_is_used_again_once_it_is_good() {
+    let room = Room::new();
+    for bad in [0, 1] {
+        run(async {
+            let ((a, a_address), (b, b_address)) = (listen(1), listen(2));
+            let cables = [Cable::to(b_address), Cable::to(b_address)];
+            let setup = room.setup("a", a, &cables.each_ref().map(|cable| cable.address));
+            let (health, addresses) = (setup.health.clone(), setup.peer.mirror.clone());
+            let a = Site::start(MirrorSetup { timeout: LIMIT, ..setup });
+            let _b = Site::start(room.setup("b", b, &[a_address]));
+            let good = Outcome::Measured(Default::default());
+            let probe = |index: usize, outcome, at| health.record(&addresses[index], outcome, None, at);
+            let carried_by = async |index: usize| {
+                let before = cables[index].carried_bytes.get();
+                send_all(&a, &[64, 1, 64, 64, 1, 64]).await;
+                cables[index].carried_bytes.get() - before
+            };
+            until("there is a connection", || a.node.is_connected()).await;
+            while carried_by(1).await < 64 << 12 {}
+            for _ in 0..2 {
+                probe(bad, Outcome::SmallPackets { max_bytes: 576 }, Instant::now());
+                probe(1 - bad, good, Instant::now());
+            }
+            let is_left = || cables[bad].ends.borrow().iter().all(AbortHandle::is_finished);
+            until("it is left", || is_left() && a.node.is_connected()).await;
+            assert_eq!(a.to_peer().address.as_ref(), Some(&addresses[1 - bad]));
+            assert_eq!(carried_by(bad).await, 0);
+            probe(bad, good, Instant::now() + Duration::from_secs(60));
+            while carried_by(bad).await < 64 << 12 {}
+            assert_eq!(a.node.disconnects.get(), u32::from(bad == 0));
+        });
+    }
 }
 
 /// A replica without sessions.

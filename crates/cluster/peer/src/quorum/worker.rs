@@ -14,11 +14,11 @@ use super::{
     ELECTION_TICKS, HEARTBEAT_TICKS, Input, LeaseView, PeerStatus, QUEUE, QuorumError, QuorumHandle,
     QuorumSetup, QuorumStatus, clock_ms, random, unix_ms,
 };
+use crate::health::LinkHealth;
 use crate::hello::LocalIdentity;
 use crate::incoming::Incoming;
 use crate::link::{HANDSHAKE_TIMEOUT, InboundMessage, Link, LinkEvent, LinkFailure, Links};
 use crate::log_file::LogFile;
-use crate::probe;
 use crate::settings::PeerAddress;
 use crate::tls::Keys;
 use gemel_admission::{ConnectionLimiter, limit_guests};
@@ -49,6 +49,7 @@ pub(super) struct Worker {
     peer_room: watch::Sender<Option<Headroom>>,
     peer_usage: watch::Sender<UnmirroredUsage>,
     lease: LeaseView,
+    link_health: LinkHealth,
     next_ping: u32,
     /// The store health last reported to the other members.
     reported_health: StoreHealth,
@@ -88,8 +89,7 @@ impl Worker {
                 build: String::new(),
                 reason: gemel_message::Message::default(),
                 is_refused: false,
-                silent_addresses: Vec::new(),
-                links_left: 0,
+                bad_links: Vec::new(),
                 store: StoreHealth::Well,
             };
             (peer.name.clone(), status)
@@ -100,7 +100,7 @@ impl Worker {
         let (status, watched_status) = watch::channel(Arc::new(status));
         let (peer_room, watched_room) = watch::channel(None);
         let (peer_usage, watched_usage) = watch::channel(UnmirroredUsage::default());
-        let lease = LeaseView::default();
+        let (lease, link_health) = (LeaseView::default(), LinkHealth::new(&settings.peers));
         let handle = QuorumHandle {
             inputs: inputs.clone(),
             state: watched_state,
@@ -108,6 +108,7 @@ impl Worker {
             peer_room: watched_room,
             peer_usage: watched_usage,
             lease: lease.clone(),
+            link_health: link_health.clone(),
             incarnation,
             epoch_reasons: Arc::default(),
         };
@@ -119,7 +120,8 @@ impl Worker {
         tokio::spawn(member.follow(handle.clone()));
         let own_key = (name, kind, keys.own_key().clone());
         let keys = keys.knowing(handle.watch());
-        let connector = start_links(introduction, keys, settings.peers, (listeners, services), inputs)?;
+        let connector =
+            start_links(introduction, keys, (settings.peers, &link_health), (listeners, services), inputs)?;
         let (links, waiting) = (BTreeMap::new(), BTreeMap::new());
         let (next_ping, reported_health) = (0, StoreHealth::Well);
         let worker = Self {
@@ -134,6 +136,7 @@ impl Worker {
             peer_room,
             peer_usage,
             lease,
+            link_health,
             next_ping,
             reported_health,
             own_key,
@@ -185,6 +188,7 @@ impl Worker {
                 let (usage, room) = (self.lease.unmirrored_usage(), self.lease.room());
                 links.iter().for_each(|(link, _)| link.ping(store, sees_other_node, room, usage));
             }
+            self.peers.values_mut().for_each(|peer| peer.bad_links = self.link_health.bad_links(&peer.name));
             self.record_a_key();
         }
     }
@@ -259,11 +263,6 @@ impl Worker {
             }
             LinkEvent::Down { name, link } => self.remove(&name, link),
             LinkEvent::Failed { name, trouble } => self.record_link_failure(&name, trouble),
-            LinkEvent::Probed { name, silent, left } => {
-                if let Some(peer) = self.peers.get_mut(&name) {
-                    (peer.silent_addresses, peer.links_left) = (silent, left);
-                }
-            }
         }
     }
 
@@ -366,7 +365,7 @@ impl Worker {
 fn start_links(
     introduction: LocalIdentity,
     keys: Keys,
-    peers: Vec<PeerAddress>,
+    (peers, health): (Vec<PeerAddress>, &LinkHealth),
     (listeners, services): (Vec<TcpListener>, Option<Routes>),
     inputs: mpsc::Sender<Input>,
 ) -> Result<Arc<Links>, QuorumError> {
@@ -391,7 +390,8 @@ fn start_links(
             .max_concurrent_streams(MAX_STREAMS)
             .http2_keepalive_interval(Some(Duration::from_secs(5)))
             .http2_keepalive_timeout(Some(Duration::from_secs(5)));
-        let incoming = Incoming::new(listener, limiter.clone()).encrypted(tls.clone(), HANDSHAKE_TIMEOUT);
+        let incoming =
+            Incoming::new(listener, limiter.clone()).with_probes().encrypted(tls.clone(), HANDSHAKE_TIMEOUT);
         let keys = keys.clone();
         let incoming = limit_guests(incoming, move |certificates| keys.caller(Some(certificates)).is_ok());
         let serving = server.add_routes(services.clone()).serve_with_incoming(incoming);
@@ -401,12 +401,12 @@ fn start_links(
             }
         });
     }
+    // A witness has nowhere to report faults, so it probes only where it has a choice.
+    for address in health.addresses(is_node) {
+        tokio::spawn(health.clone().watch(address));
+    }
     for peer in peers {
-        // A witness has nowhere to report failed paths, and may not have access to every network.
-        if is_node {
-            tokio::spawn(probe::watch(peer.clone(), events.clone()));
-        }
-        tokio::spawn(links.clone().call(peer));
+        tokio::spawn(links.clone().call(peer, health.clone()));
     }
     Ok(links)
 }

@@ -23,8 +23,7 @@ const RETRY: Duration = Duration::from_secs(1);
 struct FollowState {
     last_reported: ReportedDecisions,
     members: BTreeMap<NodeName, ReportedPresence>,
-    /// The addresses at which members were reported unreachable.
-    silent: BTreeMap<NodeName, Vec<String>>,
+    bad_links: BTreeMap<NodeName, Vec<gemel_peer::health::BadLink>>,
     /// The generation of the certificate authority.
     generation: Option<u32>,
 }
@@ -57,7 +56,7 @@ impl Control {
 
     async fn follow_once(&self, quorum: &QuorumHandle, done: &mut FollowState) {
         self.members.report_members(&quorum.status(), &mut done.members);
-        self.members.report_links(&quorum.status(), &mut done.silent);
+        self.members.report_links(&quorum.status(), &mut done.bad_links);
         self.members.report_decisions(&quorum.state(), &mut done.last_reported);
         let generation = quorum.state().authority().generation;
         if done.generation.replace(generation).is_some_and(|before| before < generation) {

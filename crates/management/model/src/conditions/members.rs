@@ -3,6 +3,7 @@
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_message::{Message, message};
+use gemel_peer::health::{BadLink, Fault};
 use gemel_peer::quorum::{PeerStatus, QuorumStatus};
 use gemel_rpc::management::{Attention, Severity};
 
@@ -67,7 +68,7 @@ impl NodeView<'_> {
                 let action = message!("action-restore-vote", name);
                 items.push(Kind::VoteLost.item(Severity::Warning, name.as_str(), message, action));
             }
-            items.extend(link_alert(own, peer));
+            items.extend(lost_link_alert(own, peer).into_iter().chain(degraded_link_alert(own, peer)));
         }
         items
     }
@@ -112,15 +113,56 @@ pub fn member_name(kind: SeatKind, name: &NodeName) -> Message {
     }
 }
 
-/// The alert for a member that is reachable over only some of its links, as seen from node `own`. The other end may see
+/// What is wrong with a link that is still up.
+pub fn link_fault(BadLink { address, fault, .. }: &BadLink) -> Option<Message> {
+    match *fault {
+        Fault::Loss { outbound_percent: outbound, inbound_percent: inbound } => {
+            Some(message!("link-fault-loss", address, outbound, inbound))
+        }
+        Fault::Delay(delay) => {
+            Some(message!("link-fault-delay", address, milliseconds = delay.as_millis() as u64))
+        }
+        Fault::SmallPackets { max_bytes: bytes } => {
+            Some(message!("link-fault-small-packets", address, bytes))
+        }
+        Fault::Queue | Fault::Silent => None,
+    }
+}
+
+/// The addresses at which a member does not answer, although it does at another.
+pub fn silent_addresses(links: &[BadLink]) -> Vec<String> {
+    links.iter().filter(|link| link.fault == Fault::Silent).map(|link| link.address.clone()).collect()
+}
+
+/// The alert for a member that is reachable over only one of its two links, as seen from node `own`. The other end may see
 /// it differently.
-fn link_alert(own: &str, peer: &PeerStatus) -> Option<Attention> {
-    let PeerStatus { kind, name, silent_addresses: silent, links_left, .. } = peer;
-    if !peer.is_reachable || silent.is_empty() {
+fn lost_link_alert(own: &str, peer: &PeerStatus) -> Option<Attention> {
+    let (member, addresses) =
+        (member_name(peer.kind, &peer.name), silent_addresses(&peer.bad_links).join(", "));
+    if !peer.is_reachable || addresses.is_empty() {
         return None;
     }
-    let (member, addresses) = (member_name(*kind, name), silent.join(", "));
-    let message = message!("status-link-lost", member, node = own, addresses, links = links_left);
-    let item = Kind::LinkLost.item(Severity::Warning, name.as_str(), message, message!("action-repair-link"));
+    let message = message!("status-link-lost", member, node = own, addresses, links = 1);
+    let item =
+        Kind::LinkLost.item(Severity::Warning, peer.name.as_str(), message, message!("action-repair-link"));
+    Some(Attention { node: own.to_owned(), ..item })
+}
+
+/// Also for a member that is unreachable, because the fault may be the reason.
+fn degraded_link_alert(own: &str, peer: &PeerStatus) -> Option<Attention> {
+    let (faults, avoided): (Vec<_>, Vec<_>) =
+        peer.bad_links.iter().filter_map(|link| Some((link_fault(link)?, link.is_avoided))).unzip();
+    let consequence = match avoided.into_iter().min()? {
+        true => message!("link-is-avoided"),
+        false => message!("link-is-not-avoided"),
+    };
+    let (member, faults) = (member_name(peer.kind, &peer.name), Message::clauses(faults));
+    let message = message!("status-link-degraded", member, node = own, faults, consequence);
+    let item = Kind::LinkDegraded.item(
+        Severity::Warning,
+        peer.name.as_str(),
+        message,
+        message!("action-repair-link"),
+    );
     Some(Attention { node: own.to_owned(), ..item })
 }

@@ -215,6 +215,7 @@ impl Mirrored {
             },
             keys,
             peer: peer.cloned().ok_or_else(|| message!("pair-peers-has-no-node"))?,
+            health: self.quorum.link_health(),
             listeners: listeners.map_err(Message::plain)?,
             tell_refused,
             timeout: self.timeouts.replica,

@@ -19,7 +19,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("redb", &[EDGE]),
     ("socket2", &[EDGE]),
     ("io_uring", &["disk"]),
-    ("libc", &["disk", "service", "mirror-stream", "node", "data-plane", "control", "cli", "load"]),
+    ("libc", &["disk", "service", "peer", "node", "data-plane", "control", "cli", "load"]),
     ("std::net", &[EDGE, "authentication"]),
     ("std::env", &[EDGE]),
     ("std::process", &[EDGE]),

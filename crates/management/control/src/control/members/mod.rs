@@ -17,7 +17,8 @@ use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
-use gemel_model::conditions::members::member_name;
+use gemel_model::conditions::members::{link_fault, member_name, silent_addresses};
+use gemel_peer::health::BadLink;
 use gemel_peer::quorum::{PeerStatus, QuorumStatus};
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{NodeState, WitnessState};
@@ -293,20 +294,21 @@ impl Members {
         }
     }
 
-    /// Reports the addresses at which a member has stopped or resumed responding since the last call.
+    /// Reports the faults of links that have begun or ended since the last call.
     pub(super) fn report_links(
         &self,
         status: &QuorumStatus,
-        last_reported: &mut BTreeMap<NodeName, Vec<String>>,
+        last_reported: &mut BTreeMap<NodeName, Vec<BadLink>>,
     ) {
-        for PeerStatus { kind, name, silent_addresses: silent, links_left, .. } in &status.peers {
-            let last_reported = last_reported.entry(name.clone()).or_default();
+        for PeerStatus { kind, name, bad_links, .. } in &status.peers {
+            let before = last_reported.insert(name.clone(), bad_links.clone()).unwrap_or_default();
+            let (silent, silent_before) = (silent_addresses(bad_links), silent_addresses(&before));
             let (lost, back) =
-                (addresses_not_in(silent, last_reported), addresses_not_in(last_reported, silent));
+                (addresses_not_in(&silent, &silent_before), addresses_not_in(&silent_before, &silent));
             let evidence = |addresses: &str| [("member", name.to_string()), ("at", addresses.to_owned())];
             if !lost.is_empty() {
                 let member = member_name(*kind, name);
-                let message = message!("member-link-lost", member, addresses = lost, links = links_left);
+                let message = message!("member-link-lost", member, addresses = lost, links = 1);
                 self.core.events.log_warning("link-lost", message, &evidence(&lost));
             }
             if !back.is_empty() {
@@ -314,7 +316,22 @@ impl Members {
                     message!("member-link-restored", member = member_name(*kind, name), addresses = back);
                 self.core.events.log_info("link-back", message, &evidence(&back));
             }
-            last_reported.clone_from(silent);
+            for link in bad_links {
+                let is_known = before
+                    .iter()
+                    .any(|old| old.address == link.address && old.fault.is_same_kind(link.fault));
+                if let Some(fault) = link_fault(link).filter(|_| !is_known) {
+                    let message = message!("member-link-degraded", member = member_name(*kind, name), fault);
+                    self.core.events.log_warning("link-degraded", message, &evidence(&link.address));
+                }
+            }
+            for BadLink { address, .. } in before.iter().filter(|link| link_fault(link).is_some()) {
+                if bad_links.iter().all(|link| link.address != *address) {
+                    let message =
+                        message!("member-link-recovered", member = member_name(*kind, name), address);
+                    self.core.events.log_info("link-recovered", message, &evidence(address));
+                }
+            }
         }
     }
 
