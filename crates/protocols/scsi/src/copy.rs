@@ -155,6 +155,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn check_copy(&self, initiator: &InitiatorPort, access: Access) -> Result<(), Failure> {
         self.sanitizer.check(access)?;
         self.check_not_suspended(access)?;
+        if self.deadlines.has_unsettled() {
+            return Err(Failure::NotServing);
+        }
         if access == Access::Write {
             self.check_writable()?;
             if self.is_read_only_for(&initiator.name) {
@@ -204,12 +207,12 @@ pub(super) type Piece<'a, D> = [(&'a LogicalUnit<D>, Extent); 2];
 
 /// The concurrent copies of one command. They have a task on each unit that they access, so a change on that unit stops
 /// them and waits for them.
-pub(super) struct ConcurrentCopies<'a, D> {
+pub(super) struct ConcurrentCopies<'a, D: BlockDevice + 'static> {
     context: &'a Context<'a>,
     /// The unit that received the command.
     unit: &'a LogicalUnit<D>,
     initiator: &'a InitiatorPort,
-    tasks: Vec<([u8; 16], Task)>,
+    tasks: Vec<(Rc<LogicalUnit<D>>, Task)>,
     /// Held while copying data that cannot be shared, which costs memory and takes disk time from hosts.
     data_lock: Mutex<()>,
 }
@@ -226,7 +229,7 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
     /// Enters a unit's task set, if the initiator may still access the unit.
     pub(super) async fn enter(&mut self, unit: &LogicalUnit<D>) -> Result<(), Failure> {
         let naa = unit.identity().naa();
-        if self.tasks.iter().any(|(known, _)| *known == naa) {
+        if self.tasks.iter().any(|(known, _)| known.identity().naa() == naa) {
             return Ok(());
         }
         self.unit.copy_target(self.initiator, &naa).ok_or_else(unreachable_target)?;
@@ -235,18 +238,18 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
         task.start().await;
         task.set_uses_device();
         task.set_conflicts();
-        self.tasks.push((naa, task));
+        self.tasks.push((unit.shared(), task));
         Ok(())
     }
 
     /// Waits until the host's other paths allow the copies to write. They have entered their destinations.
     async fn claim(&self, copies: &[SegmentCopy<D>]) -> Result<(), Failure> {
         let path = self.unit.host_path(self.context.nexus()).ok_or(Failure::Aborted)?;
-        for (naa, task) in &self.tasks {
-            let written = copies.iter().filter(|copy| copy.destination.identity().naa() == *naa);
-            if let Some(first) = written.clone().next() {
-                let blocks = Blocks::around(written.map(|copy| copy.to));
-                first.destination.claim(self.context, (task, &path), blocks).await?;
+        for (unit, task) in &self.tasks {
+            let written =
+                copies.iter().filter(|copy| copy.destination.identity().naa() == unit.identity().naa());
+            if written.clone().next().is_some() {
+                unit.claim(self.context, (task, &path), Blocks::around(written.map(|copy| copy.to))).await?;
             }
         }
         Ok(())
@@ -317,6 +320,14 @@ impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
     }
 }
 
+impl<D: BlockDevice + 'static> Drop for ConcurrentCopies<'_, D> {
+    fn drop(&mut self) {
+        if self.context.task.is_cut_off() {
+            self.tasks.iter().for_each(|(unit, task)| unit.hold_until_settled(task.state()));
+        }
+    }
+}
+
 /// Maps a full or busy task set to a result. If nothing has been copied yet, the host can resend the whole command.
 /// Later it cannot, because segments may depend on what earlier ones wrote.
 fn as_refusal(refused: Failure, is_blank: bool) -> Failure {
@@ -366,6 +377,7 @@ pub(super) const COPY_MANAGER: NexusId = NexusId(u64::MAX);
 mod tests {
     use super::*;
     use crate::command::{Response, Status};
+    use crate::deadline::tests::tenths_until_busy;
     use crate::testing::{Bench, MemoryDevice, good, poll, run, sense_of};
 
     /// Lets initiators reach one other unit.
@@ -420,6 +432,25 @@ mod tests {
 
     fn own(bench: &Bench) -> [u8; 16] {
         bench.unit.identity().naa()
+    }
+
+    #[test]
+    fn a_copy_that_is_cut_off_holds_its_destination_until_it_is_settled() {
+        let other = Bench::second();
+        let bench = Bench::with_copies(512, Rc::new(Reach(other.unit.clone(), own(&other))));
+        let list = list(1, &[own(&bench), own(&other)], &[(0, 1, 1, 0, 5)]);
+        let device = other.device.state();
+        for flag in [&bench.cluster.is_store_stuck, &device.held, &device.has_unsettled_write] {
+            flag.set(true);
+        }
+        tenths_until_busy(&bench, &mut bench.begin(bench.nexus, 1, &cdb(&list), &list)).unwrap();
+        device.held.set(false);
+        let read = || other.send(&[0x08, 0, 0, 5, 1, 0]).status;
+        assert_eq!(read(), Status::Busy);
+        assert!(other.unit.check_copy(&crate::testing::nexus(1).initiator, Access::Read).is_err());
+        device.has_unsettled_write.set(false);
+        other.runtime.poll();
+        assert_eq!(read(), Status::Good);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! A command that has waited for [`LogicalUnit::answer_time`] on such a node is *cut off*. Its execution is dropped, so it
 //! appends nothing more, and the host is told to retry. What it has appended may still become durable. Until that is decided,
-//! the unit holds all writes, and the reads of those blocks. So no host sees the write take effect late (I16), and retries use
+//! the unit holds all writes, and the reads of those blocks, or all reads after a read. So no host sees the write take effect late (I16), and retries use
 //! no memory in the store.
 //!
 //! Slow is not dead: a node that makes progress cuts nothing off, however long its queue. If stalls end by themselves and
@@ -48,9 +48,15 @@ pub(super) struct TaskDeadline {
     /// Present while its execution may be dropped.
     waker: RefCell<Option<Waker>>,
     is_cut_off: Cell<bool>,
+    /// It neither changes blocks nor holds memory.
+    pub(super) is_flush: Cell<bool>,
 }
 
 impl Task {
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.state().deadline.is_cut_off.get()
+    }
+
     /// Polls `execution` to its end, or yields `None` if the task is cut off. The caller must then drop it.
     pub(super) fn unless_cut_off<F: Future>(
         &self,
@@ -141,7 +147,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             let Some(waker) = task.deadline.waker.take() else { continue };
             task.deadline.is_cut_off.set(true);
             waker.wake();
-            self.hold_until_settled(task);
+            if !task.deadline.is_flush.get() {
+                self.hold_until_settled(task);
+            }
         }
     }
 
@@ -155,6 +163,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if unsettled.len() > 1 {
             return;
         }
+        // The backlog of a limited volume would otherwise be answered a few commands at a time.
+        self.revoke_permits(|_| true);
         let (unit, detached) = (self.shared(), self.deadlines.detached.wait());
         self.services.runtime.spawn(Box::pin(async move {
             let settled = pin!(async {
@@ -174,6 +184,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 }
 
 impl Deadlines {
+    pub(super) fn has_unsettled(&self) -> bool {
+        !self.unsettled.borrow().is_empty()
+    }
+
     /// Ends the hold. The next serving node settles the writes before it runs a command.
     pub(super) fn device_detached(&self) {
         self.unsettled.take();

@@ -30,11 +30,17 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             self.claim_own(context, blocks).await?;
         }
         let execution = pin!(self.dispatch(context, kind, command));
-        match kind {
-            // It goes on in the background, whatever happens to its command.
-            Kind::Sanitize => execution.await,
-            _ => context.task.unless_cut_off(execution).await.unwrap_or(Err(Failure::NotServing)),
+        if kind == Kind::Sanitize {
+            // It goes on in the background, so only its wait can be cut off.
+            return execution.await;
         }
+        context.task.state().deadline.is_flush.set(kind == Kind::SynchronizeCache);
+        context.task.unless_cut_off(execution).await.unwrap_or_else(|| {
+            if kind == Kind::PersistentReserveOut {
+                self.undo_unfinished_save();
+            }
+            Err(Failure::NotServing)
+        })
     }
 
     /// The checks that precede every command. A command that passes them must begin at once.

@@ -91,7 +91,8 @@ impl HostProbe {
         (self.0.awaited.load(SeqCst) <= generation.0).then(|| self.request(true))
     }
 
-    pub(crate) fn request(&self, is_awaited: bool) -> ProbeRequest {
+    /// Requests a new probe.
+    pub fn request(&self, is_awaited: bool) -> ProbeRequest {
         let generation = Generation::begin();
         self.0.requested.store(generation.0, SeqCst);
         if is_awaited {

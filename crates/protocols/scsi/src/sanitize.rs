@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::select;
 
 use super::cdb::Cdb;
 use super::command::{Failure, Outcome, Reply, joined, total_length};
@@ -160,9 +160,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             // Without IMMED, wait for the end. Aborting the task ends the wait but not the operation.
             let ended = pin!(self.sanitizer.ended());
             let aborted = pin!(context.task.aborted());
-            if let Either::Right(_) = select(ended, aborted).await {
-                return Err(Failure::Aborted);
-            }
+            context.task.unless_cut_off(pin!(select(ended, aborted))).await.ok_or(Failure::NotServing)?;
             context.check_aborted()?;
             self.sanitizer.check(Access::Write)?;
         }

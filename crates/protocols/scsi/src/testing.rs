@@ -338,6 +338,12 @@ impl Bench {
         Self::build(identity(), device, Rc::new(Volatile), copies, &PersistedReservations::default())
     }
 
+    /// A unit with another identity.
+    pub(super) fn second() -> Self {
+        let (identity, device) = (Identity { uuid: [0x77; 16], ..identity() }, MemoryDevice::new(512, 4096));
+        Self::build(identity, device, Rc::new(Volatile), Rc::new(NoOtherUnits), &Default::default())
+    }
+
     /// The serving node of a pair, with portal group 1. Hosts may move the unit.
     pub(super) fn pair() -> Self {
         Self::pair_with(Rc::new(Volatile), &PersistedReservations::default())

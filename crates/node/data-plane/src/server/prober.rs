@@ -44,15 +44,13 @@ impl Prober {
                 self.attempt = None;
                 return None;
             };
-            let attempt = self.attempt.get_or_insert(Attempt {
-                generation: request.generation,
-                sent_bytes,
-                began: now,
-            });
-            let new_bytes = sent_bytes - attempt.sent_bytes;
-            if new_bytes == 0 {
+            let Some(attempt) = self.attempt.as_ref().filter(|attempt| sent_bytes > attempt.sent_bytes)
+            else {
+                // The connection may stay idle for any time, so an attempt begins only with its first byte.
+                self.attempt = Some(Attempt { generation: request.generation, sent_bytes, began: now });
                 return request.is_awaited.then_some(Need::Bytes);
-            }
+            };
+            let new_bytes = sent_bytes - attempt.sent_bytes;
             if unacknowledged_bytes(stream).is_none_or(|bytes| bytes >= new_bytes) {
                 let waited = now.since(attempt.began);
                 return request.is_awaited.then_some(Need::Look(if waited < USUAL_WAIT {
@@ -76,3 +74,29 @@ fn unacknowledged_bytes(stream: &TcpStream) -> Option<u64> {
 
 /// A round trip to a host is shorter, and a timer longer. So the transport looks in every turn of its thread for this long.
 const USUAL_WAIT: Duration = Duration::from_micros(500);
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_acknowledgement_confirms_a_path_and_idle_time_does_not_delay_the_look_for_it() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        // The host reads nothing, so the last bytes stay unacknowledged.
+        let sent = std::iter::from_fn(|| stream.write(&[0; 4096]).ok()).sum::<usize>() as u64;
+        let (stream, probe) = (TcpStream::from_std(stream).unwrap(), HostProbe::at_login());
+        let (mut prober, later) = (Prober::new(probe.clone()), Instant(60_000_000_000));
+        probe.request(true);
+        for now in [Instant(0), later] {
+            assert!(matches!(prober.poll(&stream, 0, now), Some(Need::Bytes)));
+        }
+        assert!(matches!(prober.poll(&stream, 2, later), Some(Need::Look(Duration::ZERO))));
+        assert!(probe.pending().is_some());
+        // All bytes count as sent since the request now, and the host has the first of them.
+        assert!(prober.poll(&stream, sent, later).is_none() && probe.pending().is_none());
+    }
+}

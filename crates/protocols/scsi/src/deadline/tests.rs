@@ -19,7 +19,7 @@ fn stalled_write(bench: &Bench) -> Execution {
 }
 
 /// Lets time pass until the command is answered with BUSY, for a minute at most. Returns the tenths of a second.
-fn tenths_until_busy(bench: &Bench, execution: &mut Execution) -> Option<u32> {
+pub(crate) fn tenths_until_busy(bench: &Bench, execution: &mut Execution) -> Option<u32> {
     (0..600).find(|_| {
         let response = poll(execution, 1);
         bench.runtime.now.update(|now| now.after(Duration::from_millis(100)));
@@ -66,6 +66,27 @@ pub(crate) fn no_command_sees_a_write_take_effect_after_its_answer() {
     bench.device.state().has_unsettled_write.set(false);
     bench.runtime.poll();
     good(&run(retry).unwrap());
+}
+
+#[test]
+fn a_flush_that_is_cut_off_holds_nothing_up() {
+    let bench = Bench::new();
+    bench.cluster.is_store_stuck.set(true);
+    bench.device.state().held.set(true);
+    tenths_until_busy(&bench, &mut bench.begin(bench.nexus, 1, &[0x35, 0, 0, 0, 0, 0, 0, 0, 0, 0], &[]))
+        .unwrap();
+    bench.device.state().held.set(false);
+    good(&bench.send(&[0x08, 0, 0, 0, 1, 0]));
+}
+
+#[test]
+fn a_deposed_node_answers_a_sanitize_that_hangs() {
+    let bench = Bench::pair();
+    bench.device.state().held.set(true);
+    let mut sanitize = bench.begin(bench.nexus, 1, &[0x48, 0x02, 0, 0, 0, 0, 0, 0, 0, 0], &[]);
+    assert!(poll(&mut sanitize, 1).is_none());
+    bench.cluster.may_serve.set(false);
+    assert!(tenths_until_busy(&bench, &mut sanitize).is_some_and(|tenths| tenths < 30));
 }
 
 #[test]

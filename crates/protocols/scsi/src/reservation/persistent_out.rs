@@ -108,6 +108,16 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.services.reservations.save(state).await
     }
 
+    /// Saves the state in force, because the save of a command that was cut off may still be committed.
+    pub(crate) fn undo_unfinished_save(&self) {
+        let unit = self.shared();
+        self.services.runtime.spawn(Box::pin(async move {
+            if let Err(error) = unit.save_reservations_after(|| ()).await {
+                tracing::warn!(volume = unit.identity().volume, %error, "reservations not saved again");
+            }
+        }));
+    }
+
     async fn save(&self, state: PersistedReservations) -> Result<(), Failure> {
         self.services.reservations.save(state).await.map_err(|error| {
             tracing::error!(volume = self.identity().volume, %error, "reservations not saved");

@@ -263,6 +263,25 @@ impl ReservationStore for Kept {
 }
 
 #[test]
+fn a_change_of_reservations_that_is_cut_off_does_not_stay_committed() {
+    let store = Rc::new(Kept::default());
+    let bench = Bench::pair_with(store.clone(), &PersistedReservations::default());
+    let (register, list) = ([0x5f, 6, 0, 0, 0, 0, 0, 0, 24, 0], |key| [[0; 8], [key; 8], [0; 8]].concat());
+    bench.send_data(&register, &list(1));
+    store.held.set(true);
+    let mut change = bench.begin(bench.nexus, 1, &register, &list(2));
+    assert!(poll(&mut change).is_pending());
+    bench.cluster.may_serve.set(false);
+    crate::deadline::tests::tenths_until_busy(&bench, &mut change).unwrap();
+    drop(change);
+    // The quorum returns, and commits something else than is in force.
+    let in_force = store.saved.take();
+    store.held.set(false);
+    bench.runtime.poll();
+    assert!(*store.saved.borrow() == in_force && in_force.registrations.len() == 1);
+}
+
+#[test]
 pub(crate) fn registrations_survive_without_aptpl_and_bind_at_the_next_node() {
     let store = Rc::new(Kept::default());
     let (first, second) = (Bench::pair_with(store.clone(), &PersistedReservations::default()), Bench::pair());
