@@ -26,6 +26,7 @@ node-address-failed = { $address }: { $reason }
 forward-node-unreachable = node { $node } must handle this request but is unreachable ({ $reasons }): check its state with `gemel cluster show`
 node-status-query-failed = cannot get the status of node { $node }: { $error }
 node-status-query-timed-out = node { $node } is not responding
+node-answer-timed-out = node { $node } has stopped responding
 node-scrub-request-failed = cannot start a scrub on node { $node }: { $error }
 
 ## Pool recreation

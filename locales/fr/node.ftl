@@ -26,6 +26,7 @@ node-address-failed = { $address } : { $reason }
 forward-node-unreachable = le nœud { $node } doit traiter cette requête, mais il est injoignable ({ $reasons }) : vérifier son état avec `gemel cluster show`
 node-status-query-failed = impossible d’obtenir l’état du nœud { $node } : { $error }
 node-status-query-timed-out = le nœud { $node } ne répond pas
+node-answer-timed-out = le nœud { $node } ne répond plus
 node-scrub-request-failed = impossible de lancer une vérification sur le nœud { $node } : { $error }
 
 ## Recréation du pool

@@ -1,9 +1,12 @@
 //! Clients for the other node's management service. Requests that only that node can handle are forwarded to it.
+//!
+//! Every call has a deadline for its response. Pings end all calls and streams of a connection whose other end is silent. A stream
+//! that must keep answering is read with [`next_answer`].
 
 use std::time::Duration;
 
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Status, Streaming};
 
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
@@ -91,8 +94,20 @@ impl PeerClients {
     }
 
     async fn connect(&self, name: &NodeName, address: &str) -> Result<Channel, Message> {
-        dial(&self.keys, (name, SeatKind::Node), address, |endpoint| endpoint.timeout(CALL_TIMEOUT)).await
+        dial(&self.keys, (name, SeatKind::Node), address, |endpoint| with_deadlines(endpoint, CALL_TIMEOUT))
+            .await
     }
+}
+
+/// The next message of a node's response stream, with the deadline of a call.
+pub async fn next_answer<T>(node: &NodeName, answers: &mut Streaming<T>) -> Result<Option<T>, Status> {
+    let late = |_| rpc::error::status(Code::DeadlineExceeded, message!("node-answer-timed-out", node));
+    tokio::time::timeout(CALL_TIMEOUT, answers.message()).await.map_err(late)?
+}
+
+/// The timeout of a call ends with its response headers, so a stream relies on the pings. None is sent while data arrives.
+fn with_deadlines(endpoint: Endpoint, timeout: Duration) -> Endpoint {
+    endpoint.timeout(timeout).http2_keep_alive_interval(timeout / 12).keep_alive_timeout(timeout / 3)
 }
 
 /// A request marked as forwarded, so that it is not forwarded again.
@@ -117,3 +132,19 @@ const FORWARDED_KEY: &str = "gemel-passed-on";
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a status query.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_connection_ends_before_its_calls_time_out() {
+        // The kernel accepts the connection, as that of a paused node does.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let mut client =
+            rpc::client(with_deadlines(endpoint, Duration::from_secs(6)).connect().await.unwrap());
+        let failure = client.get_status(messages::GetStatusRequest {}).await.unwrap_err();
+        assert!(format!("{failure:?}").contains("KeepAliveTimedOut"), "{failure:?}");
+    }
+}

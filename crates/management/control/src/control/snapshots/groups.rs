@@ -26,7 +26,7 @@ use gemel_jobs::group_rollback::abridged;
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{EngineError, Request};
 use gemel_node::importing::check_snapshot;
-use gemel_node::peer_clients::forwarded;
+use gemel_node::peer_clients::{forwarded, next_answer};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CreateSnapshotGroupRequest, JoinSnapshotGroupRequest, JoinSnapshotGroupResponse, ListSnapshotsResponse,
@@ -224,7 +224,7 @@ impl Snapshots {
         let ours = self.take_own_snapshots(members, &group, number, Some(in_step));
         let theirs = async move {
             loop {
-                match answers.message().await {
+                match next_answer(other, &mut answers).await {
                     Ok(Some(JoinSnapshotGroupResponse { taken: Some(taken) })) => return Ok(taken.snapshots),
                     Ok(Some(_)) => drop(arrived.unbounded_send(())),
                     Ok(None) => {
