@@ -24,6 +24,12 @@ pub struct StreamId {
     pub number: u64,
 }
 
+impl StreamId {
+    /// Older than every stream. A [`ToReplica::Begin`] with it is a probe: it changes nothing, and its [`FromReplica::Fenced`] tells
+    /// that the replica has handled the volume's earlier messages.
+    pub const PROBE: Self = Self { epoch: 0, number: 0 };
+}
+
 /// A message from a volume's primary to its replica.
 #[derive(Clone, Debug)]
 pub enum ToReplica {

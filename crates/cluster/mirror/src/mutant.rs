@@ -72,5 +72,7 @@ seeded_bugs! {
         HealStale,
         /// A snapshot's block is repaired with the block's current content.
         HistoryHealedWithNewest,
+        /// A node that prepares to serve forgets a newer stream that begins meanwhile.
+        NewerStreamForgotten,
     }
 }

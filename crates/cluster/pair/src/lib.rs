@@ -3,8 +3,8 @@
 //!
 //! One `LocalReplica` per volume follows the control state and does what `cluster::role` decides: open the volume in a new
 //! epoch, continue into the next one, or stop. This crate decides what to propose, and when:
-//! - A primary that has received nothing from its replica for [`Timeouts::replica`] shrinks the in-sync set. Any reply
-//!   counts, and so does a heartbeat on a slow link.
+//! - A primary shrinks the in-sync set when a request has been silent for [`Timeouts::replica`]. One that waits in a moving
+//!   queue is not silent.
 //! - A primary that has had no lease for [`Timeouts::isolation`] detaches its hosts, because the peer may be serving.
 //! - An in-sync node whose primary has been down for [`Timeouts::primary`] promises the next epoch, which freezes its
 //!   copy, and takes over. It waits longer while the link is flooded.

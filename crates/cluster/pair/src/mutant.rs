@@ -36,5 +36,7 @@ seeded_bugs! {
         CommonPointIgnored,
         /// Holes are forgotten before the peer has them.
         SettledTooEarly,
+        /// Data that reaches the peer for any volume counts as an answer to every request.
+        AnyTrafficAnswers,
     }
 }

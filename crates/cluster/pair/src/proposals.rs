@@ -185,9 +185,10 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let serving = self.serving.borrow();
         let serving = serving.as_ref()?;
         let since = |since: Instant| now.since(since.max(serving.since));
-        // A replica that is working through a long queue has not timed out.
-        let last_contact = serving.answered_at.max(node.heartbeat_at.get());
-        let silent_since = serving.mirror.silent_since().map(|owed| owed.max(last_contact));
+        let silent_since = match mutant::is(Mutant::AnyTrafficAnswers) {
+            true => serving.mirror.waiting_since().map(|owed| owed.max(node.heartbeat_at.get())),
+            false => serving.mirror.silent_since(),
+        };
         Some(if node.services.cluster.stores().1 == StoreHealth::Gone {
             PeerReplica::Lost
         } else if let Some(refused) = &serving.refused {
@@ -196,7 +197,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             // There is time to dial again, unless hosts have waited for long on the lost connection.
             let is_long =
                 |owed: &Instant| since(*owed) >= node.services.timeouts.replica * LONG_WAIT_TIMEOUTS;
-            let owed = serving.mirror.silent_since().map(|owed| owed.max(serving.answered_at));
+            let owed = serving.mirror.waiting_since();
             PeerReplica::Silent(since(owed.filter(is_long).map_or(unlinked, |owed| owed.min(unlinked))))
         } else if serving.mirror.behind().is_some() {
             PeerReplica::Behind

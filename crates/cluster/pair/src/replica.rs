@@ -83,8 +83,6 @@ pub(super) struct Serving<S: Restore + 'static> {
     pub(super) catching_up: CatchingUp,
     /// The replicas may differ in the writes that were in flight when this epoch began.
     pub(super) is_unsettled: bool,
-    /// When the replica last replied.
-    pub(super) answered_at: Instant,
     /// Streams restarted after a timeout since the replica was last in the in-sync set.
     pub(super) restarts: u32,
     /// Since when the replica has been complete without being in the in-sync set.
@@ -219,8 +217,11 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             }
             self.attach_hosts(&node).await;
             self.tell_settled(&node);
-            self.decide(&node).await;
             let timeouts = &node.services.timeouts;
+            if let Some(mirror) = self.mirror() {
+                mirror.poll_deadlines(node.heartbeat_at.get(), timeouts.replica);
+            }
+            self.decide(&node).await;
             // Wake early enough to notice in time a write that starts now and gets no reply.
             let pause = if self.is_idle(&node) { timeouts.replica / 2 } else { timeouts.tick };
             drop(node);
@@ -294,12 +295,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     }
 
     pub(super) fn received(&self, answer: FromReplica) {
-        let mirror = self.serving.borrow_mut().as_mut().map(|serving| {
-            serving.answered_at = self.runtime.now();
-            serving.mirror.clone()
-        });
-        let event = mirror.and_then(|mirror| mirror.received(answer));
-        let Some(event) = event else { return };
+        let Some(event) = self.mirror().and_then(|mirror| mirror.received(answer)) else { return };
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             let at = self.runtime.now();
             let fenced_since = serving.refused.as_ref().and_then(|refused| refused.fenced_since);
@@ -533,7 +529,6 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             is_resyncing: Rc::default(),
             catching_up: CatchingUp::default(),
             is_unsettled: is_both && !is_settled,
-            answered_at: self.runtime.now(),
             restarts: 0,
             complete_since: None,
             unpermitted_since: None,

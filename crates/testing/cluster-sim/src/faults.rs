@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::links::Quality;
-use super::{Cluster, Feature, NAMES, VOLUMES, WITNESS, growth, identity, micros, name, planned};
+use super::{Cluster, Feature, NAMES, VOLUMES, WITNESS, growth, identity, micros, name, planned, progress};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::VolumeId;
 use gemel_disk::{DiskErrorKind, Operation};
@@ -39,6 +39,7 @@ pub(super) async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) 
             degrade_link(cluster, node, Quality::Flooded { queue: micros(3000 << random.below(4)) }).await;
         }
         Some(Feature::Crashes) => crash(cluster, node).await?,
+        Some(Feature::Stalls) if random.below(3) == 0 => progress::move_to_hanging_node(cluster).await,
         Some(Feature::Stalls) if random.below(3) > 0 => cluster.set_paused(member, true),
         Some(Feature::Stalls) => {
             // All disks of a node are slow at once.

@@ -65,6 +65,10 @@ pub(super) enum Feature {
     LossyLinks,
     /// Other traffic keeps a long queue in front of a link.
     FloodedLinks,
+    /// The cluster has to recover after each fault.
+    Recoveries,
+    /// A replica leaves some requests unanswered.
+    LostReplies,
 }
 
 /// Features with their chances in percent.
@@ -109,6 +113,8 @@ pub(super) const ALL: &Chances = &[
     (Feature::SlowLinks, 35),
     (Feature::LossyLinks, 35),
     (Feature::FloodedLinks, 35),
+    (Feature::Recoveries, 30),
+    (Feature::LostReplies, 20),
 ];
 
 /// The features of a seed, and those that they need.
@@ -151,6 +157,7 @@ pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercis
             Feature::SlowLinks => "slow links",
             Feature::LossyLinks => "packets lost",
             Feature::FloodedLinks => "floods noticed",
+            Feature::LostReplies => "replies lost",
             _ => return true,
         })
     };

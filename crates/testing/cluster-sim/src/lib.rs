@@ -15,6 +15,7 @@
 //! - [`reservations`]: persistent reservations are linearizable and fence preempted hosts;
 //! - [`snapshots`]: a snapshot shows one point in time and never changes;
 //! - [`replication`]: a third site shows only states that its source had;
+//! - [`progress`]: once the faults stop, every volume gets back in sync under load;
 //! - at the end of a run, the cluster recovers unaided, every volume is served, and both replicas are equal.
 
 #![cfg(test)]
@@ -39,6 +40,7 @@ mod migration;
 mod mutants;
 mod pairing;
 mod pool;
+mod progress;
 mod redundancy;
 mod rotation;
 

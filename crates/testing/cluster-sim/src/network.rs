@@ -24,7 +24,7 @@ use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::format;
 use gemel_cluster::versions::{Protocol, SupportedVersions};
-use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
+use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, StreamId, ToReplica};
 use gemel_store::Store;
 
 /// The state of the links, and the open connections.
@@ -257,7 +257,9 @@ enum Reply {
 
 impl ReplicaLink for MirrorConnection {
     fn send(&self, message: ToReplica) {
-        if let ToReplica::Begin { volume, stream } = message {
+        if let ToReplica::Begin { volume, stream } = message
+            && stream != StreamId::PROBE
+        {
             self.ends[0].cluster.check_epoch(&self.ends[0], volume, stream.epoch);
         }
         if !self.is_broken.get() {
@@ -388,7 +390,9 @@ fn connect(
     let stream = peer_data.node.accept(move |answer| {
         let replica = &answering.ends[1];
         replica.cluster.check_promise(replica.index, &answer);
-        answering.reply(Reply::Answer(answer));
+        if !replica.cluster.loses(&answer) {
+            answering.reply(Reply::Answer(answer));
+        }
     });
     peer.world.spawn(Box::pin(wire.clone().carry_messages(at_replica, stream)));
     data.node.connected(wire.clone());
@@ -409,7 +413,7 @@ async fn next_to_arrive<T>(
     Some(in_transit.remove(first))
 }
 
-fn short(answer: &FromReplica) -> String {
+pub(super) fn short(answer: &FromReplica) -> String {
     format!("{answer:?}").chars().take(120).collect()
 }
 

@@ -24,7 +24,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::Transition;
-use gemel_mirror::FromReplica;
+use gemel_mirror::{FromReplica, StreamId};
 use gemel_testkit::linearizability::{Action, Event, first_contradiction};
 
 /// The history of all host commands.
@@ -295,6 +295,9 @@ impl Cluster {
     /// even in a later incarnation (I6).
     pub(super) fn check_promise(&self, node: usize, answer: &FromReplica) {
         let (volume, stream) = answer.belongs_to();
+        if stream == StreamId::PROBE {
+            return self.count_event("probes answered");
+        }
         let mut promised = self.oracle.promised.borrow_mut();
         let known = promised.entry((node, volume)).or_default();
         let takes = matches!(

@@ -110,6 +110,10 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
         cluster.check()?;
         inject_fault(&cluster, failing).await?;
         repair_some(&cluster)?;
+        if cluster.has(Feature::Recoveries) {
+            cluster.clock.sleep(micros(random.below(40_000))).await;
+            super::progress::recover(&cluster).await?;
+        }
     }
     cluster.has_faults.set(false);
     finish(cluster, hosts).await
@@ -388,6 +392,9 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "stalls",
     "stalls of all disks",
     "streams fenced",
+    "probes answered",
+    "moves to a node that hangs",
+    "recoveries between faults",
 ];
 
 #[test]

@@ -15,8 +15,8 @@
 //! snapshots with the same content.
 
 use bytes::Bytes;
-use futures::channel::oneshot;
 
+use super::requests::ReadKind;
 use super::stream::PrimaryVolume;
 use crate::message::ToReplica;
 use crate::views::block_at;
@@ -63,8 +63,8 @@ impl<S: Restore + 'static> PrimaryVolume<S> {
             if !self.is_in_sync_at(address) {
                 return Err(lost);
             }
-            let (sender, answer) = oneshot::channel();
-            let watch = self.healing.watch((address, 1), Some(self.runtime.now()), Some(sender));
+            let watch = self.healing.watch(address, 1);
+            let answer = watch.expect(ReadKind::Fetch, self.runtime.now());
             let (volume, number) = (self.volume, watch.number);
             self.send(|stream| ToReplica::Fetch { volume, stream, number, address });
             let Ok(Some(block)) = answer.await else { return Err(lost) };
@@ -105,8 +105,8 @@ impl<S: Restore + 'static> PrimaryVolume<S> {
         if !self.is_streaming_to_whole_replica() {
             return Err(lost);
         }
-        let (sender, answer) = oneshot::channel();
-        let watch = self.healing.watch((address, 1), Some(self.runtime.now()), Some(sender));
+        let watch = self.healing.watch(address, 1);
+        let answer = watch.expect(ReadKind::Fetch, self.runtime.now());
         let number = watch.number;
         self.send(|stream| ToReplica::FetchAt { volume, stream, number, at, address });
         let Ok(Some(block)) = answer.await else { return Err(lost) };
@@ -129,7 +129,7 @@ impl<S: SnapshotStore + 'static> PrimaryVolume<S> {
             if !self.is_in_sync_at(address) {
                 return; // the replica will ask again
             }
-            let watch = self.healing.watch((address, 1), Some(self.runtime.now()), None);
+            let watch = self.healing.watch(address, 1);
             let Ok(blocks) = self.local.read(volume, address, 1).await else { return };
             let Some(data) = blocks.into_iter().next() else { return };
             if watch.is_changed() || !self.is_in_sync_at(address) {
@@ -145,8 +145,7 @@ impl<S: SnapshotStore + 'static> PrimaryVolume<S> {
 
     /// Sends a snapshot's block that the replica cannot read.
     pub(super) async fn repair_at(&self, at: Version, address: BlockAddress) {
-        let (volume, _watch) =
-            (self.volume, self.healing.watch((address, 1), Some(self.runtime.now()), None));
+        let (volume, _watch) = (self.volume, self.healing.watch(address, 1));
         let Some(data) = block_at(&*self.local, volume, Some(at), address).await else {
             // The snapshot's block may be lost here too, while the current block is still readable.
             return self.repair(address).await;

@@ -24,6 +24,7 @@
 //! replica has not responded), the limit on appends in flight (`iscsi`'s budget), and the stream's transport.
 
 pub(super) mod chain;
+mod deadlines;
 mod healing;
 mod requests;
 pub(super) mod resync_target;
@@ -34,16 +35,17 @@ pub(super) mod window;
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use self::chain::{Chain, Requirement};
 use self::healing::damaged;
-use self::requests::{Healing, ResyncRequests};
+use self::requests::Healing;
 use self::stream::{MirrorEvent, PrimaryVolume, ReplicaLink, Stream};
 use self::window::{Window, WindowLimits};
 use crate::coverage::{CoverageStep, StoredVersions};
-use crate::message::{FromReplica, ToReplica};
+use crate::message::{FromReplica, StreamId, ToReplica};
 use crate::mutant::{self, Mutant};
 use gemel_base::histogram::Histogram;
 use gemel_base::read_plan::{self, Fetched, ReadMode};
@@ -91,6 +93,8 @@ impl<S: BlockStore + 'static> Mirror<S> {
                 requirement: Cell::new(requirement),
                 stream: RefCell::new(Stream::None),
                 streams: Cell::new(0),
+                link: RefCell::default(),
+                deadlines: RefCell::default(),
                 chain: RefCell::new(Chain::new(held)),
                 window: RefCell::new(Window::new(limits)),
                 joining: RefCell::default(),
@@ -163,15 +167,33 @@ impl<S: BlockStore + 'static> Mirror<S> {
         }
     }
 
-    /// Start time of the oldest request that the replica has not answered, such as the start of a stream or an append.
+    /// Since when an append or another request has waited for the replica without any reply for this volume.
+    pub fn waiting_since(&self) -> Option<Instant> {
+        Some(self.shared.owed_since()?.max(self.shared.deadlines.borrow().replied_at))
+    }
+
+    /// Since when there has been no sign that it will be answered, as of the last [`Mirror::poll_deadlines`].
     pub fn silent_since(&self) -> Option<Instant> {
+        Some(self.shared.owed_since()?.max(self.shared.deadlines.borrow().heard_at()))
+    }
+
+    /// Probes overdue requests, and fails the fetches and hashes that have expired. Call it several times in each `timeout`.
+    /// `heartbeat_at` is when data of any volume last reached the replica.
+    pub fn poll_deadlines(&self, heartbeat_at: Instant, timeout: Duration) {
         let shared = &self.shared;
-        let begun = shared.stream.borrow().beginning_since();
-        let sent = shared.window.borrow().unanswered_since();
-        let waiting = shared.chain.borrow().unconfirmed_since();
-        let copying = shared.joining.borrow().as_ref().and_then(ResyncRequests::waits_since);
-        let healing = shared.healing.waits_since();
-        [begun, sent, waiting, copying, healing].into_iter().flatten().min()
+        let due = shared.deadlines.borrow_mut().poll(
+            shared.runtime.now(),
+            shared.unanswered(),
+            heartbeat_at,
+            timeout,
+        );
+        let link = shared.link.borrow().as_ref().and_then(Weak::upgrade);
+        if let Some(link) = link.filter(|_| due.sends_probe) {
+            link.send(ToReplica::Begin { volume: shared.volume, stream: StreamId::PROBE });
+        }
+        if let Some(sent) = due.fails_reads_through {
+            shared.healing.fail_through(sent);
+        }
     }
 
     /// Whether an append is waiting for the replica: for its acknowledgement, or for room in the window.
@@ -231,6 +253,11 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
     /// Handles a message from the replica. Returns its consequence for the configuration, if any.
     pub fn received(&self, answer: FromReplica) -> Option<MirrorEvent> {
         let (volume, stream) = answer.belongs_to();
+        if stream == StreamId::PROBE {
+            self.shared.deadlines.borrow_mut().handle_probe_reply();
+            return None;
+        }
+        self.shared.deadlines.borrow_mut().replied_at = self.shared.runtime.now();
         let (at, address) = match answer {
             FromReplica::Damaged { address, .. } => (None, address),
             FromReplica::DamagedAt { at, address, .. } => (Some(at), address),

@@ -31,22 +31,29 @@ struct PendingRepair {
     blocks: Range<u64>,
     /// A mask of those that appends have changed since the start.
     changed: u64,
-    /// The start, if the reply has a deadline.
-    since: Option<Instant>,
-    answer: Option<oneshot::Sender<Option<Bytes>>>,
+    read: Option<PendingRead>,
+}
+
+/// A request for the replica's blocks or their hashes.
+struct PendingRead {
+    kind: ReadKind,
+    sent_at: Instant,
+    answer: oneshot::Sender<Option<Bytes>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadKind {
+    Fetch,
+    /// No host waits for it, so a slow one does not suspend mirroring.
+    Hash,
 }
 
 impl Healing {
-    /// Watches `count` blocks. A reply has a deadline only with `since`.
-    pub(super) fn watch(
-        &self,
-        (first, count): (BlockAddress, u64),
-        since: Option<Instant>,
-        answer: Option<oneshot::Sender<Option<Bytes>>>,
-    ) -> Watch<'_> {
+    /// Watches `count` blocks.
+    pub(super) fn watch(&self, first: BlockAddress, count: u64) -> Watch<'_> {
         let (number, blocks) =
             (self.next.replace(self.next.get() + 1), first.0..first.0.saturating_add(count));
-        self.watched.borrow_mut().insert(number, PendingRepair { blocks, changed: 0, since, answer });
+        self.watched.borrow_mut().insert(number, PendingRepair { blocks, changed: 0, read: None });
         Watch { healing: self, number }
     }
 
@@ -65,24 +72,27 @@ impl Healing {
         self.watched.borrow().len() < MAX_WATCHED
     }
 
-    /// Start time of the oldest fetch that the replica has not answered.
-    pub(super) fn waits_since(&self) -> Option<Instant> {
+    /// When the oldest unanswered read of a matching kind was sent.
+    pub(super) fn oldest_sent_at(&self, matches: fn(ReadKind) -> bool) -> Option<Instant> {
         let watched = self.watched.borrow();
-        watched.values().filter(|watched| watched.answer.is_some()).filter_map(|watched| watched.since).min()
+        let reads = watched.values().filter_map(|watched| watched.read.as_ref());
+        reads.filter(|read| matches(read.kind)).map(|read| read.sent_at).min()
     }
 
-    /// Fails the pending fetches, because the stream has ended.
-    pub(super) fn end_stream(&self) {
-        self.watched.borrow_mut().values_mut().for_each(|watched| watched.answer = None);
+    /// Fails the pending reads that were sent until `sent`.
+    pub(super) fn fail_through(&self, sent: Instant) {
+        for watched in self.watched.borrow_mut().values_mut() {
+            watched.read.take_if(|read| read.sent_at <= sent);
+        }
     }
 
     /// Handles the replica's reply. Returns false if there never was such a request.
     pub(super) fn fetched(&self, number: u64, block: Option<Bytes>) -> bool {
         let mut watched = self.watched.borrow_mut();
-        let Some(answer) = watched.get_mut(&number).and_then(|watched| watched.answer.take()) else {
+        let Some(read) = watched.get_mut(&number).and_then(|watched| watched.read.take()) else {
             return number < self.next.get(); // the requester is gone
         };
-        let _ = answer.send(block);
+        let _ = read.answer.send(block);
         true
     }
 }
@@ -94,6 +104,15 @@ pub(super) struct Watch<'a> {
 }
 
 impl Watch<'_> {
+    /// Expects the reply to the request with this number, which is sent `now`. It fails with the stream, or at its deadline.
+    pub(super) fn expect(&self, kind: ReadKind, now: Instant) -> oneshot::Receiver<Option<Bytes>> {
+        let (answer, receiver) = oneshot::channel();
+        if let Some(watched) = self.healing.watched.borrow_mut().get_mut(&self.number) {
+            watched.read = Some(PendingRead { kind, sent_at: now, answer });
+        }
+        receiver
+    }
+
     /// A mask of the blocks that have changed.
     pub(super) fn changed(&self) -> u64 {
         self.healing.watched.borrow().get(&self.number).map_or(u64::MAX, |watched| watched.changed)

@@ -3,11 +3,12 @@
 //! Invariant: a message that names any stream but the current one has no effect.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 
 use super::chain::{Chain, Requirement};
-use super::requests::{Healing, ResyncRequests};
+use super::deadlines::{Deadlines, Unanswered};
+use super::requests::{Healing, ReadKind, ResyncRequests};
 use super::window::Window;
 use crate::coverage::Coverage;
 use crate::message::{FromReplica, ReplicaFailure, StreamId, ToReplica};
@@ -76,7 +77,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn beginning_since(&self) -> Option<Instant> {
+    fn beginning_since(&self) -> Option<Instant> {
         match self {
             Self::Beginning { since, .. } => Some(*since),
             _ => None,
@@ -101,6 +102,9 @@ pub(super) struct PrimaryVolume<S> {
     pub(super) stream: RefCell<Stream>,
     /// Number of the latest stream.
     pub(super) streams: Cell<u64>,
+    /// Its connection.
+    pub(super) link: RefCell<Option<Weak<dyn ReplicaLink>>>,
+    pub(super) deadlines: RefCell<Deadlines>,
     pub(super) chain: RefCell<Chain>,
     pub(super) window: RefCell<Window>,
     /// The pending requests of the resync on the current stream.
@@ -115,6 +119,22 @@ impl<S> PrimaryVolume<S> {
     /// Whether a stream carries the chain to a complete replica.
     pub(super) fn is_streaming_to_whole_replica(&self) -> bool {
         self.chain.borrow().is_replica_whole() && self.stream.borrow().carrying().is_some()
+    }
+
+    /// The requests that were sent and not answered.
+    pub(super) fn unanswered(&self) -> Unanswered {
+        let begun = self.stream.borrow().beginning_since();
+        let copying = self.joining.borrow().as_ref().and_then(ResyncRequests::waits_since);
+        let ordered = [begun, self.window.borrow().oldest_sent_at(), copying].into_iter().flatten().min();
+        Unanswered { ordered, read: self.healing.oldest_sent_at(|_| true) }
+    }
+
+    /// The start of the oldest append or request that hosts or a resync wait for, whether it was sent or not.
+    pub(super) fn owed_since(&self) -> Option<Instant> {
+        let (sent, waiting) =
+            (self.window.borrow().unanswered_since(), self.chain.borrow().unconfirmed_since());
+        let fetching = self.healing.oldest_sent_at(|kind| kind == ReadKind::Fetch);
+        [self.unanswered().ordered, sent, waiting, fetching].into_iter().flatten().min()
     }
 
     /// Sends on the current stream, if it carries the chain.
@@ -194,6 +214,10 @@ impl<S> PrimaryVolume<S> {
 
     /// Starts a stream on `link`.
     pub(super) fn begin(&self, link: Rc<dyn ReplicaLink>) {
+        let former = self.link.replace(Some(Rc::downgrade(&link)));
+        if !former.is_some_and(|former| former.ptr_eq(&Rc::downgrade(&link))) {
+            self.deadlines.borrow_mut().handle_new_connection();
+        }
         let number = self.streams.get() + 1;
         self.streams.set(number);
         let id = StreamId { epoch: self.epoch.get(), number };
@@ -209,7 +233,7 @@ impl<S> PrimaryVolume<S> {
         self.chain.borrow_mut().end_stream();
         self.window.borrow_mut().clear();
         drop(self.joining.take());
-        self.healing.end_stream();
+        self.healing.fail_through(self.runtime.now());
         self.progress.notify();
         match ended {
             Stream::None => None,

@@ -12,9 +12,9 @@
 
 use std::collections::BTreeSet;
 
-use futures::channel::oneshot;
 use futures::future::try_join_all;
 
+use super::requests::ReadKind;
 use super::{Mirror, PrimaryVolume};
 use crate::hashes::{CHUNK_BLOCKS, END, Hashes, LocalCopy, Query, ZEROS, is_point, mask};
 pub use crate::message::HashRequest;
@@ -207,18 +207,17 @@ impl<S: LocalStore> Step<'_, S> {
         let Some(mirror) = self.mirror else {
             return self.local.hash(query).await.ok().map(|hashes| (hashes.clone(), hashes, 0));
         };
-        let ((sender, answer), first, volume) =
-            (oneshot::channel(), BlockAddress(query.first), mirror.volume);
+        let (first, volume) = (BlockAddress(query.first), mirror.volume);
         let (link, stream) = mirror.stream.borrow().carrying()?;
-        // No host waits for the reply, so a slow one does not suspend mirroring.
-        let watch = mirror.healing.watch((first, CHUNK_BLOCKS), None, Some(sender));
+        let watch = mirror.healing.watch(first, CHUNK_BLOCKS);
         match query.at {
             None => mirror.until_settled(first, CHUNK_BLOCKS).await.ok()?,
             Some(at) => mirror.until_settled_through(at).await.ok()?,
         }
-        if !mirror.chain.borrow().is_replica_whole() {
+        if !mirror.chain.borrow().is_replica_whole() || !mirror.is_present(volume, stream) {
             return None;
         }
+        let answer = watch.expect(ReadKind::Hash, mirror.runtime.now());
         link.send(ToReplica::Hash(HashRequest { volume, stream, number: watch.number, query }));
         let here = self.local.hash(query).await.ok()?;
         let there = wire::hashes::decode(&answer.await.ok()??).ok()?;

@@ -78,6 +78,10 @@ impl Window {
         self.bytes = 0;
     }
 
+    pub(super) fn oldest_sent_at(&self) -> Option<Instant> {
+        self.waiting.front().map(|append| append.sent_at)
+    }
+
     /// Submission time of the oldest unacknowledged append.
     pub(super) fn unanswered_since(&self) -> Option<Instant> {
         self.waiting.front().map(|append| append.submitted_at)

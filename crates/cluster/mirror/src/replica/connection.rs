@@ -42,7 +42,10 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
     /// is once it is submitted and there is room for more. For a new epoch, it is after the promise.
     pub async fn receive(&self, message: ToReplica) {
         if let ToReplica::Begin { volume, stream } = message {
-            return self.begin(volume, stream).await;
+            return match stream {
+                StreamId::PROBE => self.answer_probe(volume),
+                _ => self.begin(volume, stream).await,
+            };
         }
         let (volume, stream) = message.belongs_to();
         let message = self.substitute_unreadable(message).await;
@@ -93,18 +96,39 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         }
     }
 
+    /// Answers once the earlier writes are durable, so that the store's queue counts as part of the connection's.
+    fn answer_probe(&self, volume: VolumeId) {
+        let (shared, answer) = (self.shared.clone(), self.answer.clone());
+        self.shared.runtime.spawn(Box::pin(async move {
+            // If the flush fails, the writes report that.
+            let _ = shared.store.flush().await;
+            answer(FromReplica::Fenced {
+                volume,
+                stream: StreamId::PROBE,
+                promised: shared.fence.promised(volume),
+            });
+        }));
+    }
+
     async fn begin(&self, volume: VolumeId, stream: StreamId) {
+        if let Some(fenced) = self.shared.refusal(volume, stream) {
+            return (self.answer)(fenced);
+        }
+        // It begins again if `Replicas::end` has forgotten it meanwhile, and gets no reply if a newer stream has started.
+        while self.shared.begin(volume, stream) {
+            if let Some(reply) = self.prepare_chain(volume, stream).await {
+                return (self.answer)(reply);
+            }
+            if mutant::is(Mutant::NewerStreamForgotten) {
+                return;
+            }
+        }
+    }
+
+    /// Returns the reply to a `Begin`, or `None` if its stream is no longer the volume's newest.
+    async fn prepare_chain(&self, volume: VolumeId, stream: StreamId) -> Option<FromReplica> {
         let shared = &self.shared;
-        let answer = &self.answer;
-        let fenced = |promised| answer(FromReplica::Fenced { volume, stream, promised });
-        let promised = shared.fence.promised(volume);
-        if stream.epoch < promised {
-            return fenced(promised);
-        }
-        if !shared.begin(volume, stream) {
-            return; // a newer stream has started
-        }
-        let failed = |reason| answer(FromReplica::Failed { volume, stream, reason });
+        let failed = |reason| Some(FromReplica::Failed { volume, stream, reason });
         // Needed even if the epoch was promised earlier: that drain or save may still be running.
         if !shared.fence.promise(volume, stream.epoch).await {
             return failed(ReplicaFailure::Records);
@@ -117,9 +141,8 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
         }
         // Wait for any save by an older stream, which cannot start another one.
         drop(shared.saving(volume).lock().await);
-        let promised = shared.fence.promised(volume);
-        if promised > stream.epoch {
-            return fenced(promised);
+        if let Some(fenced) = shared.refusal(volume, stream) {
+            return Some(fenced);
         }
         let chain = Chain {
             volume,
@@ -132,8 +155,8 @@ impl<S: LocalStore + 'static> ReplicaStream<S> {
             answer: self.answer.clone(),
             kept: PreResyncSnapshots::default(),
         };
-        let Some(coverage) = shared.install_chain(Rc::new(chain)) else { return };
-        answer(FromReplica::Ready { volume, stream, durable, coverage });
+        let coverage = shared.install_chain(Rc::new(chain))?;
+        Some(FromReplica::Ready { volume, stream, durable, coverage })
     }
 
     fn write(&self, chain: &Rc<Chain>, version: Version, previous: Version, writes: Vec<BlockWrite>) {

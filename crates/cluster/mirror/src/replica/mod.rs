@@ -6,6 +6,7 @@
 //! - Only a volume's newest stream is accepted, whichever connections the older ones used. It resumes after the writes
 //!   that they delivered.
 //! - Writes are applied in chain order, duplicates are ignored, and a gap ends the stream.
+//! - A stream that is not fenced ends only with a reply, or for a newer stream.
 //! - A write that is acknowledged as durable is durable, and so are all writes before it.
 //!
 //! During a resync, the replica's metadata records which versions it has in each address range ([`Coverage`]). The
@@ -70,9 +71,11 @@ impl<S: LocalStore + 'static> Replicas<S> {
     /// If the store is offline.
     pub async fn end(&self, volume: VolumeId) -> Result<StoredVersions, StoreError> {
         let shared = &self.shared;
-        shared.end_chain(volume);
+        shared.abandon_chain(volume);
         let saving = shared.saving(volume);
         let _turn = saving.lock().await;
+        // A stream may have begun during the wait.
+        shared.abandon_chain(volume);
         let held = shared.held(volume);
         shared.store.flush().await?;
         shared.volumes.borrow_mut().remove(&volume);

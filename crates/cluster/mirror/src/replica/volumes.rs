@@ -129,6 +129,21 @@ impl<S: 'static> ReplicaVolumes<S> {
         Some(chain)
     }
 
+    /// The reply to a stream whose epoch is fenced.
+    pub(super) fn refusal(&self, volume: VolumeId, stream: StreamId) -> Option<FromReplica> {
+        let promised = self.fence.promised(volume);
+        (promised > stream.epoch).then_some(FromReplica::Fenced { volume, stream, promised })
+    }
+
+    /// Ends the current chain on this node's own account. Its primary is told, unless it is being deposed.
+    pub(super) fn abandon_chain(&self, volume: VolumeId) {
+        let chain = self.newest_chain(volume).filter(|chain| self.refusal(volume, chain.stream).is_none());
+        if let Some(chain) = chain.filter(|_| !mutant::is(Mutant::NewerStreamForgotten)) {
+            chain.fail(ReplicaFailure::Records);
+        }
+        self.end_chain(volume);
+    }
+
     /// Starts a stream and ends older ones. Returns false if the stream is itself outdated.
     pub(super) fn begin(&self, volume: VolumeId, stream: StreamId) -> bool {
         {

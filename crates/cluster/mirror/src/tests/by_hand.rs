@@ -321,3 +321,44 @@ fn the_copy_of_an_earlier_resync_survives_the_loss_of_its_source() {
         assert_eq!([1, 2].map(is_readable), [!is_void, false]);
     }
 }
+
+/// A connection to the replica, and the replies on it.
+fn record_replies(pair: &Pair) -> (ReplicaStream<MemoryStore>, Rc<RefCell<Vec<FromReplica>>>) {
+    let replies: Rc<RefCell<Vec<FromReplica>>> = Rc::default();
+    let recorded = replies.clone();
+    (pair.replicas.connect(move |reply| recorded.borrow_mut().push(reply)), replies)
+}
+
+#[test]
+pub(super) fn a_stream_that_begins_while_the_node_prepares_to_serve_is_answered() {
+    let pair = Pair::new(24, Requirement::Both);
+    let ((link, replies), stream) = (record_replies(&pair), StreamId { epoch: EPOCH, number: 1 });
+    // The flush waits for it.
+    let _slow = pair.there.start_append(VolumeId(8), Version { epoch: 1, sequence: 1 }, vec![block(0, 1)]);
+    let begin = link.receive(ToReplica::Begin { volume: VOLUME, stream });
+    pair.run(futures::future::join(pair.replicas.end(VOLUME), begin)).0.unwrap();
+    assert_eq!(replies.take(), [ready(stream, 9)]);
+    pair.run(pair.replicas.end(VOLUME)).unwrap();
+    let failed = FromReplica::Failed { volume: VOLUME, stream, reason: ReplicaFailure::Records };
+    assert_eq!(replies.take(), [failed], "its epoch is not fenced, so its primary would wait");
+}
+
+#[test]
+fn a_probe_is_answered_after_the_earlier_writes_and_ends_no_stream() {
+    let pair = Pair::new(25, Requirement::Both);
+    let ((link, replies), stream) = (record_replies(&pair), StreamId { epoch: EPOCH, number: 1 });
+    let (volume, version) = (VOLUME, Version { epoch: EPOCH, sequence: 10 });
+    let previous = Version { epoch: EPOCH - 1, sequence: 9 };
+    pair.run(async {
+        link.receive(ToReplica::Begin { volume, stream }).await;
+        link.receive(ToReplica::Write { volume, stream, version, previous, writes: vec![block(0, 1)] }).await;
+        link.receive(ToReplica::Begin { volume, stream: StreamId::PROBE }).await;
+        while replies.borrow().len() < 2 {
+            pair.world.sleep(Duration::from_micros(1)).await;
+        }
+        pair.world.sleep(Duration::from_micros(1)).await;
+    });
+    let probed = FromReplica::Fenced { volume, stream: StreamId::PROBE, promised: EPOCH };
+    let durable = FromReplica::Durable { volume, stream, version };
+    assert!(replies.borrow().contains(&probed) && replies.borrow().contains(&durable), "{replies:?}");
+}

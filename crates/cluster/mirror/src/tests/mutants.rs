@@ -83,6 +83,9 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
         }
         Mutant::OldStreamAnswers => Some(by_hand::answers_of_an_older_stream_do_not_count as fn()),
         Mutant::OldStreamWrites => Some(by_hand::writes_of_an_older_stream_are_not_taken as fn()),
+        Mutant::NewerStreamForgotten => {
+            Some(by_hand::a_stream_that_begins_while_the_node_prepares_to_serve_is_answered as fn())
+        }
         Mutant::RefusedCountsAsTaken => Some(pair::what_a_replica_refused_is_not_there as fn()),
         Mutant::ReplicaUnprepared => Some(pair::two_full_nodes_take_overwrites as fn()),
         Mutant::HealStale => Some(healing::an_append_meanwhile_is_never_undone as fn()),
