@@ -1,4 +1,4 @@
-//! One check for each of the invariants I1 to I15, as far as the model can express them.
+//! One check for each of the invariants I1 to I15 and I27, as far as the model can express them.
 //!
 //! Not covered: I13 (the model treats Raft as an atomic register; `crates/cluster/cluster` tests the real one), and invariants
 //! about reservations, snapshots, checksums or disks (the reservation part of I16, and I17 to I25).
@@ -32,6 +32,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("I12", a_resync_target_is_complete),
     ("I14", a_new_server_lacks_nothing),
     ("I15", no_world_is_contradicted),
+    ("I27", a_member_keeps_what_the_other_has_lost),
 ];
 
 pub fn broken(protocol: &Protocol, before: &State, action: Action, after: &State) -> Option<&'static str> {
@@ -157,7 +158,9 @@ fn quiet_block_is_equal(state: &State, block: usize) -> bool {
 fn a_new_server_lacks_nothing(step: &Step<'_>) -> bool {
     let Action::Learn(node) = step.action else { return true };
     let own = &step.after.nodes[node];
-    let begins = own.serving != 0 && step.before.nodes[node].serving == 0;
+    // With a lost tail, a primary serves no block before it has compared the chains.
+    let compares = step.after.lost_tails > 0 && !step.protocol.is_settled(step.after, node, 0);
+    let begins = own.serving != 0 && step.before.nodes[node].serving == 0 && !compares;
     !begins
         || (0..BLOCKS).all(|block| {
             let mut oracle = step.after.oracles[block];
@@ -169,6 +172,16 @@ fn a_new_server_lacks_nothing(step: &Step<'_>) -> bool {
 
 fn no_world_is_contradicted(step: &Step<'_>) -> bool {
     !step.after.oracles.iter().any(|oracle| oracle.is_contradicted())
+}
+
+fn a_member_keeps_what_the_other_has_lost(step: &Step<'_>) -> bool {
+    let state = step.after;
+    let is_current = |node: usize| {
+        let mut oracle = state.oracles[0];
+        oracle.read(state.nodes[node].disk[0]);
+        state.committed.in_sync & only(node) != 0 && !oracle.is_contradicted()
+    };
+    state.lost_tails == 0 || is_current(0) || is_current(1)
 }
 
 type Landmark = fn(&Protocol, &State) -> bool;
@@ -210,6 +223,11 @@ pub const LANDMARKS: &[(&str, Landmark)] = &[
     ("yielded", |protocol, state| {
         let primary = state.committed.primary as usize;
         state.committed.is_yielded && protocol.may_serve(state, primary)
+    }),
+    ("yielded after a lost tail", |protocol, state| {
+        state.lost_tails > 0
+            && state.committed.is_yielded
+            && protocol.may_serve(state, state.committed.primary as usize)
     }),
     ("resynced after a loss", |_, state| {
         state.losses > 0 && state.committed.in_sync == BOTH && !state.lost.contains(&true)

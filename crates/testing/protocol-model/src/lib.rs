@@ -17,7 +17,7 @@ mod state;
 use std::time::Instant;
 
 use explorer::{Report, explore};
-use mutants::{BEHIND, LOSING, Mutant, SMALL};
+use mutants::{BEHIND, CACHED, LOSING, Mutant, SMALL};
 use rules::{Action, Protocol, Scope};
 
 #[test]
@@ -51,6 +51,16 @@ fn the_rules_hold_when_disks_lose_what_they_confirmed() {
     holds("losses", Scope { epochs: 4, writes: 1, ..LOSING }, &met);
     holds("losses, two crashes", Scope { crashes: 2, writes: 1, ..LOSING }, &met[..2]);
     holds("losses, two blocks", Scope { blocks: 2, writes: 1, ..LOSING }, &met[..2]);
+}
+
+#[test]
+fn the_longer_chain_wins_after_a_power_cut() {
+    let met = ["yielded after a lost tail"];
+    holds("lost tails", CACHED, &met);
+    holds("lost tails, two crashes", Scope { crashes: 2, writes: 1, ..CACHED }, &met);
+    holds("lost tails, plans", Scope { has_plans: true, writes: 1, epochs: 4, ..CACHED }, &met);
+    let report = run("ShorterChainWins", CACHED, Some(Mutant::ShorterChainWins), false, MAX_STATES);
+    assert_eq!(report.violation.map(|violation| violation.invariant), Some("I27"));
 }
 
 #[test]
@@ -88,6 +98,8 @@ fn the_rules_hold_in_large_scopes() {
         &["A has rejoined B"],
     );
     holds("large: clocks", Scope { is_clocked: true, epochs: 3, ..large }, &["B holds a lease", "forced"]);
+    let cached = Scope { crashes: 3, epochs: 4, writes: 1, ..CACHED };
+    holds("large: lost tails", cached, &["both rooms down", "yielded after a lost tail"]);
 }
 
 /// Every rule is necessary: breaking it leads to two servers or wrong data, even with the per-rule checks turned off.
@@ -96,7 +108,7 @@ fn the_rules_hold_in_large_scopes() {
 fn every_broken_rule_does_harm() {
     for (mutant, _, scope) in mutants::ALL {
         // With losses, one more write would make the state space too large.
-        let writes = if scope.losses > 0 { scope.writes } else { scope.writes.max(2) };
+        let writes = if scope.losses + scope.lost_tails > 0 { scope.writes } else { scope.writes.max(2) };
         let wider = Scope { epochs: scope.epochs.max(4), writes, ..*scope };
         let report = run(&format!("harm of {mutant:?}"), wider, Some(*mutant), true, 4_000_000);
         print_trace(&report);

@@ -74,6 +74,10 @@ pub enum Mutant {
     ForeignEpochTaken,
     /// An epoch handed to an earlier incarnation of the node is served again.
     HandedOverTwice,
+    /// A restarted member overwrites or excludes a peer whose chain is longer.
+    ShorterChainWins,
+    /// The replicas count as equal after a move or a stop, although one has lost its tail since.
+    LostTailSettled,
 }
 
 use Mutant::*;
@@ -86,6 +90,7 @@ pub const SMALL: Scope = Scope {
     crashes: 1,
     forces: 0,
     losses: 0,
+    lost_tails: 0,
     messages: 2,
     proposals: 1,
     is_clocked: false,
@@ -97,6 +102,9 @@ const PLANNED: Scope = Scope { has_plans: true, proposals: 2, writes: 1, ..SMALL
 
 /// Disks may lose acknowledged writes, which is detected.
 pub const LOSING: Scope = Scope { losses: 1, ..SMALL };
+
+/// A power cut may cost a node its latest writes.
+pub const CACHED: Scope = Scope { lost_tails: 1, ..SMALL };
 
 /// A restarted node may have an outdated view of Raft.
 pub const BEHIND: Scope = Scope { has_old_views: true, ..SMALL };
@@ -138,4 +146,6 @@ pub const ALL: &[(Mutant, &str, Scope)] = &[
     (YieldResumed, "I8", Scope { writes: 1, crashes: 2, ..LOSING }),
     (ForeignEpochTaken, "I8", BEHIND),
     (HandedOverTwice, "I8", Scope { has_plans: true, proposals: 2, writes: 1, ..BEHIND }),
+    (ShorterChainWins, "I27", CACHED),
+    (LostTailSettled, "I10", Scope { has_plans: true, writes: 1, ..CACHED }),
 ];

@@ -36,6 +36,8 @@ pub struct State {
     pub crashes: u8,
     pub forces: u8,
     pub losses: u8,
+    /// The nodes that have ever lost the end of their chain.
+    pub lost_tails: u8,
 }
 
 /// A configuration, as committed by Raft.
@@ -229,6 +231,7 @@ impl State {
             crashes: 0,
             forces: 0,
             losses: 0,
+            lost_tails: 0,
         }
     }
 }

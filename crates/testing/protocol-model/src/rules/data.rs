@@ -34,7 +34,7 @@ impl Protocol {
             }
             // A block is copied under its range lock, never past a write in flight.
             let is_locked = pending.value != 0 && !self.is(Mutant::ResyncPassesWrite);
-            if own.peer[block] != CopyState::Yes && may_send && !is_locked {
+            if own.peer[block] != CopyState::Yes && may_send && !is_locked && !self.is_shorter(state, node) {
                 actions.push(Action::Copy { node, block });
             }
             if self.may_acknowledge(own, node, pending) {

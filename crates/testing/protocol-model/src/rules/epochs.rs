@@ -30,7 +30,15 @@ impl Protocol {
         let restarted = Config { is_settled: is_certified, ..plain };
         let (peer, is_both) = (1 - node, own.view.in_sync == BOTH);
         let is_primary = own.view.primary as usize == node;
-        if own.serving != 0 {
+        if self.is_shorter(state, node) {
+            if is_primary {
+                offer(peer, only(peer), Config { is_yielded: true, ..plain });
+            }
+            // It learns of the peer's chain only in a new epoch.
+            if is_primary && own.serving == 0 {
+                offer(node, BOTH, restarted);
+            }
+        } else if own.serving != 0 {
             let is_copied = (0..self.scope.blocks).all(|block| own.peer[block] == CopyState::Yes);
             let is_drained = own.pending.iter().all(|pending| pending.value == 0);
             if !is_both && is_copied {
@@ -103,7 +111,8 @@ impl Protocol {
 
     pub(super) fn learn(&self, state: &mut State, node: usize) {
         let config = state.committed;
-        let (has_lost, is_peer_lost) = (self.has_lost(state, node), state.lost[1 - node]);
+        let has_lost = self.has_lost(state, node);
+        let is_peer_lost = state.lost[1 - node] || self.has_unequal_tails(state);
         let own = &mut state.nodes[node];
         let (before, was_serving) = (own.view, own.serving);
         own.view = config;

@@ -7,9 +7,11 @@ mod data;
 mod epochs;
 mod failures;
 mod leases;
+mod tails;
 
 use self::data::send;
 use self::failures::lose;
+use self::tails::lose_tail;
 use super::explorer::Model;
 use super::invariants;
 use super::mutants::Mutant;
@@ -27,6 +29,8 @@ pub struct Scope {
     pub forces: u8,
     /// How often disks may lose acknowledged writes. The watermark detects this.
     pub losses: u8,
+    /// How many nodes may lose, while stopped, the end of its chain, which no watermark covers. For scopes of one block.
+    pub lost_tails: u8,
     /// Messages that a primary may send per epoch.
     pub messages: u8,
     /// A node's concurrent proposals with unknown outcome, at most two.
@@ -100,6 +104,11 @@ pub enum Action {
     Record(usize),
     /// The disks of a stopped node lose all writes, although they had acknowledged them.
     Lose(usize),
+    /// Their cache loses the latest writes, which leaves this value.
+    LoseTail {
+        node: usize,
+        value: u8,
+    },
 }
 
 impl Model for Protocol {
@@ -134,6 +143,7 @@ impl Model for Protocol {
                 if state.is_marked && has_writes && state.losses < self.scope.losses {
                     actions.push(Action::Lose(node));
                 }
+                self.tail_actions(state, node, actions);
             }
         }
         let restarted = self.restarted_voter();
@@ -194,6 +204,7 @@ impl Model for Protocol {
             }
             Action::Record(_) => state.is_marked = true,
             Action::Lose(node) => lose(&mut state, node),
+            Action::LoseTail { node, value } => lose_tail(&mut state, node, value),
         }
         self.normalize(&mut state);
         state
