@@ -166,6 +166,7 @@ peer-trouble-stopped = has stopped, or its pool is offline
 peer-trouble-stalled = cannot serve: its disks have stalled, or it no longer has a vote
 peer-trouble-not-responding = is not responding on the mirror connection
 peer-trouble-unreachable = is unreachable
+disk-cache-lost-writes = the disks of node { $node } have lost writes to volume { $volume } that they had confirmed: their write cache, or that of their controller, does not survive a power cut
 peer-trouble-unreachable-because = is unreachable ({ $reason })
 
 ## Rejected hosts

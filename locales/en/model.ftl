@@ -174,6 +174,7 @@ action-restore-unreadable = if the volume is mirrored, bring the other node back
 action-rewrite-differences = do not move the volume. Check the ranges from a host, write them again or restore them from a backup, delete the affected snapshots, and let affected recovery points expire; `gemel volume verify { $volume } --wait` lists what still differs
 action-replace-disk-with-spare = run `gemel disk replace { $disk } { $spare }`; the disk stays in service until the spare has its data
 status-disk-failing = disk { $disk } ({ $path }) on node { $node } is failing: { $detail }
+action-check-disk-cache = on node { $node }, replace the controller's battery, or switch the controller and the disks to write-through
 action-replace-failing-spare = remove this spare with `gemel disk spare remove { $path } --node { $node }`, and add another
 status-spare-lost = spare disk { $path } on node { $node } is missing or cannot be used
 action-fail-and-replace-disk = install a new disk and run `gemel disk replace { $disk } PATH`. If no bay is free and all other disks are healthy, run `gemel disk fail { $disk }` first

@@ -4,6 +4,7 @@
 
 epoch-reason-restart = node { $node } resumed serving the volume
 epoch-reason-clean-start = node { $node } is back after a clean shutdown
+epoch-reason-longer-chain = node { $peer } has newer writes after the restart
 epoch-reason-cluster-shutdown = the cluster is shutting down
 epoch-reason-maintenance = node { $node } is in maintenance
 epoch-reason-failback = failback to home node { $peer }

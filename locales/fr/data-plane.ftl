@@ -166,6 +166,7 @@ peer-trouble-stopped = s’est arrêté, ou son pool est hors ligne
 peer-trouble-stalled = ne peut pas assurer le service : ses disques sont bloqués, ou il ne vote plus
 peer-trouble-not-responding = ne répond pas sur la connexion miroir
 peer-trouble-unreachable = est injoignable
+disk-cache-lost-writes = les disques du nœud { $node } ont perdu des écritures du volume { $volume } qu’ils avaient confirmées : leur cache d’écriture, ou celui de leur contrôleur, ne résiste pas à une coupure de courant
 peer-trouble-unreachable-because = est injoignable ({ $reason })
 
 ## Hôtes refusés

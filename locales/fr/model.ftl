@@ -173,6 +173,7 @@ action-restore-unreadable = si le volume est en miroir, remettre l’autre nœud
 action-rewrite-differences = ne pas déplacer le volume. Contrôler les plages depuis un hôte, les réécrire ou les restaurer depuis une sauvegarde, supprimer les instantanés touchés et laisser expirer les points de reprise touchés ; `gemel volume verify { $volume } --wait` liste ce qui diffère encore
 action-replace-disk-with-spare = lancer `gemel disk replace { $disk } { $spare }` ; le disque reste en service jusqu’à ce que le disque de secours ait ses données
 status-disk-failing = le disque { $disk } ({ $path }) du nœud { $node } est défaillant : { $detail }
+action-check-disk-cache = sur le nœud { $node }, remplacez la batterie du contrôleur, ou passez le contrôleur et les disques en écriture directe (write-through)
 action-replace-failing-spare = retirer ce disque de secours avec `gemel disk spare remove { $path } --node { $node }`, et en ajouter un autre
 status-spare-lost = le disque de secours { $path } du nœud { $node } est absent ou inutilisable
 action-fail-and-replace-disk = installer un nouveau disque et lancer `gemel disk replace { $disk } PATH`. Si aucune baie n’est libre et que tous les autres disques sont sains, lancer d’abord `gemel disk fail { $disk }`

@@ -4,6 +4,7 @@
 
 epoch-reason-restart = le nœud { $node } a recommencé à servir le volume
 epoch-reason-clean-start = le nœud { $node } est de retour après un arrêt propre
+epoch-reason-longer-chain = le nœud { $peer } a des écritures plus récentes après le redémarrage
 epoch-reason-cluster-shutdown = le cluster est en cours d’arrêt
 epoch-reason-maintenance = le nœud { $node } est en maintenance
 epoch-reason-failback = retour au nœud d’attache { $peer }

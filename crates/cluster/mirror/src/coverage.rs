@@ -76,6 +76,11 @@ impl Coverage {
         self.steps(latest).iter().fold(latest, |common, step| common.common_with(step.through))
     }
 
+    /// Whether a replica with this latest version lacks at most a part of that append. A replaced or outdated pool does not.
+    pub(super) fn is_intact(&self, latest: Version) -> bool {
+        *self == Self::Whole || (latest != Version::default() && *self == Self::through(latest.before()))
+    }
+
     /// Returns this coverage with the blocks before `end` complete through `through`.
     pub fn raised(&self, end: BlockAddress, through: Version) -> Self {
         let Self::Partial(steps) = self else { return Self::Whole };

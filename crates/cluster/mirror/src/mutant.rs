@@ -74,5 +74,7 @@ seeded_bugs! {
         HistoryHealedWithNewest,
         /// A node that prepares to serve forgets a newer stream that begins meanwhile.
         NewerStreamForgotten,
+        /// Two chains that end with the same version count as equally long.
+        TornTailWins,
     }
 }

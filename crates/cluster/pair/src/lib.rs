@@ -20,6 +20,7 @@
 //! - For a clean stop, a node drains each volume and proposes the certificate that both replicas are identical. Either
 //!   node can start from it: the former primary immediately, the other node if the former primary stays down.
 //! - A restarted primary first begins a new epoch, and serves it once both replicas are identical or it runs solo.
+//!   It yields if the peer's chain is longer. A restarted node waits longer for its peer, which may have writes that it has lost.
 //! - If the outcome of a proposal does not appear, the node proposes a restart of the epoch, whose outcome resolves it.
 //!
 //! Guarantees, together with those of `cluster::role`, `mirror` and the leases: hosts are attached only while this node
@@ -37,6 +38,7 @@ mod proposals;
 mod replica;
 mod stalls;
 mod store;
+mod tails;
 
 use std::time::Duration;
 
@@ -49,6 +51,7 @@ pub use store::{Permit, ServedStore};
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::VolumeId;
 use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::name::NodeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::Message;
@@ -76,6 +79,8 @@ pub trait ClusterContext {
     fn promised(&self, volume: VolumeId) -> u32;
     /// Saves a promise durably. Returns whether that succeeded.
     fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool>;
+    /// Reports proof that the disks of `node` have lost writes to `volume` that they had confirmed.
+    fn report_lost_writes(&self, node: &NodeName, volume: &VolumeRecord);
     /// Adds an entry to the event log. New epochs are logged elsewhere.
     fn event(&self, volume: &VolumeRecord, message: Message);
 }
@@ -133,5 +138,15 @@ impl Timeouts {
     /// How long a primary without a lease holds its hosts' commands. Longer than an election takes.
     pub fn isolation(&self) -> Duration {
         self.replica + self.primary
+    }
+
+    /// How long a restarted node waits for an in-sync peer that is down.
+    fn absent_peer(&self) -> Duration {
+        self.replica * 4
+    }
+
+    /// How long it waits for one that is up, and may still be opening its pool.
+    fn starting_peer(&self) -> Duration {
+        self.replica * 15
     }
 }

@@ -38,5 +38,9 @@ seeded_bugs! {
         SettledTooEarly,
         /// Data that reaches the peer for any volume counts as an answer to every request.
         AnyTrafficAnswers,
+        /// A restarted primary resyncs its replica, although that has the longer chain.
+        PrimaryWins,
+        /// A restarted node excludes its peer as soon as a running node would.
+        PeerNotAwaited,
     }
 }

@@ -9,6 +9,7 @@ use futures::future::select;
 use super::mutant::{self, Mutant};
 use super::node::{NodeServices, Shared};
 use super::replica::{ForceRefused, LocalReplica};
+use super::tails::Comparison;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, Version};
 use gemel_cluster::lease::StoreHealth;
@@ -51,7 +52,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             _ if record.is_certified() && node.is_stopping(now) => None,
             is_primary if record.is_certified() => (is_primary || misses_peer).then_some(Transition::Start),
             true => Some(Transition::Restart),
-            false => misses_peer.then_some(Transition::TakeOver),
+            false => (misses_peer && !self.awaits_peer(node, now)).then_some(Transition::TakeOver),
         };
         let Some(transition) = transition else { return };
         // A node that is in sync according to the record, but whose pool was replaced, leaves the volume to the peer.
@@ -113,6 +114,9 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             // The outcome has not appeared; a newer epoch supersedes the proposal.
             let reason = message!("epoch-reason-outcome-unknown");
             return self.propose_as_primary(node, Transition::Restart, Preconditions::default(), &reason);
+        }
+        if self.keep_longer_chain(node, record, replica, now).await {
+            return;
         }
         let is_on_both = is_both && matches!(replica, PeerReplica::Whole | PeerReplica::Level);
         let on_both_since = self.on_both_since.get().unwrap_or(now);
@@ -178,6 +182,48 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             }
             _ => {}
         }
+    }
+
+    /// Yields to a peer with a longer chain, or waits to learn whether it has one (I27). Returns whether it does either.
+    async fn keep_longer_chain(
+        self: &Rc<Self>,
+        node: &Rc<Shared<S>>,
+        record: &VolumeRecord,
+        replica: PeerReplica,
+        now: Instant,
+    ) -> bool {
+        match self.compare_chains().filter(|_| replica != PeerReplica::Lost) {
+            Some(Comparison::PeerIsLonger) => {
+                self.leave().await;
+                let reason = message!("epoch-reason-longer-chain", peer = node.services.peer);
+                self.propose_to_yield(node, record, &reason);
+                true
+            }
+            Some(Comparison::Unknown | Comparison::Running) => {
+                let silent_since = self.mirror().and_then(|mirror| mirror.silent_since());
+                let silence = silent_since.map_or_else(Duration::default, |since| now.since(since));
+                let is_comparing = replica == PeerReplica::Behind && silence < node.services.timeouts.replica;
+                let waits = is_comparing || self.awaits_peer(node, now);
+                if waits && silence >= node.services.timeouts.replica {
+                    self.restart_stream(node, now, silence);
+                } else if waits {
+                    self.try_again(node, now);
+                }
+                waits
+            }
+            Some(Comparison::PeerIsNotLonger) | None => false,
+        }
+    }
+
+    /// Whether this node has restarted, and still expects its peer.
+    fn awaits_peer(&self, node: &Shared<S>, now: Instant) -> bool {
+        node.services.cluster.stores().1 != StoreHealth::Gone
+            && self.peer_wait.is_on(now, &node.services.timeouts)
+    }
+
+    fn propose_to_yield(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, reason: &Message) {
+        let first = record.latest_start().max(record.watermark.sequence + 1);
+        self.propose(node, Transition::Yield, Preconditions::default(), first, reason);
     }
 
     /// The state of the peer's replica, as far as this primary knows.
@@ -325,6 +371,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             let min_sequence = if transition == Transition::Start { record.latest_start() } else { 0 };
             return self.propose(node, transition, preconditions, behind.max(min_sequence), &reason);
         };
+        let is_new = self.problem.borrow().as_ref() != Some(&lost);
         self.report_problem(node, record, &lost);
         self.has_lost_writes.set(true);
         let gives_way = matches!(transition, Transition::Restart | Transition::Start)
@@ -332,9 +379,12 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         if gives_way && record.in_sync.len() == 2 {
             // The other in-sync node may have all writes, and must not be resynced from this one.
             let reason = message!("replica-node-problem", node = node.services.own, problem = lost);
-            let first = record.latest_start().max(record.watermark.sequence + 1);
-            self.propose(node, Transition::Yield, preconditions, first, &reason);
+            self.propose_to_yield(node, record, &reason);
         } else {
+            // After a yield, the other node reports it.
+            if is_new {
+                node.services.cluster.report_lost_writes(&node.services.own, record);
+            }
             // Check again when something has changed.
             self.proposed_at.set(Some(self.runtime.now()));
         }
@@ -555,6 +605,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let is_alive = cluster.is_peer_alive() && cluster.stores().1 == StoreHealth::Well;
         let since = self.peer_missed_since.get().unwrap_or(now);
         self.peer_missed_since.set((!is_alive).then_some(since));
+        self.peer_wait.observe(now, cluster.may_learn(), cluster.is_peer_alive());
     }
 
     fn misses_peer(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {

@@ -18,6 +18,7 @@ use super::mutant::{self, Mutant};
 use super::node::Shared;
 use super::proposals::CatchingUp;
 use super::store::{Permit, ServedStore};
+use super::tails::{Comparison, PeerWait};
 use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::signal::Signal;
 use gemel_base::units::{Version, VolumeId};
@@ -51,6 +52,9 @@ pub(super) struct LocalReplica<S: Restore + 'static> {
     pub(super) changed: Signal,
     pub(super) proposed_at: Cell<Option<Instant>>,
     pub(super) peer_missed_since: Cell<Option<Instant>>,
+    pub(super) peer_wait: PeerWait,
+    /// The newest version that the peer is known to have confirmed as durable.
+    pub(super) peer_confirmed: Cell<Version>,
     /// A requested handover, while this node is primary.
     pub(super) hand_over: RefCell<Option<HandOver>>,
     /// Since when the volume has been in sync on both nodes.
@@ -83,6 +87,7 @@ pub(super) struct Serving<S: Restore + 'static> {
     pub(super) catching_up: CatchingUp,
     /// The replicas may differ in the writes that were in flight when this epoch began.
     pub(super) is_unsettled: bool,
+    pub(super) comparison: Rc<Cell<Comparison>>,
     /// Streams restarted after a timeout since the replica was last in the in-sync set.
     pub(super) restarts: u32,
     /// Since when the replica has been complete without being in the in-sync set.
@@ -185,6 +190,8 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             changed: Signal::default(),
             proposed_at: Cell::new(None),
             peer_missed_since: Cell::new(None),
+            peer_wait: PeerWait::new(promised, services.runtime.now()),
+            peer_confirmed: Cell::default(),
             hand_over: RefCell::default(),
             on_both_since: Cell::new(None),
             problem: RefCell::default(),
@@ -253,6 +260,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     // External events.
 
     pub(super) fn take_record(&self, record: &Arc<VolumeRecord>) {
+        self.note_watermark(record);
         if *self.record.borrow() != *record {
             if self.record.borrow().primary != record.primary {
                 self.hand_over.take(); // completed or superseded
@@ -295,7 +303,13 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     }
 
     pub(super) fn received(&self, answer: FromReplica) {
+        if let FromReplica::Durable { version, .. } = answer {
+            self.peer_confirmed.update(|confirmed| confirmed.max(version));
+        }
         let Some(event) = self.mirror().and_then(|mirror| mirror.received(answer)) else { return };
+        if let Some(node) = self.node.upgrade().filter(|_| event == MirrorEvent::Behind) {
+            self.check_peer_tail(&node);
+        }
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             let at = self.runtime.now();
             let fenced_since = serving.refused.as_ref().and_then(|refused| refused.fenced_since);
@@ -528,7 +542,9 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             tried_at: self.runtime.now(),
             is_resyncing: Rc::default(),
             catching_up: CatchingUp::default(),
-            is_unsettled: is_both && !is_settled,
+            // The disks may have lost writes since the move or the stop was proposed.
+            is_unsettled: is_both && (!is_settled || held.latest.sequence + 1 < first),
+            comparison: Rc::default(),
             restarts: 0,
             complete_since: None,
             unpermitted_since: None,
@@ -632,6 +648,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         };
         if is_attached {
             self.problem.take();
+            self.peer_wait.end();
         }
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             serving.is_attached = is_attached;

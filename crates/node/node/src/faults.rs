@@ -31,6 +31,8 @@ pub enum FaultKind {
     KeyFileAbsent,
     /// The configuration needs more memory than the machine has.
     LowMemory,
+    /// The disks of the node that the subject names have lost confirmed writes. The monitor takes this over, and remembers it.
+    LostWrites,
 }
 
 impl Faults {

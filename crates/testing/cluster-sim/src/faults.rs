@@ -38,8 +38,9 @@ pub(super) async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) 
         Some(Feature::FloodedLinks) => {
             degrade_link(cluster, node, Quality::Flooded { queue: micros(3000 << random.below(4)) }).await;
         }
+        Some(Feature::LostCaches) => super::lost_cache::cut_power(cluster, node).await?,
         Some(Feature::Crashes) => crash(cluster, node).await?,
-        Some(Feature::Stalls) if random.below(3) == 0 => progress::move_to_hanging_node(cluster).await,
+        Some(Feature::HangsInMoves) => progress::move_to_hanging_node(cluster).await?,
         Some(Feature::Stalls) if random.below(3) > 0 => cluster.set_paused(member, true),
         Some(Feature::Stalls) => {
             // All disks of a node are slow at once.
@@ -288,7 +289,7 @@ fn fail_disk(cluster: &Rc<Cluster>, node: usize) {
 }
 
 /// How often each kind of fault occurs.
-const WEIGHTS: [(Feature, usize); 10] = [
+const WEIGHTS: [(Feature, usize); 12] = [
     (Feature::Partitions, 8),
     (Feature::Crashes, 7),
     (Feature::Stalls, 3),
@@ -299,4 +300,6 @@ const WEIGHTS: [(Feature, usize); 10] = [
     (Feature::SlowLinks, 3),
     (Feature::LossyLinks, 3),
     (Feature::FloodedLinks, 3),
+    (Feature::LostCaches, 5),
+    (Feature::HangsInMoves, 5),
 ];

@@ -69,6 +69,10 @@ pub(super) enum Feature {
     Recoveries,
     /// A replica leaves some requests unanswered.
     LostReplies,
+    /// Power cuts in which a controller loses its cache.
+    LostCaches,
+    /// A node hangs just as a volume is moved to it.
+    HangsInMoves,
 }
 
 /// Features with their chances in percent.
@@ -115,6 +119,8 @@ pub(super) const ALL: &Chances = &[
     (Feature::FloodedLinks, 35),
     (Feature::Recoveries, 30),
     (Feature::LostReplies, 20),
+    (Feature::LostCaches, 40),
+    (Feature::HangsInMoves, 40),
 ];
 
 /// The features of a seed, and those that they need.
@@ -158,6 +164,8 @@ pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercis
             Feature::LossyLinks => "packets lost",
             Feature::FloodedLinks => "floods noticed",
             Feature::LostReplies => "replies lost",
+            Feature::LostCaches => "caches lost",
+            Feature::HangsInMoves => "moves to a node that hangs",
             _ => return true,
         })
     };

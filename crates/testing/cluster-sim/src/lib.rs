@@ -15,6 +15,7 @@
 //! - [`reservations`]: persistent reservations are linearizable and fence preempted hosts;
 //! - [`snapshots`]: a snapshot shows one point in time and never changes;
 //! - [`replication`]: a third site shows only states that its source had;
+//! - [`lost_cache`]: an alert names the disks that have lost confirmed writes, and no others;
 //! - [`progress`]: once the faults stop, every volume gets back in sync under load;
 //! - at the end of a run, the cluster recovers unaided, every volume is served, and both replicas are equal.
 
@@ -34,6 +35,7 @@ mod identity;
 mod jobs;
 mod links;
 mod local;
+mod lost_cache;
 mod map_repair;
 mod member;
 mod migration;
@@ -129,6 +131,7 @@ struct Cluster {
     features: Vec<Feature>,
     source: migration::SourceContents,
     single: pairing::SingleNode,
+    caches: lost_cache::LostCaches,
     /// Whether random faults are being injected.
     has_faults: Cell<bool>,
     /// By node: how long its next epoch proposal is delayed.
@@ -173,6 +176,7 @@ impl Cluster {
             features: features.to_vec(),
             source: Default::default(),
             single: Default::default(),
+            caches: Default::default(),
             has_faults: Cell::default(),
             random,
             hold_next_proposal: Default::default(),
@@ -410,6 +414,7 @@ impl Cluster {
                         Some(Transition::Expand) => "expansions",
                         Some(Transition::Move) => "moves",
                         Some(Transition::Restart) => "restarts",
+                        Some(Transition::Yield) => "yields",
                         Some(Transition::Stop) => "volume stops",
                         Some(Transition::Start) => "starts from a certificate",
                         _ => "other epochs",

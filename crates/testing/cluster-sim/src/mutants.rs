@@ -83,6 +83,12 @@ impl Mutant {
             Self::Mirror(mirror::Mutant::RollbackInFlightShown) => {
                 Some(scenarios::reads_while_a_rollback_is_in_flight)
             }
+            Self::Pair(pair::Mutant::PeerNotAwaited) => Some(|| {
+                scenarios::try_scenario(1, |cluster| scenarios::a_lost_cache_in_a_power_cut(cluster, 0, 0))
+            }),
+            Self::Mirror(mirror::Mutant::TornTailWins) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_torn_append_that_was_acknowledged))
+            }
             Self::Pair(pair::Mutant::NoDrain) => Some(scenarios::a_late_local_snapshot),
             Self::Pair(pair::Mutant::ServeAfterFollow) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_paused_primary))
@@ -149,7 +155,8 @@ impl Debug for Mutant {
     }
 }
 
-const MIRROR: [mirror::Mutant; 9] = [
+const MIRROR: [mirror::Mutant; 10] = [
+    mirror::Mutant::TornTailWins,
     mirror::Mutant::IncompleteAdopted,
     mirror::Mutant::ProtectedGivenUp,
     mirror::Mutant::RollbackInFlightShown,
@@ -208,4 +215,33 @@ fn an_nvme_controller_that_does_not_wait_for_its_predecessor_is_found() {
     let run = |seed| run_features(seed, &[Feature::Nvme, Feature::Partitions, Feature::Stalls]);
     let fails = |seed| gemel_nvme::with(gemel_nvme::Mutant::SuccessorDoesNotWait, || run(seed)).is_err();
     assert!((1..60).any(|seed| fails(seed) && run(seed).is_ok()));
+}
+
+/// Whether a random run with these features fails inside `mutated`, and only there.
+fn is_found(features: &[Feature], mutated: impl Fn(&dyn Fn() -> bool) -> bool) -> bool {
+    (1..40).any(|seed| {
+        let fails = || run_features(seed, features).is_err();
+        mutated(&fails) && !fails()
+    })
+}
+
+#[test]
+fn a_primary_that_discards_the_longer_chain_is_found() {
+    assert!(is_found(&[Feature::LostCaches], |fails| pair::with(pair::Mutant::PrimaryWins, fails)));
+}
+
+#[test]
+fn a_request_without_a_deadline_of_its_own_is_found() {
+    let features = [Feature::LostReplies, Feature::Recoveries, Feature::Partitions];
+    assert!(is_found(&features, |fails| pair::with(pair::Mutant::AnyTrafficAnswers, fails)));
+}
+
+/// A deadline would end the wait, so this takes both bugs.
+#[test]
+fn a_stream_that_is_forgotten_while_it_begins_is_found() {
+    assert!(is_found(&[Feature::HangsInMoves], |fails| {
+        pair::with(pair::Mutant::AnyTrafficAnswers, || {
+            mirror::with(mirror::Mutant::NewerStreamForgotten, fails)
+        })
+    }));
 }

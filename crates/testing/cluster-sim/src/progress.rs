@@ -6,40 +6,49 @@
 use std::rc::Rc;
 
 use super::runs::heal;
-use super::{Cluster, Feature, NAMES, VOLUMES, micros};
+use super::{Cluster, Feature, NAMES, VOLUMES, micros, name};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_mirror::FromReplica;
 
 /// Ends all faults, and requires the cluster to recover. Wide hosts may overload it, which only the end of a run allows for.
-pub(super) async fn recover(cluster: &Rc<Cluster>) -> Result<(), String> {
+/// Returns whether it has recovered.
+pub(super) async fn recover(cluster: &Rc<Cluster>) -> Result<bool, String> {
     if cluster.has(Feature::WideHosts) {
-        return Ok(());
+        return Ok(false);
     }
     cluster.count_event("recoveries between faults");
     cluster.has_faults.set(false);
     let outcome = heal(cluster).await;
     cluster.has_faults.set(true);
-    outcome
+    outcome.map(|()| true)
 }
 
-/// Moves a volume to a node whose disks stall. The node then pauses, perhaps for so long that the other takes the volume back.
-pub(super) async fn move_to_hanging_node(cluster: &Rc<Cluster>) {
+/// Moves a volume to a node whose disks stall just then. The node pauses, perhaps for so long that the other takes the volume back,
+/// and its disks return a little later than it does.
+pub(super) async fn move_to_hanging_node(cluster: &Rc<Cluster>) -> Result<(), String> {
     let (random, volume) = (&cluster.random, VOLUMES[cluster.random.index(2)]);
-    let Some(from) = cluster.server(volume) else { return };
-    let Some(data) = cluster.incarnation(from).and_then(|incarnation| incarnation.data()) else { return };
+    if !recover(cluster).await? {
+        return Ok(());
+    }
+    let Some(from) = cluster.server(volume) else { return Ok(()) };
+    let Some(data) = cluster.incarnation(from).and_then(|incarnation| incarnation.data()) else {
+        return Ok(());
+    };
     let (to, before, pause) = (1 - from, random.below(8000), random.below(80_000));
-    if !data.node.hand_over(volume, "an administrator requested it".into()) {
-        return;
+    data.node.hand_over(volume, "an administrator requested it".into());
+    let has_moved = || cluster.record(volume).is_some_and(|record| record.primary == name(to));
+    if cluster.until("the volume has moved", 20, has_moved).await.is_err() {
+        return cluster.check();
     }
     cluster.count_event("moves to a node that hangs");
-    cluster.clock.sleep(micros(random.below(3000))).await;
     cluster.trace(|| format!("the disks of {} stall", NAMES[to]));
-    cluster.rooms[to].stall(Instant(cluster.clock.now().0 + (before + pause + random.below(20_000)) * 1000));
+    cluster.rooms[to].stall(Instant(cluster.clock.now().0 + (before + pause + random.below(10_000)) * 1000));
     cluster.clock.sleep(micros(before)).await;
     cluster.set_paused(to, true);
     cluster.clock.sleep(micros(pause)).await;
     cluster.set_paused(to, false);
+    recover(cluster).await.map(drop)
 }
 
 impl Cluster {

@@ -458,6 +458,7 @@ impl ClusterContext for NodeContext {
     fn propose(&self, command: Command) {
         if let Some(incarnation) = self.incarnation.upgrade() {
             incarnation.cluster.note_promise(incarnation.index, &command);
+            incarnation.cluster.caches.note_proposal(&command);
             incarnation
                 .world
                 .clone()
@@ -518,6 +519,12 @@ impl ClusterContext for NodeContext {
             *saved = epoch.max(*saved);
             true
         })
+    }
+
+    fn report_lost_writes(&self, node: &gemel_cluster::name::NodeName, volume: &VolumeRecord) {
+        if let Some(incarnation) = self.incarnation.upgrade() {
+            incarnation.cluster.check_cache_alert(super::member_named(node), volume.id);
+        }
     }
 
     fn event(&self, _volume: &VolumeRecord, message: gemel_message::Message) {

@@ -393,7 +393,9 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "stalls of all disks",
     "streams fenced",
     "probes answered",
-    "moves to a node that hangs",
+    "yields",
+    "crashes after a lost cache",
+    "alerts of a lost cache",
     "recoveries between faults",
 ];
 

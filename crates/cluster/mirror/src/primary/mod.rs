@@ -30,6 +30,7 @@ mod requests;
 pub(super) mod resync_target;
 mod snapshots;
 pub(super) mod stream;
+mod tails;
 pub mod verify;
 pub(super) mod window;
 

@@ -132,7 +132,8 @@ impl Drop for Watch<'_> {
 /// The pending requests of a resync.
 #[derive(Default)]
 pub(super) struct ResyncRequests {
-    joined_at: Instant,
+    /// When the snapshot list was sent, if it was.
+    joined_at: Option<Instant>,
     pub(super) reconciled: Option<Vec<CoverageStep>>,
     copies: BTreeMap<u64, PendingCopy>,
     pub(super) bytes: u64,
@@ -151,7 +152,12 @@ struct PendingCopy {
 
 impl ResyncRequests {
     pub(super) fn new(joined_at: Instant) -> Self {
-        Self { joined_at, ..Self::default() }
+        Self { joined_at: Some(joined_at), ..Self::default() }
+    }
+
+    /// A single request for a report, to a replica that has not joined.
+    pub(super) fn of_report(from: BlockAddress, now: Instant, answer: oneshot::Sender<Changes>) -> Self {
+        Self { report: Some((from, now, answer)), ..Self::default() }
     }
 
     /// Handles the reply to the snapshot list. Returns whether it was expected.
@@ -204,7 +210,7 @@ impl ResyncRequests {
     pub(super) fn waits_since(&self) -> Option<Instant> {
         let copy = self.copies.values().next().map(|copy| copy.since);
         let report = self.report.as_ref().map(|(_, since, _)| *since);
-        let joined = self.reconciled.is_none().then_some(self.joined_at);
+        let joined = self.joined_at.filter(|_| self.reconciled.is_none());
         [joined, copy, report, self.finishing_since].into_iter().flatten().min()
     }
 }

@@ -353,12 +353,30 @@ fn a_probe_is_answered_after_the_earlier_writes_and_ends_no_stream() {
         link.receive(ToReplica::Begin { volume, stream }).await;
         link.receive(ToReplica::Write { volume, stream, version, previous, writes: vec![block(0, 1)] }).await;
         link.receive(ToReplica::Begin { volume, stream: StreamId::PROBE }).await;
-        while replies.borrow().len() < 2 {
-            pair.world.sleep(Duration::from_micros(1)).await;
-        }
-        pair.world.sleep(Duration::from_micros(1)).await;
     });
     let probed = FromReplica::Fenced { volume, stream: StreamId::PROBE, promised: EPOCH };
-    let durable = FromReplica::Durable { volume, stream, version };
-    assert!(replies.borrow().contains(&probed) && replies.borrow().contains(&durable), "{replies:?}");
+    let is_probed = |_| {
+        pair.executor.run_for(Duration::from_micros(1)).unwrap();
+        replies.borrow().contains(&probed)
+    };
+    assert!((0..5000).any(is_probed));
+    assert_eq!(pair.there.mapped_block_count(), 1, "the write is durable");
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    assert!(replies.borrow().contains(&FromReplica::Durable { volume, stream, version }));
+}
+
+#[test]
+fn a_verification_without_a_reply_fails_and_leaves_the_stream_alone() {
+    let pair = Pair::new(26, Requirement::Both);
+    let (_link, stream) = Recorder::connect(&pair);
+    pair.mirror.received(ready(stream, 9));
+    let polling = async {
+        for _ in 0..100 {
+            pair.world.sleep(Duration::from_millis(1)).await;
+            pair.mirror.poll_deadlines(Default::default(), Duration::from_millis(2));
+            assert_eq!(pair.mirror.silent_since(), None);
+        }
+    };
+    let outcome = pair.run(select(Box::pin(pair.mirror.verify(BlockAddress(0))), Box::pin(polling)));
+    assert!(matches!(outcome, Either::Left((None, _))) && pair.mirror.is_replica_whole());
 }

@@ -61,7 +61,7 @@ fn a_run_is_deterministic() {
 #[test]
 #[ignore = "takes minutes; make mutants runs it"]
 fn every_mutant_is_found() {
-    // This simulation has no rollbacks or forced promotions. The cluster simulator finds those mutants.
+    // This simulation has no rollbacks, forced promotions or lost caches. The cluster simulator finds those mutants.
     let is_elsewhere = |mutant: &Mutant| {
         matches!(
             mutant,
@@ -69,6 +69,7 @@ fn every_mutant_is_found() {
                 | Mutant::KeptStateInRollback
                 | Mutant::ProtectedGivenUp
                 | Mutant::IncompleteAdopted
+                | Mutant::TornTailWins
         )
     };
     let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(|mutant| !is_elsewhere(mutant)).collect();

@@ -30,7 +30,7 @@ impl NodeView<'_> {
                 FaultKind::StartBlocked | FaultKind::KeyFileAbsent => {
                     (Kind::StartBlocked, message!("action-check-config", node))
                 }
-                FaultKind::LowMemory => return None,
+                FaultKind::LowMemory | FaultKind::LostWrites => return None,
             };
             let severity =
                 if *fault == FaultKind::KeyFileAbsent { Severity::Info } else { Severity::Warning };
@@ -64,7 +64,7 @@ pub fn notices_of_node(node: &NodeName, lacks_parity: bool, faults: &FaultsBySub
 pub fn fault_message(node: &NodeName, fault: FaultKind, subject: &str, reason: &Message) -> Message {
     match fault {
         FaultKind::Unavailable => message!("status-feature-unavailable", node, subject, reason),
-        FaultKind::LowMemory => reason.clone(),
+        FaultKind::LowMemory | FaultKind::LostWrites => reason.clone(),
         FaultKind::Expiring => message!("status-certificate-expires", node, reason),
         FaultKind::StartBlocked | FaultKind::KeyFileAbsent => {
             message!("status-start-blocked", node, reason)

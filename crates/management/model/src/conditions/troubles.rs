@@ -25,6 +25,8 @@ pub enum Trouble {
     VolumesFound { names: Vec<String>, replacing: Vec<String> },
     /// The disk with this ID is failing.
     DiskFailing(String, Message),
+    /// The disks of this node have recently lost writes that they had confirmed.
+    CacheLost(String, Message),
     /// The spare at this path is missing, or cannot be used.
     SpareLost(String),
     /// A job makes no progress.
@@ -125,6 +127,9 @@ impl NodeView<'_> {
                 own(Kind::VolumesFound, Warning, "", &volumes_found(node, names), action)
             }
             Trouble::DiskFailing(id, detail) => Some(self.own(self.failing_disk(id, detail)?)),
+            Trouble::CacheLost(node, message) => {
+                own(Kind::DiskCacheLost, Warning, node, message, message!("action-check-disk-cache", node))
+            }
             Trouble::SpareLost(path) => {
                 let action = message!("action-replace-failing-spare", path, node);
                 own(Kind::SpareUnusable, Warning, path, &message!("status-spare-lost", path, node), action)

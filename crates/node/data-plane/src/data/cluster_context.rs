@@ -14,6 +14,7 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::event_log::EventReporter;
+use gemel_node::faults::FaultKind;
 use gemel_node::state_directory::StateDirectory;
 use gemel_pair::ClusterContext;
 use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
@@ -91,6 +92,11 @@ impl ClusterContext for NodeContext {
 
     fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
         self.promises.save(volume, epoch)
+    }
+
+    fn report_lost_writes(&self, node: &NodeName, volume: &VolumeRecord) {
+        let message = message!("disk-cache-lost-writes", node, volume = volume.name);
+        self.events.faults().set(FaultKind::LostWrites, node.as_str(), Some(message));
     }
 
     fn event(&self, volume: &VolumeRecord, message: Message) {

@@ -9,6 +9,7 @@ mod groups;
 mod hosts;
 mod identity;
 mod incarnations;
+mod lost_cache;
 mod map_repair;
 mod migration;
 mod recovery_points;
@@ -16,6 +17,7 @@ mod resync;
 mod rollback;
 mod rooms;
 mod schedules;
+mod slow_links;
 mod snapshots;
 mod verification;
 mod versions;
@@ -33,6 +35,7 @@ pub(super) use self::groups::a_group_of_both_nodes;
 pub(super) use self::incarnations::{
     epochs_handed_to_previous_incarnations, epochs_of_previous_incarnations,
 };
+pub(super) use self::lost_cache::{a_lost_cache_in_a_power_cut, a_torn_append_that_was_acknowledged};
 pub(super) use self::recovery_points::{
     a_crash_while_recovery_points_are_dropped, a_window_through_a_failover,
 };

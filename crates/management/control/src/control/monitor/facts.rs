@@ -88,6 +88,7 @@ impl Monitor {
         troubles.extend(self.observed.differences.lock().troubles(now_ms()));
         troubles.extend(self.observed.missing_links.lock().troubles());
         troubles.extend(power);
+        troubles.extend(self.lost_caches());
         troubles.extend(self.migrations.troubles(state));
         troubles.extend(self.disks.troubles(&report.pool));
         troubles.extend(self.snapshots.quiesced_hosts(state));

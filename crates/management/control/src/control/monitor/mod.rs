@@ -4,6 +4,7 @@ pub(super) mod checks;
 mod differences;
 mod divergences;
 mod facts;
+mod lost_caches;
 mod measurements;
 mod remote_links;
 mod watchdog;
@@ -76,6 +77,7 @@ pub struct Monitor {
 pub(super) struct Observed {
     differences: Remembered<differences::Differences>,
     divergences: Remembered<divergences::Divergences>,
+    lost_caches: Remembered<lost_caches::LostCaches>,
     missing_links: Mutex<remote_links::MissingLinks>,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
@@ -88,6 +90,7 @@ impl Observed {
         Self {
             differences: core.remembered("differences.json"),
             divergences: core.remembered("divergences.json"),
+            lost_caches: core.remembered("lost-caches.json"),
             ..Self::default()
         }
     }

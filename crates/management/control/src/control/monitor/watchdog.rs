@@ -48,6 +48,7 @@ impl Monitor {
         loop {
             self.log_faults(&mut logged_faults);
             self.divergences(&self.core.state());
+            self.lost_caches();
             let records = self.core.records.clone();
             let look = move || (records.trouble(), gemel_node::remembered::damaged_files(records.path()));
             let (trouble, damaged_files) = tokio::task::spawn_blocking(look).await.unwrap_or_default();
@@ -122,7 +123,10 @@ impl Monitor {
             match fault {
                 FaultKind::Unavailable => self.core.events.log_warning("feature-unavailable", message, &[]),
                 FaultKind::StartBlocked => self.core.events.log_warning("start-blocked", message, &[]),
-                FaultKind::Expiring | FaultKind::KeyFileAbsent | FaultKind::LowMemory => {}
+                FaultKind::Expiring
+                | FaultKind::KeyFileAbsent
+                | FaultKind::LowMemory
+                | FaultKind::LostWrites => {}
             }
         }
         *logged = faults;
