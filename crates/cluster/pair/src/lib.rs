@@ -38,6 +38,7 @@ mod proposals;
 mod replica;
 mod stalls;
 mod store;
+mod streams;
 mod tails;
 
 use std::time::Duration;
