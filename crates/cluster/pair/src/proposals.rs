@@ -226,10 +226,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let serving = self.serving.borrow();
         let serving = serving.as_ref()?;
         let since = |since: Instant| now.since(since.max(serving.since));
-        let silent_since = match mutant::is(Mutant::AnyTrafficAnswers) {
-            true => serving.mirror.waiting_since().map(|owed| owed.max(node.heartbeat_at.get())),
-            false => serving.mirror.silent_since(),
-        };
+        let silent_since = node.silent_since(&serving.mirror);
         Some(if node.services.cluster.stores().1 == StoreHealth::Gone {
             PeerReplica::Lost
         } else if let Some(refused) = &serving.refused {

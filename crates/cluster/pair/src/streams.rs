@@ -13,7 +13,7 @@ use gemel_base::units::{BLOCK_SIZE, Version};
 use gemel_cluster::state::history::CommonPoint;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
-use gemel_mirror::{ReplicaFailure, ResyncError};
+use gemel_mirror::{Mirror, ReplicaFailure, ResyncError};
 use gemel_store_api::LocalStore;
 
 impl<S: LocalStore + 'static> LocalReplica<S> {
@@ -85,7 +85,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
 
     /// For how long the current stream has been silent, once that is too long.
     pub(super) fn overdue_for(&self, node: &Shared<S>, now: Instant) -> Option<Duration> {
-        let silent_since = self.mirror().filter(|mirror| mirror.is_connected())?.silent_since()?;
+        let silent_since = node.silent_since(&self.mirror().filter(Mirror::is_connected)?)?;
         Some(now.since(silent_since)).filter(|silence| *silence >= node.services.timeouts.replica)
     }
 
@@ -122,6 +122,16 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             serving.mirror.disconnected();
         }
         self.try_again(node, now);
+    }
+}
+
+impl<S: LocalStore + 'static> Shared<S> {
+    /// Since when a request of this volume has been silent.
+    pub(super) fn silent_since(&self, mirror: &Mirror<S>) -> Option<Instant> {
+        match mutant::is(Mutant::AnyTrafficAnswers) {
+            true => mirror.waiting_since().map(|owed| owed.max(self.heartbeat_at.get())),
+            false => mirror.silent_since(),
+        }
     }
 }
 
