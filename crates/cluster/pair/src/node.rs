@@ -439,8 +439,6 @@ impl<S: LocalStore + 'static> Fence for Promises<S> {
         let shared = self.shared.clone();
         Box::pin(async move {
             let Some(replica) = Shared::until_known(&shared, volume).await else { return false };
-            // The primary is there, and will compare the chains.
-            replica.peer_wait.end();
             replica.promise(epoch).await
         })
     }

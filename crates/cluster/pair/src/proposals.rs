@@ -17,7 +17,7 @@ use gemel_cluster::role::Preconditions;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_message::{Message, message};
-use gemel_mirror::{Coverage, Requirement};
+use gemel_mirror::{Coverage, ReplicaFailure, Requirement};
 use gemel_store_api::LocalStore;
 
 impl<S: LocalStore + 'static> LocalReplica<S> {
@@ -51,7 +51,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             _ if record.is_certified() && node.is_stopping(now) => None,
             is_primary if record.is_certified() => (is_primary || misses_peer).then_some(Transition::Start),
             true => Some(Transition::Restart),
-            false => (misses_peer && !self.awaits_peer(node, now)).then_some(Transition::TakeOver),
+            false => (misses_peer && !self.awaits_peer(node)).then_some(Transition::TakeOver),
         };
         let Some(transition) = transition else { return };
         // A node that is in sync according to the record, but whose pool was replaced, leaves the volume to the peer.
@@ -191,7 +191,9 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         replica: PeerReplica,
         now: Instant,
     ) -> bool {
-        match self.compare_chains().filter(|_| replica != PeerReplica::Lost) {
+        // A peer whose control state lags refuses the stream for a while.
+        let is_unready = self.replica_failure() == Some(ReplicaFailure::Records) && self.awaits_peer(node);
+        match self.compare_chains().filter(|_| replica != PeerReplica::Lost || is_unready) {
             Some(Comparison::PeerIsLonger) => {
                 self.leave().await;
                 let reason = message!("epoch-reason-longer-chain", peer = node.services.peer);
@@ -200,7 +202,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             }
             Some(Comparison::Unknown | Comparison::Running) => {
                 let is_comparing = replica == PeerReplica::Behind && self.overdue_for(node, now).is_none();
-                let waits = is_comparing || self.awaits_peer(node, now);
+                let waits = is_comparing || self.awaits_peer(node);
                 if waits {
                     self.keep_trying(node, now);
                 }
@@ -211,9 +213,9 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     }
 
     /// Whether this node has restarted, and still expects its peer.
-    fn awaits_peer(&self, node: &Shared<S>, now: Instant) -> bool {
+    fn awaits_peer(&self, node: &Shared<S>) -> bool {
         node.services.cluster.stores().1 != StoreHealth::Gone
-            && self.peer_wait.is_on(now, &node.services.timeouts)
+            && self.peer_wait.is_on(&node.services.timeouts, node.stream_start_timeout())
     }
 
     fn propose_to_yield(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, reason: &Message) {
@@ -505,6 +507,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let since = self.peer_missed_since.get().unwrap_or(now);
         self.peer_missed_since.set((!is_alive).then_some(since));
         self.peer_wait.observe(now, cluster.may_learn(), cluster.is_peer_alive());
+        self.peer_wait.end_if_appended(|| (node.services.newest)(self.id));
     }
 
     fn misses_peer(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {

@@ -190,7 +190,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             changed: Signal::default(),
             proposed_at: Cell::new(None),
             peer_missed_since: Cell::new(None),
-            peer_wait: PeerWait::new(promised, services.runtime.now()),
+            peer_wait: PeerWait::new(promised, (services.newest)(record.id)),
             peer_confirmed: Cell::default(),
             hand_over: RefCell::default(),
             on_both_since: Cell::new(None),

@@ -79,7 +79,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
     }
 
     /// Why the replica ended the last stream, if it gave a reason.
-    fn replica_failure(&self) -> Option<ReplicaFailure> {
+    pub(super) fn replica_failure(&self) -> Option<ReplicaFailure> {
         self.serving.borrow().as_ref()?.refused.as_ref()?.failure.clone()
     }
 

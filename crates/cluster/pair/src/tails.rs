@@ -6,44 +6,72 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::Timeouts;
 use super::mutant::{self, Mutant};
 use super::node::Shared;
 use super::replica::LocalReplica;
 use gemel_base::runtime::Instant;
+use gemel_base::units::Version;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_store_api::LocalStore;
 
 /// The wait of a restarted node for the other member of the in-sync set. Time without a quorum does not count.
 pub(super) struct PeerWait {
-    /// When it began, and when the peer was last alive. `None` once it is not needed.
-    times: Cell<Option<(Instant, Instant)>>,
+    /// `None` once it is not needed.
+    waited: Cell<Option<Waited>>,
+    /// The end of this node's chain at the restart.
+    newest: Version,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Waited {
+    in_all: Duration,
+    since_peer_was_alive: Duration,
+    /// The last observation, if there was a quorum.
+    observed_at: Option<Instant>,
 }
 
 impl PeerWait {
     /// A node that has never promised an epoch of the volume has nothing to lose.
-    pub(super) fn new(promised: u32, now: Instant) -> Self {
+    pub(super) fn new(promised: u32, newest: Version) -> Self {
         let is_needed = promised > 0 && !mutant::is(Mutant::PeerNotAwaited);
-        Self { times: Cell::new(is_needed.then_some((now, now))) }
+        Self { waited: Cell::new(is_needed.then(Waited::default)), newest }
     }
 
     pub(super) fn observe(&self, now: Instant, has_quorum: bool, is_peer_alive: bool) {
-        let next = |(since, seen_at)| match (has_quorum, is_peer_alive) {
-            (false, _) => (now, now),
-            (true, true) => (since, now),
-            (true, false) => (since, seen_at),
+        let next = |before: Waited| {
+            let more = before.observed_at.filter(|_| has_quorum).map_or(Duration::ZERO, |at| now.since(at));
+            Waited {
+                in_all: before.in_all + more,
+                since_peer_was_alive: if is_peer_alive {
+                    Duration::ZERO
+                } else {
+                    before.since_peer_was_alive + more
+                },
+                observed_at: has_quorum.then_some(now),
+            }
         };
-        self.times.set(self.times.get().map(next));
+        self.waited.set(self.waited.get().map(next));
+    }
+
+    /// A primary appends to this node's chain only after it has compared the two.
+    pub(super) fn end_if_appended(&self, newest: impl FnOnce() -> Version) {
+        if self.waited.get().is_some() && newest() != self.newest {
+            self.end();
+        }
     }
 
     pub(super) fn end(&self) {
-        self.times.set(None);
+        self.waited.set(None);
     }
 
-    pub(super) fn is_on(&self, now: Instant, timeouts: &Timeouts) -> bool {
-        self.times.get().is_some_and(|(since, seen_at)| {
-            now.since(since) < timeouts.starting_peer() && now.since(seen_at) < timeouts.absent_peer()
+    /// `stream_start` is the time that the streams of all volumes may take to begin.
+    pub(super) fn is_on(&self, timeouts: &Timeouts, stream_start: Duration) -> bool {
+        self.waited.get().is_some_and(|waited| {
+            waited.in_all < timeouts.starting_peer() + stream_start
+                && waited.since_peer_was_alive < timeouts.absent_peer()
         })
     }
 }
@@ -104,15 +132,17 @@ mod tests {
     #[test]
     fn a_restarted_node_waits_longer_for_a_peer_that_is_starting() {
         let at = |seconds: u64| Instant(seconds * 1_000_000_000);
-        let end_of = |quorum_from: u64, alive: std::ops::Range<u64>| {
-            let wait = PeerWait::new(1, at(0));
-            (0..).find(|second| {
-                wait.observe(at(*second), *second > quorum_from, alive.contains(second));
-                !wait.is_on(at(*second), &Timeouts::LAN)
+        let is_on = |wait: &PeerWait| wait.is_on(&Timeouts::LAN, Duration::ZERO);
+        let end_of = |has_quorum: fn(u64) -> bool, alive: std::ops::Range<u64>| {
+            let wait = PeerWait::new(1, Version::default());
+            (0..200).find(|second| {
+                wait.observe(at(*second), has_quorum(*second), alive.contains(second));
+                !is_on(&wait)
             })
         };
-        let ends = [end_of(0, 0..0), end_of(100, 0..0), end_of(0, 3..7), end_of(0, 3..99)];
-        assert_eq!(ends, [4, 104, 10, 15].map(Some));
-        assert!(!PeerWait::new(0, at(0)).is_on(at(0), &Timeouts::LAN));
+        assert_eq!([0..0, 3..7, 3..99].map(|alive| end_of(|_| true, alive)), [4, 10, 15].map(Some));
+        assert_eq!(end_of(|second| second >= 100, 0..0), Some(104));
+        assert_eq!(end_of(|second| second % 3 > 0, 0..0), Some(11), "a quorum that comes and goes");
+        assert!(!is_on(&PeerWait::new(0, Version::default())));
     }
 }

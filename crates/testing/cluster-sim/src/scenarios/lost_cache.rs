@@ -57,18 +57,33 @@ fn the_longer_chain_wins_when_only_the_primary_loses_power() {
 
 #[test]
 fn the_longer_chain_wins_through_a_second_crash_at_any_time() {
-    for (again, millis) in [P, S].into_iter().flat_map(|node| (0..10).map(move |step| (node, 4 * step))) {
-        scenario(|cluster| async move {
-            let pool = write_into_cache(&cluster, P).await;
-            cluster.lose_cache(P, &pool);
-            cluster.crash(S);
-            [P, S].into_iter().for_each(|node| cluster.start(node).unwrap());
-            pass(&cluster, millis).await;
-            cluster.crash(again);
-            cluster.start(again).unwrap();
-            is_served_and_heals(&cluster).await;
-        });
+    for (shorter, again, down) in [(P, P, 0), (P, S, 0), (S, P, 30)] {
+        for millis in (0..40).step_by(4) {
+            scenario(|cluster| async move {
+                let pool = write_into_cache(&cluster, shorter).await;
+                cluster.lose_cache(shorter, &pool);
+                cluster.crash(1 - shorter);
+                [P, S].into_iter().for_each(|node| cluster.start(node).unwrap());
+                pass(&cluster, millis).await;
+                cluster.crash(again);
+                pass(&cluster, down).await;
+                cluster.start(again).unwrap();
+                is_served_and_heals(&cluster).await;
+            });
+        }
     }
+}
+
+#[test]
+fn the_longer_chain_wins_when_its_node_learns_of_the_volume_late() {
+    scenario(|cluster| async move {
+        let pool = write_into_cache(&cluster, P).await;
+        cluster.lose_cache(P, &pool);
+        cluster.crash(S);
+        cluster.hold_next_state[S].set(Some(micros(80_000)));
+        [P, S].into_iter().for_each(|node| cluster.start(node).unwrap());
+        is_served_and_heals(&cluster).await;
+    });
 }
 
 #[test]
