@@ -109,7 +109,7 @@ impl<'a, D: BlockDevice + 'static> Namespace<'a, D> {
     pub(crate) async fn run(&self, command: Command) -> Outcome<Vec<Bytes>> {
         let Self { controller, lun, tag } = *self;
         let is_aborted = || controller.commands.borrow().get(&tag).is_some_and(|(_, is_aborted)| *is_aborted);
-        let mut attentions = 0;
+        let (mut attentions, began) = (0, controller.runtime.now());
         while !is_aborted() {
             let session = controller.session().filter(|_| controller.is_live()).ok_or(None)?;
             let response = match session.admit(lun_field(lun), tag, TaskAttribute::Simple, &command) {
@@ -122,6 +122,12 @@ impl<'a, D: BlockDevice + 'static> Namespace<'a, D> {
                 Some((_, Some((UNIT_ATTENTION, code)))) if attentions < MAX_ATTENTIONS => {
                     controller.events.note_attention(u32::from(lun) + 1, code);
                     attentions += 1;
+                    // A repetition could be held just as long again.
+                    if let Presence::Online(_, unit) = session.inventory().find(lun)
+                        && controller.runtime.now().since(began) >= unit.answer_time()
+                    {
+                        return Err(Some(Status::INTERNAL_PATH_ERROR));
+                    }
                 }
                 Some((_, Some((_, AdditionalSense::BECOMING_READY)))) => {
                     controller.runtime.sleep(OFFLINE_PAUSE).await;
