@@ -195,7 +195,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 Claim { host: path.host.get(), path: path.id, blocks, conflict, stage: Stage::Unconfirmed }
             }
         };
-        let horizon = Some(self.fence.horizon.get()).filter(|_| !mutant::is(Mutant::FenceEndsWithFailover));
+        let horizon = (!mutant::is(Mutant::FenceEndsWithFailover)).then(|| self.fence.horizon.get());
         let conflict = claim.conflict.max(horizon.unwrap_or_default());
         let obstacle = if conflict >= confirmed && !mutant::is(Mutant::PathsNotFenced) {
             Some(Obstacle::Probe(conflict))
