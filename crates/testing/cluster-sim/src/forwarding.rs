@@ -29,12 +29,14 @@ pub(super) struct Forwarding {
 /// A connection from the forwarding node to the serving node.
 struct Wire {
     ends: [Rc<Incarnation>; 2],
-    /// Each message has the commands that it carries.
-    to_serving: Lane<(Bytes, Vec<Rc<Operation>>)>,
+    to_serving: Lane<Request>,
     /// Whether each end still receives. Messages in flight may arrive long after the other end has closed.
     is_open: [Cell<bool>; 2],
     sent: RefCell<Vec<Rc<Operation>>>,
 }
+
+/// A message, and the commands that it carries.
+type Request = (Bytes, Vec<Rc<Operation>>);
 
 /// Runs a task as the work of the commands that spawn it.
 struct InheritingRuntime(Rc<World>, Rc<Cluster>);
@@ -103,7 +105,7 @@ impl Wire {
     /// Ends after the last message. So the serving node closes the connection late, or when the next one replaces it.
     async fn carry_requests(
         self: Rc<Self>,
-        mut sent: UnboundedReceiver<(Instant, (Bytes, Vec<Rc<Operation>>))>,
+        mut sent: UnboundedReceiver<(Instant, Request)>,
         connection: Rc<Connection<Device>>,
     ) {
         let ([front, serving], is_open) = (&self.ends, &self.is_open[1]);

@@ -46,7 +46,10 @@ impl Incarnation {
     pub(super) async fn watch_answer_time(&self, operation: &Operation) {
         let mut held = Duration::ZERO;
         // A change of reservations waits for the quorum, and not for this node's disks.
-        while operation.kind != Kind::Other {
+        if operation.kind == Kind::Other {
+            return std::future::pending().await;
+        }
+        loop {
             self.world.sleep(LOOK).await;
             let Some(unit) = self.data().and_then(|data| data.unit(operation.volume)) else { break };
             let is_able = match unit.has_device() {

@@ -142,7 +142,7 @@ impl Session {
     /// Sends the host bytes to acknowledge, as the data plane does, until the host has closed the connection.
     pub(super) async fn answer_probes(self: Rc<Self>) {
         let (probe, world) = (self.units.probe(), &self.incarnation.world);
-        poll_fn(|context| Poll::Ready(probe.add_transport(context.waker().clone()))).await;
+        probe.add_transport(poll_fn(|context| Poll::Ready(context.waker().clone())).await);
         while !self.is_left.get() {
             let is_awaited = |_: &mut Context<'_>| match probe.pending() {
                 Some(request) if request.is_awaited => Poll::Ready(()),
