@@ -119,7 +119,8 @@ fn a_bad_link_is_named_and_avoided_until_it_is_repaired() {
         site.cluster.wait_until("no connection uses it", || site.rooms().connections("a", link) == 0);
         site.assert_io_continues(fault);
         site.rooms().stop_dropping("a");
-        site.cluster.wait_until("the alert has ended", || degraded().is_some_and(|alerts| alerts.is_empty()));
+        let has_ended = || degraded().is_some_and(|alerts| alerts.is_empty()); // after 64 clean probes
+        assert!(holds_within(Duration::from_secs(120), has_ended), "{:?}", degraded());
         site.cluster.wait_until("it is used again", || site.rooms().connections("a", link) > 0);
     }
     assert!(["link-degraded", "link-recovered"].iter().all(|kind| site.cluster.has_event(
