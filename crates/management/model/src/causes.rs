@@ -46,6 +46,7 @@ impl Kind {
                 &["disk-rebuilt"],
             ),
             Self::DiskFailing => (&["disk-failing"], &["disk-well"]),
+            Self::DiskCacheLost => (&["disk-cache-lost"], &[]),
             Self::DiskNotEncrypted => (&["disk-not-encrypted"], &[]),
             Self::DataServiceSilent => (&["disk-failed", "disk-failing"], &["disk-rebuilt", "disk-well"]),
             Self::PoolOffline => (&["pool-offline", "disk-failed", "disk-missing"], &[]),
