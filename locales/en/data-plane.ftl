@@ -163,6 +163,7 @@ data-connection-refused =
 
 peer-trouble-not-configured = is not configured
 peer-trouble-stopped = has stopped, or its pool is offline
+peer-trouble-opening-pool = is still opening its pool
 peer-trouble-stalled = cannot serve: its disks have stalled, or it no longer has a vote
 peer-trouble-not-responding = is not responding on the mirror connection
 peer-trouble-unreachable = is unreachable

@@ -163,6 +163,7 @@ data-connection-refused =
 
 peer-trouble-not-configured = n’est pas configuré
 peer-trouble-stopped = s’est arrêté, ou son pool est hors ligne
+peer-trouble-opening-pool = est encore en train d’ouvrir son pool
 peer-trouble-stalled = ne peut pas assurer le service : ses disques sont bloqués, ou il ne vote plus
 peer-trouble-not-responding = ne répond pas sur la connexion miroir
 peer-trouble-unreachable = est injoignable

@@ -72,6 +72,8 @@ pub trait ClusterContext {
     fn may_learn(&self) -> bool;
     /// Whether the peer is reachable, or was until very recently.
     fn is_peer_alive(&self) -> bool;
+    /// Whether the peer reports that it is opening its pool, and that its disks answer.
+    fn is_peer_opening_pool(&self) -> bool;
     /// The health of this node's store, and the last reported health of the peer's.
     fn stores(&self) -> (StoreHealth, StoreHealth);
     /// Describes the peer's problem, as the rest of a sentence that starts with the peer's name.
@@ -146,8 +148,13 @@ impl Timeouts {
         self.replica * 4
     }
 
-    /// How long it waits for one that is up, and may still be opening its pool.
+    /// How long it waits for one that is up.
     fn starting_peer(&self) -> Duration {
         self.replica * 15
+    }
+
+    /// How much longer it waits while that one is opening its pool.
+    fn opening_peer(&self) -> Duration {
+        self.replica * 600
     }
 }

@@ -9,7 +9,7 @@ use futures::future::select;
 use super::mutant::{self, Mutant};
 use super::node::{NodeServices, Shared};
 use super::replica::{ForceRefused, LocalReplica};
-use super::tails::Comparison;
+use super::tails::{Comparison, Presence};
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
 use gemel_cluster::lease::StoreHealth;
@@ -506,7 +506,11 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let is_alive = cluster.is_peer_alive() && cluster.stores().1 == StoreHealth::Well;
         let since = self.peer_missed_since.get().unwrap_or(now);
         self.peer_missed_since.set((!is_alive).then_some(since));
-        self.peer_wait.observe(now, cluster.may_learn(), cluster.is_peer_alive());
+        self.peer_wait.observe(now, cluster.may_learn(), || match cluster.is_peer_alive() {
+            false => Presence::Down,
+            true if cluster.is_peer_opening_pool() => Presence::OpeningPool,
+            true => Presence::Up,
+        });
         self.peer_wait.end_if_appended(|| (node.services.newest)(self.id));
     }
 

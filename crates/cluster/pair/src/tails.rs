@@ -25,9 +25,17 @@ pub(super) struct PeerWait {
     newest: Version,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Down,
+    OpeningPool,
+    Up,
+}
+
 #[derive(Clone, Copy, Default)]
 struct Waited {
-    in_all: Duration,
+    for_its_pool: Duration,
+    otherwise: Duration,
     since_peer_was_alive: Duration,
     /// The last observation, if there was a quorum.
     observed_at: Option<Instant>,
@@ -40,20 +48,17 @@ impl PeerWait {
         Self { waited: Cell::new(is_needed.then(Waited::default)), newest }
     }
 
-    pub(super) fn observe(&self, now: Instant, has_quorum: bool, is_peer_alive: bool) {
-        let next = |before: Waited| {
-            let more = before.observed_at.filter(|_| has_quorum).map_or(Duration::ZERO, |at| now.since(at));
-            Waited {
-                in_all: before.in_all + more,
-                since_peer_was_alive: if is_peer_alive {
-                    Duration::ZERO
-                } else {
-                    before.since_peer_was_alive + more
-                },
-                observed_at: has_quorum.then_some(now),
-            }
-        };
-        self.waited.set(self.waited.get().map(next));
+    pub(super) fn observe(&self, now: Instant, has_quorum: bool, presence: impl FnOnce() -> Presence) {
+        let Some(mut waited) = self.waited.get() else { return };
+        let more = waited.observed_at.filter(|_| has_quorum).map_or(Duration::ZERO, |at| now.since(at));
+        let presence = presence();
+        match presence {
+            Presence::OpeningPool => waited.for_its_pool += more,
+            Presence::Down | Presence::Up => waited.otherwise += more,
+        }
+        waited.since_peer_was_alive =
+            if presence == Presence::Down { waited.since_peer_was_alive + more } else { Duration::ZERO };
+        self.waited.set(Some(Waited { observed_at: has_quorum.then_some(now), ..waited }));
     }
 
     /// A primary appends to this node's chain only after it has compared the two.
@@ -70,7 +75,8 @@ impl PeerWait {
     /// `stream_start` is the time that the streams of all volumes may take to begin.
     pub(super) fn is_on(&self, timeouts: &Timeouts, stream_start: Duration) -> bool {
         self.waited.get().is_some_and(|waited| {
-            waited.in_all < timeouts.starting_peer() + stream_start
+            waited.otherwise < timeouts.starting_peer() + stream_start
+                && waited.for_its_pool < timeouts.opening_peer()
                 && waited.since_peer_was_alive < timeouts.absent_peer()
         })
     }
@@ -127,22 +133,29 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
     #[test]
     fn a_restarted_node_waits_longer_for_a_peer_that_is_starting() {
         let at = |seconds: u64| Instant(seconds * 1_000_000_000);
         let is_on = |wait: &PeerWait| wait.is_on(&Timeouts::LAN, Duration::ZERO);
-        let end_of = |has_quorum: fn(u64) -> bool, alive: std::ops::Range<u64>| {
+        let end_of = |has_quorum: fn(u64) -> bool, alive: Range<u64>, opening: Range<u64>| {
             let wait = PeerWait::new(1, Version::default());
-            (0..200).find(|second| {
-                wait.observe(at(*second), has_quorum(*second), alive.contains(second));
+            (0..999).find(|second| {
+                wait.observe(at(*second), has_quorum(*second), || match alive.contains(second) {
+                    false => Presence::Down,
+                    true if opening.contains(second) => Presence::OpeningPool,
+                    true => Presence::Up,
+                });
                 !is_on(&wait)
             })
         };
-        assert_eq!([0..0, 3..7, 3..99].map(|alive| end_of(|_| true, alive)), [4, 10, 15].map(Some));
-        assert_eq!(end_of(|second| second >= 100, 0..0), Some(104));
-        assert_eq!(end_of(|second| second % 3 > 0, 0..0), Some(11), "a quorum that comes and goes");
+        assert_eq!([0..0, 3..7, 3..99].map(|alive| end_of(|_| true, alive, 0..0)), [4, 10, 15].map(Some));
+        assert_eq!([3..103, 3..999].map(|opening| end_of(|_| true, 3..999, opening)), [115, 602].map(Some));
+        assert_eq!(end_of(|second| second >= 100, 0..0, 0..0), Some(104));
+        assert_eq!(end_of(|second| second % 3 > 0, 0..0, 0..0), Some(11), "a quorum that comes and goes");
         assert!(!is_on(&PeerWait::new(0, Version::default())));
     }
 }

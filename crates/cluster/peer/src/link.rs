@@ -115,6 +115,7 @@ pub enum InboundMessage {
     Ping {
         /// The health of the sender's store.
         store: StoreHealth,
+        is_opening_pool: bool,
         /// Whether the sender has a link to a node other than this member.
         sees_other_node: bool,
         /// The capacity and free space of the sender's pool, if reported.
@@ -143,7 +144,7 @@ impl Link {
     /// the pool's free space.
     pub fn ping(
         &self,
-        store: StoreHealth,
+        (store, is_opening_pool): (StoreHealth, bool),
         sees_other_node: bool,
         room: Option<Headroom>,
         usage: UnmirroredUsage,
@@ -156,6 +157,7 @@ impl Link {
         let room = room.unwrap_or_default();
         let ping = Ping {
             store: store.into(),
+            is_opening_pool,
             sees_other_node: Some(sees_other_node),
             pool_capacity_bytes: room.capacity_bytes,
             pool_free_bytes: room.free_bytes,
@@ -331,6 +333,7 @@ impl Links {
             let inbound = match frame.content {
                 Some(Content::Ping(ping)) => InboundMessage::Ping {
                     store: store_of(&ping),
+                    is_opening_pool: ping.is_opening_pool,
                     sees_other_node: ping.sees_other_node(),
                     room: room_of(&ping),
                     usage: usage_of(&ping),

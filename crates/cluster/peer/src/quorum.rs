@@ -147,6 +147,8 @@ pub struct PeerStatus {
     pub bad_links: Vec<BadLink>,
     /// The last reported health of its store.
     pub store: StoreHealth,
+    /// Whether it is opening its pool, and its disks answer.
+    pub is_opening_pool: bool,
 }
 
 /// This node's lease. Any thread can read it without blocking.
@@ -163,6 +165,8 @@ struct SharedLease {
     store: AtomicU8,
     /// The data thread's last heartbeat; zero before the first.
     alive_ms: AtomicU64,
+    /// Until when the pool counts as being opened.
+    opening_until_ms: AtomicU64,
     /// The pool's capacity and free space in bytes; zero until reported.
     pool_capacity: AtomicU64,
     pool_free: AtomicU64,
@@ -241,6 +245,21 @@ impl LeaseView {
     /// links up, so its peer would not take over otherwise.
     pub fn expect_start(&self, now_ms: u64) {
         self.set_alive(now_ms + MAX_START_MS - MAX_HANG_MS);
+    }
+
+    /// Runs `opening`, and tells the other node for as long as it keeps being woken by its disks.
+    pub async fn while_opening_pool<T>(&self, opening: impl Future<Output = T>) -> T {
+        let (mut opening, until_ms) = (std::pin::pin!(opening), &self.shared.opening_until_ms);
+        std::future::poll_fn(|context| {
+            let polled = opening.as_mut().poll(context);
+            until_ms.store(if polled.is_ready() { 0 } else { clock_ms() + MAX_START_MS }, Ordering::Release);
+            polled
+        })
+        .await
+    }
+
+    fn is_opening_pool(&self, now_ms: u64) -> bool {
+        now_ms < self.shared.opening_until_ms.load(Ordering::Acquire)
     }
 
     fn store_health(&self, now_ms: u64) -> StoreHealth {
@@ -555,5 +574,16 @@ mod tests {
         assert_eq!(lease.store_health(1_002_001), StoreHealth::Well);
         lease.set_store_health(StoreHealth::Gone);
         assert_eq!(lease.store_health(1_009_000), StoreHealth::Gone, "whoever has ended does not hang");
+    }
+
+    #[test]
+    fn a_pool_counts_as_being_opened_while_its_disks_answer() {
+        use futures::FutureExt;
+        let (lease, (open, opened)) = (LeaseView::default(), futures::channel::oneshot::channel());
+        let mut opening = Box::pin(lease.while_opening_pool(opened));
+        assert!((&mut opening).now_or_never().is_none());
+        assert!(lease.is_opening_pool(clock_ms()) && !lease.is_opening_pool(clock_ms() + MAX_START_MS));
+        open.send(()).unwrap();
+        assert!(opening.now_or_never().is_some() && !lease.is_opening_pool(clock_ms()));
     }
 }

@@ -140,6 +140,8 @@ struct Cluster {
     hold_next_of_first: [Cell<Option<Duration>>; 2],
     /// By node: how long its data plane takes to see the next control state.
     hold_next_state: [Cell<Option<Duration>>; 2],
+    /// How long each node's pool takes to open at its next start.
+    next_opening_time: [Cell<Option<Duration>>; 2],
     /// By node: how long it takes to save the next promise for the first volume.
     hold_next_promise: [Cell<Option<Duration>>; 2],
     /// Links (from, to) to cut as soon as the first node proposes a new epoch for the first volume.
@@ -182,6 +184,7 @@ impl Cluster {
             hold_next_proposal: Default::default(),
             hold_next_of_first: Default::default(),
             hold_next_state: Default::default(),
+            next_opening_time: Default::default(),
             hold_next_promise: Default::default(),
             cut_after_proposal: Cell::default(),
             records: RefCell::default(),

@@ -56,6 +56,10 @@ pub(super) async fn cut_power(cluster: &Rc<Cluster>, node: usize) -> Result<(), 
     down.iter().for_each(|member| cluster.crash(*member));
     // A reply that is lost only delays the comparison, but perhaps for too long.
     cluster.has_faults.set(false);
+    if !is_alone && random.below(3) == 0 {
+        cluster.count_event("pools that were slow to open");
+        cluster.next_opening_time[1 - node].set(Some(micros(150_000 + random.below(200_000))));
+    }
     random.shuffle(&mut down);
     for member in down {
         cluster.clock.sleep(micros(random.below(12_000))).await;

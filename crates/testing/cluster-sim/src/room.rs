@@ -73,6 +73,8 @@ pub(super) struct Incarnation {
     pub member: Rc<Member>,
     data: RefCell<Option<Rc<DataPlane>>>,
     pub paused_since: Cell<Option<Instant>>,
+    /// A pool that is slow to open reports progress until then.
+    opens_until: Cell<Instant>,
     pub ended: Signal,
 }
 
@@ -237,6 +239,7 @@ impl Incarnation {
             member,
             data: RefCell::default(),
             paused_since: Cell::default(),
+            opens_until: Cell::default(),
             ended: Signal::default(),
         });
         *room.incarnation.borrow_mut() = Some(incarnation.clone());
@@ -263,6 +266,10 @@ impl Incarnation {
 impl DataPlane {
     async fn start(incarnation: &Rc<Incarnation>) -> Result<(), String> {
         let (cluster, index) = (incarnation.cluster.clone(), incarnation.index);
+        if let Some(time) = cluster.next_opening_time[index].take() {
+            incarnation.opens_until.set(cluster.clock.now() + time);
+            incarnation.world.sleep(time).await;
+        }
         let store = Rc::new(cluster.rooms[index].open_store(incarnation).await?);
         let seen_index = Rc::new(Cell::new(0));
         let luns: Rc<RefCell<BTreeMap<VolumeId, ExportedLun>>> = Rc::default();
@@ -485,6 +492,14 @@ impl ClusterContext for NodeContext {
                 || incarnation.member.is_linked_to(1 - incarnation.index)
         };
         self.incarnation.upgrade().is_some_and(is_alive)
+    }
+
+    fn is_peer_opening_pool(&self) -> bool {
+        self.incarnation.upgrade().is_some_and(|own| {
+            let peer =
+                own.cluster.incarnation(1 - own.index).filter(|peer| own.member.is_linked_to(peer.index));
+            peer.is_some_and(|peer| peer.opens_until.get() > own.cluster.clock.now())
+        })
     }
 
     fn stores(&self) -> (StoreHealth, StoreHealth) {

@@ -91,6 +91,7 @@ impl Worker {
                 is_refused: false,
                 bad_links: Vec::new(),
                 store: StoreHealth::Well,
+                is_opening_pool: false,
             };
             (peer.name.clone(), status)
         });
@@ -182,6 +183,7 @@ impl Worker {
         let store = self.quorum.reported_health(store);
         if self.next_ping == 0 || store != self.reported_health {
             self.reported_health = store;
+            let store = (store, self.lease.is_opening_pool(now_ms));
             for (name, links) in &self.links {
                 let sees_other_node = self.quorum.sees_node_beside(name);
                 // The usage is read first. Otherwise deleted volumes that were just freed could be in neither figure.
@@ -243,12 +245,12 @@ impl Worker {
                 known.1 = Instant::now();
                 let message = match inbound {
                     InboundMessage::Message(message) => message,
-                    InboundMessage::Ping { store, sees_other_node, room, usage } => {
+                    InboundMessage::Ping { store, is_opening_pool, sees_other_node, room, usage } => {
                         if room.is_some() {
                             self.peer_usage.send_replace(usage);
                         }
                         if let Some(peer) = self.peers.get_mut(&name) {
-                            peer.store = store;
+                            (peer.store, peer.is_opening_pool) = (store, is_opening_pool);
                             if peer.kind == SeatKind::Node {
                                 self.peer_room.send_replace(room);
                             }
@@ -305,7 +307,7 @@ impl Worker {
             if let Some(peer) = self.peers.get_mut(name) {
                 (peer.is_reachable, peer.since_unix_ms) = (false, unix_ms());
                 // It may come back as a new incarnation.
-                peer.store = StoreHealth::Well;
+                (peer.store, peer.is_opening_pool) = (StoreHealth::Well, false);
                 if peer.kind == SeatKind::Node {
                     self.peer_room.send_replace(None);
                 }

@@ -66,6 +66,10 @@ impl ClusterContext for NodeContext {
             || status.peers.iter().any(|peer| peer.name == self.peer && peer.is_reachable)
     }
 
+    fn is_peer_opening_pool(&self) -> bool {
+        self.quorum.status().peers.iter().any(|peer| peer.name == self.peer && peer.is_opening_pool)
+    }
+
     fn stores(&self) -> (StoreHealth, StoreHealth) {
         let status = self.quorum.status();
         let peer = status.peers.iter().find(|peer| peer.name == self.peer);
@@ -78,6 +82,7 @@ impl ClusterContext for NodeContext {
             return message!("peer-trouble-not-configured");
         };
         match (peer.is_reachable, peer.store) {
+            _ if peer.is_opening_pool => message!("peer-trouble-opening-pool"),
             (true, StoreHealth::Gone) => message!("peer-trouble-stopped"),
             (true, StoreHealth::Stuck) => message!("peer-trouble-stalled"),
             (true, StoreHealth::Well) => message!("peer-trouble-not-responding"),

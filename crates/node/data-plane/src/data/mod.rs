@@ -160,9 +160,18 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
     };
     let spin = Duration::from_micros(setup.config.pool.spin_us.get());
     let kick = driver::spawn(engine.clone(), spin);
+    let lease = setup.pair.as_ref().map(|pair| pair.quorum.lease().clone()).unwrap_or_default();
     let open = || {
         let (runtime, buffers) = (world.runtime.clone(), world.buffers.clone());
-        DiskPool::open_for(&setup.state, (&engine, &kick), &setup.config, runtime, buffers, &setup.events)
+        let Setup { state, config, events, .. } = setup;
+        lease.while_opening_pool(DiskPool::open_for(
+            state,
+            (&engine, &kick),
+            config,
+            runtime,
+            buffers,
+            events,
+        ))
     };
     let maker = setup
         .pair

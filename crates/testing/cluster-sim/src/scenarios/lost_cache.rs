@@ -45,6 +45,22 @@ fn the_longer_chain_wins_whichever_node_has_it_or_starts_first() {
 }
 
 #[test]
+fn the_longer_chain_wins_although_its_pool_takes_a_minute_to_open() {
+    for shorter in [P, S] {
+        scenario(|cluster| async move {
+            let pool = write_into_cache(&cluster, shorter).await;
+            cluster.lose_cache(shorter, &pool);
+            cluster.crash(1 - shorter);
+            cluster.next_opening_time[1 - shorter].set(Some(micros(600_000)));
+            [P, S].into_iter().for_each(|node| cluster.start(node).unwrap());
+            pass(&cluster, 590).await;
+            assert!(cluster.server(VOLUME).is_none());
+            is_served_and_heals(&cluster).await;
+        });
+    }
+}
+
+#[test]
 fn the_longer_chain_wins_when_only_the_primary_loses_power() {
     scenario(|cluster| async move {
         let pool = write_into_cache(&cluster, P).await;
