@@ -436,6 +436,13 @@ fn a_resync_ends_although_the_snapshots_change_faster_than_it_copies_a_chunk() {
 }
 
 #[test]
+fn forwarding_resumes_in_a_term_and_ends_in_time_over_a_lossy_link() {
+    for seed in [32, 103_543_138] {
+        run(seed).unwrap();
+    }
+}
+
+#[test]
 fn a_resynced_node_completes_a_rollback_for_blocks_that_only_the_other_node_has() {
     use Feature::*;
     let faults = [Partitions, Crashes, Stalls, PlannedStops, LogFaults, PoolLoss, DiskFaults, FullPool];

@@ -39,6 +39,8 @@ pub trait ForwardingUnit {
     fn end_doubts(&self);
     /// Probes the host of a nexus, and calls `confirm` if it answers.
     fn probe_host(&self, nexus: NexusId, is_awaited: bool, confirm: Box<dyn FnOnce()>);
+    /// Calls `act` when a command has waited for as long as it may.
+    fn after_answer_time(&self, act: Box<dyn FnOnce()>);
     /// Refuses the commands that are held back for a nexus whose tasks the serving node has aborted.
     fn abort_backlog(&self, nexus: NexusId);
     /// Takes over the unit attentions that were pending for a nexus at the serving node when forwarding ended.
@@ -88,6 +90,8 @@ struct Channel {
     in_flight: RefCell<BTreeMap<ForwardedNexus, BTreeMap<u64, InFlight>>>,
     limbo: RefCell<Vec<InFlight>>,
     is_in_doubt: Cell<bool>,
+    /// The connections that have ended. A restarted node numbers its terms from the start.
+    connections: Cell<u64>,
     /// A copy of the unit attentions pending for each nexus at the serving node.
     attentions: RefCell<BTreeMap<u64, Vec<AdditionalSense>>>,
     /// The local nexus that holds a RESERVE reservation at the serving node.
@@ -96,7 +100,8 @@ struct Channel {
 
 /// A command in flight at the serving node.
 struct InFlight {
-    end: oneshot::Sender<Forwarded>,
+    /// `None` once it was given up. Its answer is still to come, and must not be taken for that of a later command.
+    end: Option<oneshot::Sender<Forwarded>>,
     kind: Option<Kind>,
     is_harmless: bool,
 }
@@ -130,6 +135,7 @@ impl Forwarder {
             in_flight: RefCell::default(),
             limbo: RefCell::default(),
             is_in_doubt: Cell::new(false),
+            connections: Cell::new(0),
             attentions: RefCell::default(),
             reserved_by: Cell::new(None),
         };
@@ -175,8 +181,15 @@ impl Forwarder {
     /// Records that this node now has the device, so commands started on the other node can no longer take effect.
     pub fn serves_itself(&self, volume: VolumeId) {
         if let Some(channel) = self.shared.channel(volume) {
+            if let Some(term) = channel.term.get() {
+                // The term may outlast this node's service, if this node is the one that is deposed.
+                for &nexus in channel.attentions.borrow().keys() {
+                    self.shared.send(&ToServing::Detach(ForwardedNexus { volume, term, nexus }));
+                }
+            }
             channel.end_term();
-            channel.end_all(&Forwarded::Lost);
+            channel.give_up(|_| true);
+            channel.end_limbo(&Forwarded::Lost);
         }
     }
 
@@ -223,8 +236,9 @@ impl Forwarder {
                 {
                     known.remove();
                 }
-                let ended = self.of_term(volume, term).is_some_and(|channel| channel.end_term());
-                if ended {
+                if let Some(channel) = self.of_term(volume, term) {
+                    channel.end_term();
+                    channel.limit_wait(term);
                     (self.shared.changed)(volume);
                 }
             }
@@ -259,6 +273,9 @@ impl Forwarder {
                     Outcome::Ended(response) => Forwarded::Answered(response),
                 };
                 channel.end_one(place, answer.tag, forwarded);
+                if channel.term.get().is_none() {
+                    self.begin(place.volume);
+                }
             }
             FromServing::Managed { number, is_done } => {
                 if let Some(waiting) = self.shared.managements.borrow_mut().remove(&number) {
@@ -271,12 +288,17 @@ impl Forwarder {
     }
 
     /// Starts forwarding a volume that the other node serves, unless this node has the device. In that case one of the
-    /// two nodes is deposed, which is reported shortly.
+    /// two nodes is deposed, which is reported shortly. A term is resumed only when all of its commands have been answered.
     pub fn begin(&self, volume: VolumeId) {
         let channel = self.shared.channel(volume).filter(|_| self.shared.is_welcome.get());
         let Some(channel) = channel else { return };
         let announced = self.shared.announced.borrow().get(&volume).cloned();
         let Some((term, reservations)) = announced else { return };
+        if channel.term.get() == Some(term)
+            || channel.in_flight.borrow().keys().any(|place| place.term == term)
+        {
+            return;
+        }
         let Some(unit) = channel.unit.upgrade().filter(|unit| !unit.is_served_here()) else { return };
         channel.end_term();
         channel.term.set(Some(term));
@@ -343,29 +365,51 @@ impl Channel {
     /// again.
     fn is_handed_over(&self) -> bool {
         let in_flight = self.in_flight.borrow();
-        self.term.get().is_none() && in_flight.values().flat_map(BTreeMap::values).all(|one| one.is_harmless)
+        let mut commands = in_flight.values().flat_map(BTreeMap::values);
+        self.term.get().is_none() && commands.all(|one| one.is_harmless || one.end.is_none())
+    }
+
+    /// Gives up the commands of a term that has ended, unless their answers arrive in time.
+    fn limit_wait(self: &Rc<Self>, term: u64) {
+        let is_waiting = !self.in_flight.borrow().is_empty();
+        if let Some(unit) = self.unit.upgrade().filter(|_| is_waiting) {
+            let (channel, connection) = (self.clone(), self.connections.get());
+            unit.after_answer_time(Box::new(move || {
+                channel.give_up(|place| place.term == term && channel.connections.get() == connection);
+            }));
+        }
+    }
+
+    /// Ends commands that can no longer start at the other node. The next serving node settles those that have started.
+    fn give_up(&self, is_over: impl Fn(&ForwardedNexus) -> bool) {
+        let mut in_flight = self.in_flight.borrow_mut();
+        let of_places = in_flight.iter_mut().filter(|(place, _)| is_over(place));
+        for one in of_places.flat_map(|(_, of_nexus)| of_nexus.values_mut()) {
+            one.end(if one.is_harmless { Forwarded::NotBegun } else { Forwarded::Lost });
+        }
     }
 
     /// Releases read-only commands for execution elsewhere. The others are in doubt, and are answered if that
     /// is safe.
     fn lose_connection(&self, is_fenced: bool) {
+        self.connections.update(|count| count + 1);
         let in_flight = self.in_flight.take().into_values().flatten().map(|(_, one)| one);
         let (harmless, unknown): (Vec<_>, Vec<_>) = in_flight.partition(|one| one.is_harmless);
-        harmless.into_iter().for_each(|one| one.end(Forwarded::NotBegun));
+        harmless.into_iter().for_each(|mut one| one.end(Forwarded::NotBegun));
         if mutant::is(Mutant::LimboAnswered) {
-            unknown.into_iter().for_each(|one| one.end(Forwarded::Lost));
+            unknown.into_iter().for_each(|mut one| one.end(Forwarded::Lost));
         } else if mutant::is(Mutant::LimboRepeated) {
-            unknown.into_iter().for_each(|one| one.end(Forwarded::NotBegun));
+            unknown.into_iter().for_each(|mut one| one.end(Forwarded::NotBegun));
         } else if is_fenced {
             self.is_in_doubt.set(true);
-            unknown.into_iter().for_each(|one| one.end(Forwarded::InDoubt));
+            unknown.into_iter().for_each(|mut one| one.end(Forwarded::InDoubt));
         } else {
             self.limbo.borrow_mut().extend(unknown);
         }
     }
 
     fn end_limbo(&self, how: &Forwarded) {
-        self.limbo.take().into_iter().for_each(|one| one.end(how.clone()));
+        self.limbo.take().into_iter().for_each(|mut one| one.end(how.clone()));
         if let Some(unit) = self.unit.upgrade().filter(|_| self.is_in_doubt.take()) {
             unit.end_doubts();
         }
@@ -383,7 +427,7 @@ impl Channel {
             in_flight.retain(|_, of_nexus| !of_nexus.is_empty());
             ended
         };
-        if let Some(ended) = ended {
+        if let Some(mut ended) = ended {
             self.follow_reserve(place, ended.kind, &how);
             ended.end(how);
         }
@@ -406,8 +450,10 @@ impl Channel {
 }
 
 impl InFlight {
-    fn end(self, how: Forwarded) {
-        let _ = self.end.send(how); // nobody is waiting if the node is shutting down
+    fn end(&mut self, how: Forwarded) {
+        if let Some(end) = self.end.take() {
+            let _ = end.send(how); // nobody is waiting if the node is shutting down
+        }
     }
 }
 
@@ -495,7 +541,7 @@ impl ForwardPath for Path {
         {
             let mut in_flight = self.channel.in_flight.borrow_mut();
             let of_nexus = in_flight.entry(place).or_default();
-            let former = of_nexus.insert(command.tag, InFlight { end, kind, is_harmless });
+            let former = of_nexus.insert(command.tag, InFlight { end: Some(end), kind, is_harmless });
             assert!(former.is_none(), "two tasks of a nexus have the same tag");
         }
         self.shared.send(&ToServing::Command(place, command));
@@ -523,41 +569,4 @@ impl ForwardPath for Path {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Unit;
-
-    impl ForwardingUnit for Unit {
-        fn is_served_here(&self) -> bool {
-            false
-        }
-        fn begin_forwarding(&self, _: Rc<dyn ForwardPath>, _: &PersistedReservations) {}
-        fn end_forwarding(&self) {}
-        fn end_doubts(&self) {}
-        fn probe_host(&self, _: NexusId, _: bool, _: Box<dyn FnOnce()>) {}
-        fn abort_backlog(&self, _: NexusId) {}
-        fn adopt_attentions(&self, _: NexusId, _: &[AdditionalSense]) {}
-        fn follow_reservations(&self, _: &PersistedReservations) {}
-    }
-
-    #[test]
-    fn a_volume_that_is_added_after_its_announcement_is_forwarded() {
-        let (forwarder, unit): (_, Rc<dyn ForwardingUnit>) = (Forwarder::new(|_| {}), Rc::new(Unit));
-        let volumes @ [served, stopped, disconnected] = [1, 2, 3].map(VolumeId);
-        forwarder.received(FromServing::Welcome);
-        for volume in volumes {
-            let reservations = PersistedReservations::default();
-            forwarder.received(FromServing::Serving { volume, term: 7, reservations });
-        }
-        forwarder.received(FromServing::Stopped { volume: stopped, term: 7 });
-        let is_forwarded = |volume| {
-            forwarder.add(volume, Rc::downgrade(&unit));
-            forwarder.is_forwarding(volume)
-        };
-        assert!(is_forwarded(served) && !is_forwarded(stopped));
-        forwarder.disconnected();
-        forwarder.received(FromServing::Welcome);
-        assert!(!is_forwarded(disconnected));
-    }
-}
+mod tests;

@@ -4,6 +4,7 @@
 use std::pin::pin;
 use std::rc::Rc;
 
+use futures::FutureExt;
 use futures::future::{Either, LocalBoxFuture, select};
 
 use super::forwarder::ForwardingUnit;
@@ -216,6 +217,11 @@ impl<D: BlockDevice + 'static> ForwardingUnit for LogicalUnit<D> {
                 confirm();
             }
         }));
+    }
+
+    fn after_answer_time(&self, act: Box<dyn FnOnce()>) {
+        let timeout = self.services.runtime.sleep(self.services.node.answer_time());
+        self.services.runtime.spawn(Box::pin(timeout.map(|()| act())));
     }
 
     fn abort_backlog(&self, nexus: NexusId) {
