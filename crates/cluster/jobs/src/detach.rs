@@ -12,6 +12,8 @@ use gemel_message::{Message, message};
 /// A node's pool.
 #[allow(async_fn_in_trait)] // the runner has one thread
 pub trait Detacher: Node {
+    /// Fails if the clone's quota has no room for the step at `from`.
+    async fn check_quota(&self, clone: VolumeId, from: u64) -> Result<(), Message>;
     /// Copies the next blocks that a clone inherits. Returns where to go on: [`END`] at the end, and `None` if the replica is not ready.
     async fn copy_inherited(&self, clone: VolumeId, from: u64) -> Result<Option<u64>, Message>;
     /// Removes the clone's link to its origin.
@@ -44,11 +46,11 @@ impl<N: Detacher> Steps for Detaches<'_, N> {
             node.unlink_clone(volume).await?;
         } else if from.block < END {
             obstacle(&node.state(), node.name(), volume).map_or(Ok(()), Err)?;
+            let for_space = |reason| Remedy::FreeSpace.because(reason);
+            node.check_quota(volume, from.block).await.map_err(for_space)?;
+            // Last, because hosts and other volumes change the answer.
             crate::room_on(node).await?;
-            let next = node
-                .copy_inherited(volume, from.block)
-                .await
-                .map_err(|reason| Remedy::FreeSpace.because(reason))?;
+            let next = node.copy_inherited(volume, from.block).await.map_err(for_space)?;
             let moved = |block: u64| {
                 Stepped::Moved(
                     Position { block, ..from },

@@ -136,6 +136,11 @@ impl Node for DataPlane {
 }
 
 impl Detacher for DataPlane {
+    /// The simulated volumes have no quotas.
+    async fn check_quota(&self, _: VolumeId, _: u64) -> Result<(), Message> {
+        Ok(())
+    }
+
     async fn copy_inherited(&self, clone: VolumeId, from: u64) -> Result<Option<u64>, Message> {
         if !self.is_whole(clone) {
             return Ok(None);

@@ -99,27 +99,6 @@ impl Control {
         }
     }
 
-    /// Refuses a step of a detach that could bring the clone near its quota.
-    async fn check_quota(&self, clone: VolumeId, from: u64) -> Result<(), Message> {
-        let state = self.core.state();
-        let Some(record) = state.volume_by_id(clone).filter(|record| state.quota_in_effect(record) > 0)
-        else {
-            return Ok(());
-        };
-        let report = self.ask(|reply| Request::ReportVolume(clone, reply)).await?;
-        let quota = QuotaUse {
-            volume: clone,
-            name: record.name.to_string(),
-            used_bytes: report.volume(clone).map_or(0, |served| served.used_bytes + served.snapshot_bytes),
-            quota_bytes: state.quota_in_effect(record),
-        };
-        let blocks = (record.size_bytes / BLOCK_SIZE as u64).saturating_sub(from).min(STEP_BLOCKS);
-        match quota.admits_copy(blocks * BLOCK_SIZE as u64) {
-            true => Ok(()),
-            false => Err(message!("detach-waits-for-quota", volume = record.name)),
-        }
-    }
-
     async fn ask<T>(&self, make: impl FnOnce(Reply<T>) -> Request) -> Result<T, Message> {
         self.data_plane.ask(make).await.map_err(|error| Refusal::from(error).to_message())
     }
@@ -173,8 +152,27 @@ impl Migrator for Control {
 }
 
 impl Detacher for Control {
+    async fn check_quota(&self, clone: VolumeId, from: u64) -> Result<(), Message> {
+        let state = self.core.state();
+        let Some(record) = state.volume_by_id(clone).filter(|record| state.quota_in_effect(record) > 0)
+        else {
+            return Ok(());
+        };
+        let report = self.ask(|reply| Request::ReportVolume(clone, reply)).await?;
+        let quota = QuotaUse {
+            volume: clone,
+            name: record.name.to_string(),
+            used_bytes: report.volume(clone).map_or(0, |served| served.used_bytes + served.snapshot_bytes),
+            quota_bytes: state.quota_in_effect(record),
+        };
+        let blocks = (record.size_bytes / BLOCK_SIZE as u64).saturating_sub(from).min(STEP_BLOCKS);
+        match quota.admits_copy(blocks * BLOCK_SIZE as u64) {
+            true => Ok(()),
+            false => Err(message!("detach-waits-for-quota", volume = record.name)),
+        }
+    }
+
     async fn copy_inherited(&self, clone: VolumeId, from: u64) -> Result<Option<u64>, Message> {
-        self.check_quota(clone, from).await?;
         Ok(match self.ask(|reply| Request::CopyInherited(clone, from, reply)).await? {
             InheritedCopy::ContinueAt(next) => Some(next),
             InheritedCopy::Done => Some(END),
