@@ -267,7 +267,7 @@ impl DataPlane {
     async fn start(incarnation: &Rc<Incarnation>) -> Result<(), String> {
         let (cluster, index) = (incarnation.cluster.clone(), incarnation.index);
         if let Some(time) = cluster.next_opening_time[index].take() {
-            incarnation.opens_until.set(cluster.clock.now() + time);
+            incarnation.opens_until.set(cluster.clock.now().after(time));
             incarnation.world.sleep(time).await;
         }
         let store = Rc::new(cluster.rooms[index].open_store(incarnation).await?);
