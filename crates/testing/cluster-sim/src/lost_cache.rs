@@ -1,9 +1,10 @@
 //! A power cut in which a node's controller loses its cache: its disks go back to an earlier instant, although they had confirmed
 //! the writes since.
 //!
-//! The fault strikes only while the other node has everything, and both nodes return in time. So no acknowledged write may be lost
-//! (I27), which the history of the sectors shows. The oracle here is for the alert: it names only a node that has lost its cache,
-//! and it does so whenever the other node has stayed up as primary, or the watermark proves the loss.
+//! The fault strikes only while the other node has everything, and both nodes return in time and reach each other. So no
+//! acknowledged write may be lost (I27), which the history of the sectors shows. The oracle here is for the alert: it names
+//! only a node that has lost its cache, and it does so whenever the other node has stayed up as primary, or the watermark
+//! proves the loss.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -56,6 +57,8 @@ pub(super) async fn cut_power(cluster: &Rc<Cluster>, node: usize) -> Result<(), 
     down.iter().for_each(|member| cluster.crash(*member));
     // A reply that is lost only delays the comparison, but perhaps for too long.
     cluster.has_faults.set(false);
+    // The workload of snapshots may just have cut it.
+    cluster.set_link(0, 1, true);
     if !is_alone && random.below(3) == 0 {
         cluster.count_event("pools that were slow to open");
         cluster.next_opening_time[1 - node].set(Some(micros(150_000 + random.below(200_000))));

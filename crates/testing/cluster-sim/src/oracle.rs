@@ -237,7 +237,8 @@ impl Oracle {
             if let Some(index) = first_contradiction(0, events) {
                 let (event, operation) = (&events[index], of[index]);
                 let near = |other: &&Event| {
-                    other.ended + 4000 > event.called && other.called < event.ended.min(event.called + 4000)
+                    other.ended.saturating_add(4000) > event.called
+                        && other.called < event.ended.min(event.called + 4000)
                 };
                 let mut near: Vec<_> = events.iter().filter(near).collect();
                 near.sort_by_key(|event| event.called);

@@ -443,6 +443,11 @@ fn forwarding_resumes_in_a_term_and_ends_in_time_over_a_lossy_link() {
 }
 
 #[test]
+fn a_pool_that_is_slow_to_open_keeps_its_longer_chain() {
+    assert!(run(105_270_066).unwrap().0.contains_key("pools that were slow to open"));
+}
+
+#[test]
 fn a_resynced_node_completes_a_rollback_for_blocks_that_only_the_other_node_has() {
     use Feature::*;
     let faults = [Partitions, Crashes, Stalls, PlannedStops, LogFaults, PoolLoss, DiskFaults, FullPool];
