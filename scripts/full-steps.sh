@@ -49,7 +49,8 @@ try_release() {
 lint_python() {
     PATH=$PWD/target/tools/python-lint/bin:$PATH
     python3 -B scripts/bill_of_materials.py --validate >/dev/null || return
-    python="scripts/bill_of_materials.py deploy/ansible/roles/gemel/library"
+    role=deploy/ansible/roles/gemel
+    python="scripts/bill_of_materials.py $role/library $role/filter_plugins"
     ruff="--no-cache --config scripts/ruff.toml"
     # shellcheck disable=SC2086 # lists of arguments
     ruff format --check $ruff $python && ruff check $ruff $python &&
@@ -64,6 +65,7 @@ steps() {
     check advisories deny "deny.toml Cargo.lock scripts/advisories.sh" "scripts/advisories.sh # $(date +%F)"
     check python python "Cargo.lock scripts/bill_of_materials.py scripts/ruff.toml scripts/full-steps.sh scripts/prerequisites.sh deploy/ansible" \
         lint_python
+    check ansible python "deploy/ansible scripts/try-ansible.sh scripts/prerequisites.sh" scripts/try-ansible.sh
     # Two crates are empty outside their tests.
     check rustdoc "" "$rust" "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --locked --workspace --lib \
         --no-deps --document-private-items --keep-going --exclude gemel-cluster-sim --exclude gemel-protocol-model"

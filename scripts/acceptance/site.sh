@@ -81,7 +81,7 @@ gemel_nodes:
       gemel_disks: [/dev/disk/by-id/ata-DR_1, /dev/disk/by-id/ata-DR_2, /dev/disk/by-id/ata-DR_3]
       gemel_configuration: "[nvme]\nportals = ['0.0.0.0:4420']"
       gemel_settings: {console: {open_metrics: everyone}}
-      gemel_volumes: {scratch: {size_bytes: 8 MiB, labels: {scratch: yes, tested: true}}}
+      gemel_volumes: {scratch: {size_bytes: 8 MiB, labels: {scratch: "yes", tested: "true"}}}
       gemel_policies: {test: {attached_labels: tested=true, schedules: [{at: "2:30", days: Mon-Fri, keep: 9}]}}
       gemel_chap: {"iqn.2026-01.org.example:test": {incoming: {user: tester, secret: twelve-letters}}}
 END
@@ -91,7 +91,7 @@ END
     play keeps -i inventory.yml
     must on dr gemel policy set test --protect-for 1day
     play keeps -i third.yml --check
-    on dr gemel volume show scratch | grep -q tested=true || fail "a label has another spelling than in its policy"
+    on dr gemel volume show scratch | grep -q tested=true || fail "a label is not as declared"
     ! on dr gemel user list | grep run- || fail "the role has left a token behind"
     on admin env -C /root/ansible ansible-playbook -u root -i third.yml site.yml </dev/null 2>&1 \
         -e '{ansible_become: false, gemel_volumes: {scratch: {access: {"*": {state: abesnt}}}}}' |

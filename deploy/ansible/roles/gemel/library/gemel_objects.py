@@ -53,9 +53,11 @@ SETTINGS = {
     "alerts": "mail webhook severity repeat_hours summary_at",
 }
 LISTS = ("initiators", "hosts", "volumes", "attached_labels", "access", "labels", "to")
-SWITCHES = ("mirrored", "compress", "consistent", "read_only")
+SWITCHES = ("mirrored", "compress", "consistent", "read_only", "unprotect")
+# These, sizes and durations are the only fields that may be numbers.
+NUMBERS = ("iops_limit", "lun", "keep", "port", "repeat_hours")
 SCHEDULE = {"every_seconds": 86400, "at": "00:00", "days": ""}
-# The words that YAML reads as false and as true.
+# The words for a switch that is off, and for one that is on.
 SPELLINGS = (("no", "false", "off"), ("yes", "true", "on"))
 SECONDS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800} | {
     unit + ending: seconds
@@ -184,30 +186,6 @@ class Run:
         """Whether a PUT is more than another spelling of what there is."""
         return not self.api.plan("PUT", path, body, self.pending()).get("unchanged")
 
-    @cached_property
-    def attached_labels(self) -> set[str]:
-        """The labels that policies have in the cluster or in the declaration."""
-        policies = [*self.api.gemel("policy", "list"), *self.api.module.params["policies"].values()]
-        return {label for own in policies for label in normalized(own or {}).get("attached_labels", [])}
-
-    def label_text(self, key: str, value: Any, present: Fields) -> str:
-        """YAML forgets how a boolean was written. A policy's spelling counts, or else the present one."""
-        if not isinstance(value, bool):
-            if isinstance(value, float):
-                self.api.module.warn(f"label {key} is taken as {value}: put its value in quotes")
-            return str(value)
-        attached = [own.partition("=")[2] for own in self.attached_labels if own.startswith(f"{key}=")]
-        for known in attached, [present.get(key, "")]:
-            spellings = [str(text) for text in known if text.lower() in SPELLINGS[value]]
-            if len(spellings) > 1:
-                raise RefusedError(
-                    f"policies use {key} with {' and '.join(spellings)}: put its value in quotes"
-                )
-            if spellings:
-                return spellings[0]
-        self.api.module.warn(f"label {key} is taken as {SPELLINGS[value][0]}: put its value in quotes")
-        return SPELLINGS[value][0]
-
     def revoke_old_tokens(self, file: str) -> None:
         for name in self.api.old_tokens():
             self.note(f"users/ansible/tokens/{name}", "present", "absent")
@@ -220,12 +198,7 @@ class Run:
         if before != after and path not in self.before:
             self.before[path], self.after[path] = before, after
 
-    def declare_all(self, parameters: Fields) -> None:
-        objects = [
-            (collection, str(name), checked(collection, name, fields))
-            for option, collection in COLLECTIONS.items()
-            for name, fields in parameters[option].items()
-        ]
+    def declare_all(self, objects: list[tuple[str, str, Fields]]) -> None:
         for collection, name, fields in objects:
             if fields["state"] == "present":
                 self.declare(collection, name, without(fields, "state", "access"))
@@ -249,11 +222,6 @@ class Run:
         if collection in WITH_SECRETS:
             self.declare_with_secrets(path, current, fields)
             return
-        if "labels" in fields:
-            present = current.get("labels", {})
-            fields["labels"] = {
-                str(key): self.label_text(str(key), own, present) for key, own in fields["labels"].items()
-            }
         if "schedules" in fields:
             fields["schedules"] = normalized([protected(own, current) for own in fields["schedules"]])
         if not current:
@@ -287,7 +255,7 @@ class Run:
 
     def create(self, collection: str, name: str, fields: Fields) -> Fields:
         for volume in fields.get("volumes", []):
-            if volume not in self.pending() and not self.api.send("GET", f"volumes/{quote(str(volume))}"):
+            if volume not in self.pending() and not self.api.send("GET", f"volumes/{quote(volume)}"):
                 raise RefusedError(f"policy {name}: there is no volume {volume}")
         if collection == "host-groups":
             members = fields.get("initiators", []) + [f"host:{host}" for host in fields.get("hosts", [])]
@@ -347,17 +315,42 @@ class Run:
             self.note(path, "present", "absent")
 
 
+def declared_objects(parameters: Fields) -> list[tuple[str, str, Fields]]:
+    """The collection, name and fields of each."""
+    return [
+        (collection, name, checked(collection, name, fields))
+        for option, collection in COLLECTIONS.items()
+        for name, fields in parameters[option].items()
+    ]
+
+
+def check_text(value: Any, key: str, path: str) -> None:
+    """YAML forgets how a number or a boolean was written. The error leaves it out: it may be a secret."""
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            # A label may have the name of a field.
+            check_text(inner, key if key == "labels" else name, f"{path}.{name}")
+    elif isinstance(value, list):
+        for item in value:
+            check_text(item, key, path)
+    elif isinstance(value, int | float) and not (
+        key in SWITCHES + NUMBERS or key.endswith("_seconds") or "bytes" in key
+    ):
+        raise RefusedError(f"YAML has not read {path} as text: put it in quotes")
+
+
 def checked(collection: str, name: str, declared: Any) -> Fields:
     """A valid declaration, normalized and with its state."""
     if not isinstance(declared, dict | None):
         raise RefusedError(f"{name} must be a mapping of settings")
-    fields: Fields = normalized({"state": "present", **(declared or {})})
     known = ["state", *SETTINGS[collection].split()]
-    for key, value in fields.items():
+    for key, value in (declared or {}).items():
         if key not in known:
             raise RefusedError(f"{name} has no setting {key}: use {', '.join(known)}")
         if value is None:
             raise RefusedError(f"{key} of {name} has no value")
+        check_text(value, key, f"{name}.{key}")
+    fields: Fields = normalized({"state": "present", **(declared or {})})
     if str(fields.get("protocol", "iscsi")).lower() not in ("iscsi", "nvme"):
         raise RefusedError(f"the protocol of {name} must be iscsi or nvme")
     if fields["state"] not in ("present", "absent"):
@@ -403,9 +396,6 @@ def normalized(value: Any, key: str = "") -> Any:
         )
     if key == "initiators" and str(value).lower().startswith("iqn."):
         return value.lower()
-    if key in ("at", "summary_at") and isinstance(value, int) and value >= 60:
-        # YAML reads 14:00 as a number in base 60.
-        return f"{value // 60:02}:{value % 60:02}"
     if (
         key.endswith("_seconds")
         and (match := re.fullmatch(r"(\d+) ?([a-z]*)", str(value)))
@@ -421,7 +411,7 @@ def normalized(value: Any, key: str = "") -> Any:
             return math.ceil(float(match[1].replace(",", ".")) * unit / 4096) * 4096
     if key in SWITCHES and str(value).lower() in SPELLINGS[0] + SPELLINGS[1]:
         return str(value).lower() in SPELLINGS[1]
-    return str(value) if key in ("days", "description", "user") and value is not None else value
+    return value
 
 
 def without(fields: Fields, *keys: str) -> Fields:
@@ -449,10 +439,14 @@ def main() -> None:
         },
         supports_check_mode=True,
     )
+    try:
+        declared = declared_objects(module.params)
+    except RefusedError as error:
+        module.fail_json(msg=str(error))
     run = Run(module)
     try:
         with run.api.temporary_token():
-            run.declare_all(module.params)
+            run.declare_all(declared)
         run.revoke_old_tokens(module.params["token_file"])
     except RefusedError as error:
         module.fail_json(msg=str(error), changed=bool(run.after), changes=list(run.after))

@@ -8,6 +8,9 @@
       - not gemel_is_node or (gemel_disks is not string and gemel_disks | length > 0)
     fail_msg: A cluster is two nodes and a witness, or one node. Each needs the list gemel_addresses, and a node gemel_disks.
 
+- name: Refuse what YAML has converted
+  ansible.builtin.import_tasks: text.yml
+
 - name: Look for the configuration
   ansible.builtin.stat:
     path: "{{ gemel_configuration_file }}"
