@@ -18,17 +18,18 @@ imagePullSecrets: []
 sidecars:
   # Where the images of Kubernetes SIG Storage come from, as REGISTRY/sig-storage. Required.
   repository: ""
-  provisioner: v5.3.0
-  attacher: v4.9.0
-  resizer: v1.14.0
-  snapshotter: v8.3.0
-  healthMonitor: v0.15.0
+  provisioner: v6.4.1
+  attacher: v4.13.1
+  resizer: v2.3.1
+  snapshotter: v8.7.1
+  # v0.19 needs the calls for volume health, which the driver lacks. It reports volume conditions, as in CSI 1.12.
+  healthMonitor: v0.18.0
 
-# These need the snapshot controller and its resource definitions. Each creates a class named gemel.
+# These need the snapshot controller and its resource definitions: for groups, v8.6 or later. Each creates a class named gemel.
 snapshots: false
 groupSnapshots: false
-# Changing a volume's tier, limits and policy needs this feature of Kubernetes.
-volumeAttributesClasses: false
+# Changing a volume's tier, limits and policy. The sidecars leave it off before Kubernetes 1.34.
+volumeAttributesClasses: true
 # Events on claims whose volumes are not in sync.
 healthMonitor: false
 

@@ -40,14 +40,8 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
   {{- include "gemel.unprivileged" . | nindent 2 }}
 {{- end }}
 
-{{/*
-The newest API version of group snapshots that the cluster serves, if any. Without a cluster, Helm knows no kinds, and it is
-that of the default snapshotter.
-*/}}
+{{/* The snapshotter's API of group snapshots, unless the cluster lacks it. Without a cluster, Helm knows no kinds. */}}
 {{- define "gemel.groupSnapshotApi" -}}
-{{- $found := ternary "" "v1beta1" (.Capabilities.APIVersions.Has "storage.k8s.io/v1/CSIDriver") }}
-{{- range list "v1beta1" "v1beta2" "v1" }}
-{{- if $.Capabilities.APIVersions.Has (print "groupsnapshot.storage.k8s.io/" .) }}{{ $found = . }}{{ end }}
-{{- end }}
-{{- $found }}
+{{- $api := "groupsnapshot.storage.k8s.io/v1" }}
+{{- if or (.Capabilities.APIVersions.Has $api) (not (.Capabilities.APIVersions.Has "storage.k8s.io/v1/CSIDriver")) }}{{ $api }}{{ end }}
 {{- end }}

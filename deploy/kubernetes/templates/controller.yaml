@@ -1,6 +1,7 @@
 {{- $own := dict "root" . "kind" "controller" "priority" "system-cluster-critical" }}
 {{- $versions := .Values.sidecars }}
-{{- $attributes := printf "--feature-gates=VolumeAttributesClass=%v" .Values.volumeAttributesClasses }}
+{{- /* Only without this option do the sidecars check whether the cluster has the API. */}}
+{{- $attributes := ternary (list) (list "--feature-gates=VolumeAttributesClass=false") .Values.volumeAttributesClasses }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -31,9 +32,9 @@ spec:
             - { name: socket, mountPath: /csi }
             - { name: token, mountPath: /token, readOnly: true }
           {{- include "gemel.unprivileged" . | nindent 10 }}
-        {{- include "gemel.sidecar" (dict "root" . "name" "csi-provisioner" "version" $versions.provisioner "args" (list "--extra-create-metadata" $attributes)) | nindent 8 }}
+        {{- include "gemel.sidecar" (dict "root" . "name" "csi-provisioner" "version" $versions.provisioner "args" (append $attributes "--extra-create-metadata")) | nindent 8 }}
         {{- include "gemel.sidecar" (dict "root" . "name" "csi-attacher" "version" $versions.attacher "args" (list "--retry-interval-max=30s")) | nindent 8 }}
-        {{- include "gemel.sidecar" (dict "root" . "name" "csi-resizer" "version" $versions.resizer "args" (list "--handle-volume-inuse-error=false" $attributes)) | nindent 8 }}
+        {{- include "gemel.sidecar" (dict "root" . "name" "csi-resizer" "version" $versions.resizer "args" (append $attributes "--handle-volume-inuse-error=false")) | nindent 8 }}
         {{- if or .Values.snapshots .Values.groupSnapshots }}
         {{- $groups := printf "--feature-gates=CSIVolumeGroupSnapshot=%v" .Values.groupSnapshots }}
         {{- include "gemel.sidecar" (dict "root" . "name" "csi-snapshotter" "version" $versions.snapshotter "args" (list $groups)) | nindent 8 }}

@@ -20,6 +20,7 @@ reclaimPolicy: {{ $class.reclaimPolicy | default "Delete" }}
 mountOptions: {{ $class.mountOptions | default list | toJson }}
 parameters:
   {{- range $key, $value := $class.parameters }}
+  {{- if and (eq $key "policy") (not (kindIs "string" $value)) }}{{ fail (printf "put the policy of the class %s in quotes" $name) }}{{ end }}
   {{ $key }}: {{ kindIs "float64" $value | ternary (int64 $value) $value | quote }}
   {{- end }}
 {{- end }}
@@ -34,7 +35,7 @@ deletionPolicy: Delete
 {{- end }}
 {{- with and .Values.groupSnapshots (include "gemel.groupSnapshotApi" .) }}
 ---
-apiVersion: groupsnapshot.storage.k8s.io/{{ . }}
+apiVersion: {{ . }}
 kind: VolumeGroupSnapshotClass
 metadata:
   name: gemel

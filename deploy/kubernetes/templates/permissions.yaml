@@ -19,8 +19,10 @@ rules:
   - { apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch] }
   - { apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch] }
   - { apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch] }
+  # The provisioner keeps a snapshot from being deleted while it is restored.
+  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update] }
   - apiGroups: [snapshot.storage.k8s.io, groupsnapshot.storage.k8s.io]
-    resources: [volumesnapshots, volumesnapshotclasses, volumegroupsnapshotclasses]
+    resources: [volumesnapshotclasses, volumegroupsnapshotclasses]
     verbs: [get, list, watch]
   - apiGroups: [snapshot.storage.k8s.io, groupsnapshot.storage.k8s.io]
     resources: [volumesnapshotcontents, volumesnapshotcontents/status, volumegroupsnapshotcontents, volumegroupsnapshotcontents/status]
