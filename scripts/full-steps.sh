@@ -66,6 +66,7 @@ steps() {
     check python python "Cargo.lock scripts/bill_of_materials.py scripts/ruff.toml scripts/full-steps.sh scripts/prerequisites.sh deploy/ansible" \
         lint_python
     check ansible python "deploy/ansible scripts/try-ansible.sh scripts/prerequisites.sh" scripts/try-ansible.sh
+    check udev "" "crates/platforms/initiator/rules scripts/try-udev.sh scripts/apt.sh" scripts/try-udev.sh
     # Two crates are empty outside their tests.
     check rustdoc "" "$rust" "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --locked --workspace --lib \
         --no-deps --document-private-items --keep-going --exclude gemel-cluster-sim --exclude gemel-protocol-model"

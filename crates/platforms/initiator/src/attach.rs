@@ -138,7 +138,9 @@ impl Host {
     async fn connect(&self, wwid: &str, owner: Owner) -> Result<Disk, HostError> {
         let deadline = Instant::now() + self.timeout;
         if owner == Owner::Guest {
-            self.machine.install(&setup::guest_marker(self.protocol, wwid), "")?;
+            for marker in setup::guest_markers(self.protocol, wwid) {
+                self.machine.install(&marker, "")?;
+            }
         }
         loop {
             let luns = self.luns().await?;

@@ -52,7 +52,7 @@ impl Host {
         self.links()
             .filter(|(_, linked)| linked == wwid)
             .try_for_each(|(link, _)| self.machine.remove(link))?;
-        self.machine.remove(setup::guest_marker(self.protocol, wwid))
+        setup::guest_markers(self.protocol, wwid).iter().try_for_each(|marker| self.machine.remove(marker))
     }
 
     /// Removes a volume's multipath device and its paths. `timeout` is for a device that is open.

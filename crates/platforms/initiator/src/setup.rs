@@ -1,7 +1,6 @@
 //! Sets up iSCSI, multipath, NVMe, udev and LVM on a host, for gemel's disks only. Nothing is restarted.
 
 use std::io::Read;
-use std::path::Path;
 
 use rustix::fs::FlockOperation;
 
@@ -109,9 +108,10 @@ pub(crate) fn link_directory(owner: Owner) -> &'static str {
     }
 }
 
-/// The file by which udev knows a guest's disk.
-pub(crate) fn guest_marker(protocol: Protocol, wwid: &str) -> String {
-    Path::new("/run/gemel-initiator/guests").join(map_uuid(protocol, wwid)).display().to_string()
+/// The files by which udev knows a guest's disk: by its UUID in the device mapper, and by its SCSI paths' identifier.
+pub(crate) fn guest_markers(protocol: Protocol, wwid: &str) -> [String; 2] {
+    [map_uuid(protocol, wwid), wwid.replacen('3', "naa.", 1)]
+        .map(|name| format!("/run/gemel-initiator/guests/{name}"))
 }
 
 /// The section for gemel's disks, without the defaults that would apply to others.
@@ -156,22 +156,10 @@ blacklist_exceptions {
 }
 ";
 const UDEV_FILE: &str = "/etc/udev/rules.d/59-gemel-guests.rules";
-const UDEV_RULES: &str = "\
-# Written by gemel: the host does not look for partitions, RAID members or volume groups on the disks of guests.
-SUBSYSTEM==\"block\", ENV{DM_UUID}==\"mpath-3602676d*\", TEST==\"/run/gemel-initiator/guests/$env{DM_UUID}\", \\
-  ENV{DM_NOSCAN}=\"1\", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}=\"1\", ENV{DM_SUBSYSTEM_UDEV_FLAG1}=\"1\", \\
-  ENV{ID_FS_TYPE}=\"\", OPTIONS:=\"nowatch\"
-";
+const UDEV_RULES: &str = include_str!("../rules/59-gemel-guests.rules");
 const NVME_UDEV_FILE: &str = "/etc/udev/rules.d/59-gemel-nvme.rules";
 /// The link of a namespace is for LVM's filter.
-const NVME_UDEV_RULES: &str = "\
-# Written by gemel: the host does not look for RAID members or volume groups on its namespaces, or on the disks of guests.
-SUBSYSTEM==\"block\", KERNEL==\"nvme*\", ATTRS{subsysnqn}==\"nqn.2026-11.io.gemel:*:host:*.nvme.*\", \\
-  ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}=\"1\", SYMLINK+=\"gemel-guest/_namespaces/%k\", OPTIONS:=\"nowatch\"
-SUBSYSTEM==\"block\", ENV{DM_UUID}==\"gemel-3602676d*\", TEST==\"/run/gemel-initiator/guests/$env{DM_UUID}\", \\
-  ENV{DM_NOSCAN}=\"1\", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}=\"1\", ENV{DM_SUBSYSTEM_UDEV_FLAG1}=\"1\", \\
-  ENV{ID_FS_TYPE}=\"\", OPTIONS:=\"nowatch\"
-";
+const NVME_UDEV_RULES: &str = include_str!("../rules/59-gemel-nvme.rules");
 const NVME_APPLIED_FILE: &str = "/run/gemel-initiator/applied-nvme";
 /// What the services have loaded since the machine booted.
 const APPLIED_FILE: &str = "/run/gemel-initiator/applied";
@@ -181,6 +169,15 @@ const LVM_FILTER: &str = "\"r|^/dev/gemel-guest/|\"";
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// `scripts/try-udev.sh` runs the rules with these files.
+    #[test]
+    fn a_guest_is_marked_under_the_names_that_udev_sees() {
+        assert_eq!(
+            guest_markers(Protocol::Iscsi, "3602676d3"),
+            ["/run/gemel-initiator/guests/mpath-3602676d3", "/run/gemel-initiator/guests/naa.602676d3"]
+        );
+    }
 
     #[test]
     fn the_filter_of_lvm_keeps_its_other_patterns() {
