@@ -15,7 +15,7 @@ if [ "${1:-}" != inside ]; then
     { [ "$(uname -m)" = x86_64 ] && [ -w /dev/net/tun ] && [ -w /dev/loop-control ]; } || skip "this needs x86-64, root, tap and loop devices"
     scripts/prerequisites.sh release
     [ -e target/tools/linux-host/initrd ] || scripts/prerequisites.sh full
-    debian_root site systemd,dbus,openssh-server,ansible-core,python3-apt
+    debian_root site systemd,smartmontools,dbus,openssh-server,ansible-core,python3-apt
     debian_root host systemd-sysv,udev,dbus,linux-image-amd64,zstd,openssh-server,postgresql,e2fsprogs,open-iscsi,multipath-tools,nvme-cli
     isolate 5400 "$1"
 fi

@@ -33,7 +33,8 @@ fail() { echo "check-deb: $*" >&2; exit 1; }
 is_enabled() { [ -L "/etc/systemd/system/multi-user.target.wants/$1" ]; }
 units=/usr/lib/systemd/system
 
-dpkg -i /opt/deb/*.deb >/dev/null
+dpkg-deb --field /opt/deb/gemel_*.deb Depends | grep -qw smartmontools || fail "a node gets no smartctl"
+dpkg -i --ignore-depends=smartmontools /opt/deb/*.deb >/dev/null
 for program in gemel gemeld gemel-witness; do "$program" --version >/dev/null || fail "$program does not run"; done
 for unit in gemeld.service gemel-witness.service; do
     is_enabled "$unit" || fail "$unit is not enabled"
@@ -71,7 +72,7 @@ echo "$said" | grep -q 'line 1' || fail "the error lacks the line number: $said"
 # The administrator's changes are preserved.
 echo mine >/etc/gemel/gemeld.toml
 rm /etc/systemd/system/multi-user.target.wants/gemeld.service
-dpkg -i /opt/deb/*.deb >/dev/null
+dpkg -i --ignore-depends=smartmontools /opt/deb/*.deb >/dev/null
 ! is_enabled gemeld.service || fail "an upgrade enables a disabled unit"
 dpkg -r gemel gemel-witness >/dev/null
 dpkg -P gemel gemel-witness gemel-tools >/dev/null

@@ -67,7 +67,7 @@ service() {
 
 # relations DEPENDENCIES: those of a package with a program
 relations() {
-    printf '%s\n' "Depends: libc6 (>= $libc), libgcc-s1$1" "Recommends: qemu-utils, xz-utils, zstd" "Suggests: smartmontools"
+    printf '%s\n' "Depends: libc6 (>= $libc), libgcc-s1$1" "Recommends: qemu-utils, xz-utils, zstd"
 }
 
 # finish RELATIONS SUMMARY DESCRIPTION [ARCHITECTURE]
@@ -121,7 +121,7 @@ service gemeld.service gemeld.toml leave
 for file in floating.conf prometheus/rules.yml prometheus/scrape.yml grafana/gemel.json zabbix/gemel.yaml; do
     install -D -m 644 "deploy/$file" "$root/usr/share/doc/$package/examples/$file"
 done
-finish "$(relations "$with_tools")" "storage node of a gemel array" \
+finish "$(relations "$with_tools, smartmontools")" "storage node of a gemel array" \
     "Two nodes and a witness form one iSCSI array that survives the loss of either room."
 
 start gemel-witness

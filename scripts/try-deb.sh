@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 . scripts/machines.sh
 
 if [ "${1:-}" != inside ]; then
-    debian_root clean systemd
+    debian_root clean systemd,smartmontools
     isolate 240
 fi
 start_network clean

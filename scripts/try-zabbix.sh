@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 . scripts/machines.sh
 
 if [ "${1:-}" != inside ]; then
-    debian_root zabbix systemd,postgresql,zabbix-server-pgsql,zabbix-frontend-php,php-cli,php-pgsql,curl,jq,ca-certificates
+    debian_root zabbix systemd,smartmontools,postgresql,zabbix-server-pgsql,zabbix-frontend-php,php-cli,php-pgsql,curl,jq,ca-certificates
     isolate 1800
 fi
 wait_seconds=240

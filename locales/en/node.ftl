@@ -86,6 +86,7 @@ smart-pending-sectors = { $count ->
     [one] { $count } unreadable (pending) sector
    *[other] { $count } unreadable (pending) sectors
 }
+smart-pending-defects = unreadable (pending) sectors
 smart-uncorrectable-sectors = { $count ->
     [one] { $count } uncorrectable sector
    *[other] { $count } uncorrectable sectors

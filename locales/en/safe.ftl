@@ -32,6 +32,7 @@ safe-ups-silent = all data. However, a power failure would go unnoticed until th
 
 safe-disk-out-of-service = all data, as long as the node's other disks are healthy. This disk's data is reconstructed from them on each read.
 safe-disk-failing = all data, as long as the node's other disks are healthy. Blocks that this disk cannot read are reconstructed from them.
+safe-disk-health-unknown = all data. Errors and high latency are still detected.
 safe-disk-cache-lost = mirrored volumes that are served, because the other node had the writes. Local volumes of that node may have lost their last writes.
 safe-disk-slow = all data. While the pool has redundancy, reads are served from parity; writes wait for the disk.
 safe-disk-not-encrypted = all data. However, anyone who takes these disks can read it.

@@ -86,6 +86,7 @@ smart-pending-sectors = { $count ->
     [one] { $count } secteur illisible (en attente de réallocation)
    *[other] { $count } secteurs illisibles (en attente de réallocation)
 }
+smart-pending-defects = secteurs illisibles (en attente)
 smart-uncorrectable-sectors = { $count ->
     [one] { $count } secteur non corrigible
    *[other] { $count } secteurs non corrigibles

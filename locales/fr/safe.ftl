@@ -32,6 +32,7 @@ safe-ups-silent = toutes les données. Mais une coupure de courant passerait ina
 
 safe-disk-out-of-service = toutes les données, tant que les autres disques du nœud sont sains. Le contenu de ce disque est reconstitué à partir d’eux à chaque lecture.
 safe-disk-failing = toutes les données, tant que les autres disques du nœud sont sains. Les blocs que ce disque ne peut pas lire sont reconstitués à partir d’eux.
+safe-disk-health-unknown = toutes les données. Les erreurs et les latences élevées restent détectées.
 safe-disk-cache-lost = les volumes en miroir qui sont servis, car l’autre nœud avait les écritures. Les volumes locaux de ce nœud ont pu perdre leurs dernières écritures.
 safe-disk-slow = toutes les données. Tant que le pool est redondant, les lectures passent par la parité ; les écritures attendent le disque.
 safe-disk-not-encrypted = toutes les données. Mais quiconque emporte ces disques peut les lire.

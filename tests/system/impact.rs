@@ -249,10 +249,10 @@ fn a_healthy_node_has_only_notices_and_a_closed_window_is_an_alert() {
         Vec::from_iter(status[list].as_array().unwrap().iter().map(|alert| alert["kind"].clone()))
     };
     for status in [service.status(), rest("GET", "status", Value::Null).1] {
-        assert_eq!(
-            (kinds(&status, "attention"), kinds(&status, "notices")),
-            (vec![], vec![json!("no-recipient"), json!("unprotected")])
-        );
+        let mut notices = kinds(&status, "notices");
+        notices.retain(|kind| kind != "disk-health-unknown"); // of loop devices
+        assert!(kinds(&status, "attention").is_empty(), "{status}");
+        assert_eq!(notices, ["no-recipient", "unprotected"]);
     }
     for line in [
         "policy add gold --window 8h",

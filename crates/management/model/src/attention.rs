@@ -65,6 +65,8 @@ kinds! {
     DiskOutOfService = ("disk-out-of-service", "redundancy", Other),
     /// A disk in service is failing.
     DiskFailing = ("disk-failing", "redundancy", Other),
+    /// A node cannot read the health of some devices.
+    DiskHealthUnknown = ("disk-health-unknown", "other", None),
     /// A node's disks have lost writes that they had confirmed.
     DiskCacheLost = ("disk-cache-lost", "redundancy", None),
     /// Encryption is configured, but some disks are unencrypted.

@@ -61,6 +61,18 @@ impl NodeView<'_> {
         Some(Kind::DiskFailing.item(Severity::Warning, id, message, action))
     }
 
+    /// Only a notice, because a virtual disk never has health data.
+    pub(super) fn unknown_health(&self, paths: &[String], cause: &Message) -> Attention {
+        let (node, disks) = (self.node, paths.join(", "));
+        let message = message!("status-disk-health-unknown", node, disks, cause);
+        Kind::DiskHealthUnknown.item(
+            Severity::Info,
+            node.as_str(),
+            message,
+            message!("action-enable-disk-health", node),
+        )
+    }
+
     fn is_leaving(&self, disk: &DiskReport) -> bool {
         disk.slot.is_some_and(|slot| self.outlook.leaving.contains(&slot))
     }

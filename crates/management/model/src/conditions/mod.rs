@@ -174,7 +174,10 @@ pub(crate) fn is_notice(condition: &Attention) -> bool {
             Some(Kind::NodesDiffer) => {
                 nodes::severity(&condition.about, Duration::MAX) == Some(Severity::Info)
             }
-            kind => matches!(kind, Some(Kind::ReplicasOrphaned | Kind::StartBlocked | Kind::JobPaused)),
+            kind => matches!(
+                kind,
+                Some(Kind::ReplicasOrphaned | Kind::StartBlocked | Kind::JobPaused | Kind::DiskHealthUnknown)
+            ),
         }
 }
 

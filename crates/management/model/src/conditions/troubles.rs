@@ -25,6 +25,8 @@ pub enum Trouble {
     VolumesFound { names: Vec<String>, replacing: Vec<String> },
     /// The disk with this ID is failing.
     DiskFailing(String, Message),
+    /// The health of the devices at these paths is unknown. The cause is that of the first.
+    DiskHealthUnknown(Vec<String>, Message),
     /// The disks of this node have recently lost writes that they had confirmed.
     CacheLost(String, Message),
     /// The spare at this path is missing, or cannot be used.
@@ -127,6 +129,7 @@ impl NodeView<'_> {
                 own(Kind::VolumesFound, Warning, "", &volumes_found(node, names), action)
             }
             Trouble::DiskFailing(id, detail) => Some(self.own(self.failing_disk(id, detail)?)),
+            Trouble::DiskHealthUnknown(paths, cause) => Some(self.own(self.unknown_health(paths, cause))),
             Trouble::CacheLost(node, message) => {
                 own(Kind::DiskCacheLost, Warning, node, message, message!("action-check-disk-cache", node))
             }

@@ -1,5 +1,6 @@
 //! Reads a device's SMART health data with `smartctl` from smartmontools.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,17 +18,35 @@ pub async fn poll(path: &Path, suspicions: &mut u32) -> Health {
             return Health::Unknown(message!("smart-device-inaccessible", path = path.display(), error));
         }
     };
+    match query(async |options| run(&device, options).await).await {
+        Ok(answer) => judge(&answer, suspicions),
+        Err(reason) => Health::Unknown(reason),
+    }
+}
+
+/// Asks for the health, and for the logs that have wear and defects.
+async fn query(run: impl AsyncFn(&[&str]) -> Result<Vec<u8>, Message>) -> Result<Answer, Message> {
+    if let Ok(answer) = serde_json::from_slice(&run(&[OPTIONS, LOGS].concat()).await?) {
+        return Ok(answer);
+    }
+    // smartctl 7.3, which Debian 12 has, aborts without JSON when it lists a pending defect of a SCSI disk.
+    let answer: Answer = serde_json::from_slice(&run(OPTIONS).await?)
+        .map_err(|error| message!("smartctl-output-invalid", error))?;
+    Ok(Answer { has_unlisted_defects: answer.device.protocol == "SCSI", ..answer })
+}
+
+async fn run(device: &Path, options: &[&str]) -> Result<Vec<u8>, Message> {
     let mut command = tokio::process::Command::new(PROGRAM);
-    command.args(["--json", "--info", "--health", "--attributes"]).arg(&device).kill_on_drop(true);
+    command.args(options).arg(device).kill_on_drop(true);
     command.stdin(std::process::Stdio::null()).stderr(std::process::Stdio::null());
     match tokio::time::timeout(TIMEOUT, command.output()).await {
         // The exit status is redundant: the output has the same information.
-        Ok(Ok(output)) => parse_output(&output.stdout, suspicions),
+        Ok(Ok(output)) => Ok(output.stdout),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
-            Health::Unknown(message!("smartctl-not-installed"))
+            Err(message!("smartctl-not-installed"))
         }
-        Ok(Err(error)) => Health::Unknown(message!("smartctl-not-started", error)),
-        Err(_) => Health::Unknown(message!("smartctl-timed-out", seconds = TIMEOUT.as_secs())),
+        Ok(Err(error)) => Err(message!("smartctl-not-started", error)),
+        Err(_) => Err(message!("smartctl-timed-out", seconds = TIMEOUT.as_secs())),
     }
 }
 
@@ -53,13 +72,67 @@ fn device_under(path: &Path) -> std::io::Result<Option<PathBuf>> {
 #[serde(default)]
 struct Answer {
     smartctl: Messages,
+    device: Device,
     smart_support: Option<Support>,
     smart_status: Option<Status>,
     temperature: Option<Temperature>,
     power_on_time: Option<PowerOn>,
     ata_smart_attributes: Attributes,
     nvme_smart_health_information_log: Option<NvmeHealth>,
+    ata_device_statistics: Statistics,
+    scsi_percentage_used_endurance_indicator: Option<u64>,
     scsi_grown_defect_list: Option<u64>,
+    scsi_pending_defects: PendingDefects,
+    scsi_error_counter_log: BTreeMap<String, ErrorCounters>,
+    /// Since smartctl 7.5, for all protocols. For ATA, it may be a guess.
+    endurance_used: Endurance,
+    /// There are pending defects, which smartctl could not count.
+    #[serde(skip)]
+    has_unlisted_defects: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Device {
+    protocol: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Endurance {
+    current_percent: Option<u64>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct PendingDefects {
+    count: u64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ErrorCounters {
+    total_uncorrected_errors: Counter,
+}
+
+/// ACS-3, Device Statistics log (04h).
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Statistics {
+    pages: Vec<StatisticsPage>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct StatisticsPage {
+    number: u8,
+    table: Vec<Statistic>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Statistic {
+    offset: u16,
+    value: Option<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -103,7 +176,27 @@ struct Attributes {
 struct Attribute {
     #[serde(default)]
     name: String,
+    id: Option<u8>,
+    /// The normalized value.
+    value: Option<u64>,
     raw: Raw,
+}
+
+impl Attribute {
+    /// The share of the write endurance that is used, if this attribute counts down from 100 with it.
+    fn percent_used(&self) -> Option<u64> {
+        let (id, value, name) = (self.id?, self.value?, self.name.as_str());
+        let left = match name {
+            // Some makes have the remainder in the raw value instead.
+            _ if name.starts_with("SSD_Life_Left") && self.raw.value <= 100 => value.max(self.raw.value),
+            _ if id >= 100 && LIFE_LEFT.iter().any(|start| name.starts_with(start)) => value,
+            // Under another number, this one may count up. smartctl also gives the name to attribute 233 of unknown makes.
+            "Media_Wearout_Indicator" if id == 233 && value > 0 => value,
+            _ => return None,
+        };
+        // A normalized value ends at 1.
+        Some(if left <= 1 { 100 } else { 100u64.saturating_sub(left) })
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -120,7 +213,7 @@ struct NvmeHealth {
     media_errors: Counter,
 }
 
-/// An NVMe counter. It has 128 bits, and some firmware leaves garbage in the upper ones.
+/// A counter. In NVMe it has 128 bits, and some firmware leaves garbage in the upper ones.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 struct Counter(f64);
 
@@ -130,11 +223,7 @@ impl Counter {
     }
 }
 
-fn parse_output(text: &[u8], suspicions: &mut u32) -> Health {
-    let answer: Answer = match serde_json::from_slice(text) {
-        Ok(answer) => answer,
-        Err(error) => return Health::Unknown(message!("smartctl-output-invalid", error)),
-    };
+fn judge(answer: &Answer, suspicions: &mut u32) -> Health {
     let (mut failing, bad_sectors) = (answer.failing(), answer.bad_sectors());
     *suspicions = if bad_sectors.is_empty() { 0 } else { suspicions.saturating_add(1) };
     if *suspicions >= BAD_SECTOR_READINGS {
@@ -143,11 +232,12 @@ fn parse_output(text: &[u8], suspicions: &mut u32) -> Health {
     if !failing.is_empty() {
         return Health::Failing(Message::list(failing));
     }
-    if answer.smart_status.is_some() {
+    // smartctl passes a SCSI disk without SMART, such as a virtual disk or a RAID controller's.
+    let has_none = answer.smart_support.as_ref().is_some_and(|support| !support.available);
+    if answer.smart_status.is_some() && !has_none {
         return Health::Good(Message::list(answer.figures()));
     }
     let said = answer.smartctl.messages.first().map(|message| message.string.clone());
-    let has_none = answer.smart_support.as_ref().is_some_and(|support| !support.available);
     let why = if has_none { None } else { said };
     Health::Unknown(why.map_or_else(|| message!("smart-not-supported"), Message::plain))
 }
@@ -162,9 +252,28 @@ impl Answer {
         found.map_or(0, |attribute| attribute.raw.value & 0xffff_ffff)
     }
 
+    /// The share of the rated write endurance that is used. What a standard defines comes before a vendor's attribute.
+    fn percent_used(&self) -> Option<u64> {
+        let solid_state = self.ata_device_statistics.pages.iter().find(|page| page.number == 7);
+        (self.nvme_smart_health_information_log.as_ref().map(|nvme| nvme.percentage_used))
+            .or(self.scsi_percentage_used_endurance_indicator)
+            .or_else(|| solid_state?.table.iter().find(|statistic| statistic.offset == 8)?.value)
+            .or_else(|| self.ata_smart_attributes.table.iter().filter_map(Attribute::percent_used).max())
+            .or(self.endurance_used.current_percent)
+    }
+
+    /// Over the device's life.
+    fn media_errors(&self) -> u64 {
+        let of_nvme = self.nvme_smart_health_information_log.iter().map(|nvme| nvme.media_errors);
+        let of_scsi = self.scsi_error_counter_log.values().map(|counters| counters.total_uncorrected_errors);
+        of_nvme.chain(of_scsi).filter_map(Counter::get).fold(0, u64::saturating_add)
+    }
+
     fn bad_sectors(&self) -> Vec<Message> {
-        let (pending, uncorrectable) = (self.attribute(PENDING), self.attribute(UNCORRECTABLE));
+        let pending = self.attribute(PENDING).max(self.scsi_pending_defects.count);
+        let uncorrectable = self.attribute(UNCORRECTABLE);
         let found = [
+            self.has_unlisted_defects.then(|| message!("smart-pending-defects")),
             (pending > 0).then(|| message!("smart-pending-sectors", count = pending)),
             (uncorrectable > 0).then(|| message!("smart-uncorrectable-sectors", count = uncorrectable)),
         ];
@@ -181,27 +290,25 @@ impl Answer {
             why.extend(
                 (0..8u8).filter(|bit| nvme.critical_warning & (1u8 << bit) != 0).filter_map(nvme_warning),
             );
-            if nvme.percentage_used >= 100 {
-                why.push(message!("smart-endurance-used", percent = nvme.percentage_used));
-            }
+        }
+        if let Some(percent @ 100..) = self.percent_used() {
+            why.push(message!("smart-endurance-used", percent));
         }
         why
     }
 
     /// Details worth showing for a healthy device.
     fn figures(&self) -> Vec<Message> {
-        let nvme = self.nvme_smart_health_information_log.as_ref();
         let nonzero = |count: u64| (count > 0).then_some(count);
         let degrees = self.temperature.as_ref().and_then(|it| it.current);
         let hours = self.power_on_time.as_ref().and_then(|it| it.hours?.get());
         let figures = [
             degrees.map(|degrees| message!("smart-temperature", degrees)),
             hours.map(|hours| message!("smart-power-on-hours", hours)),
-            nvme.map(|nvme| message!("smart-endurance-used", percent = nvme.percentage_used)),
+            self.percent_used().map(|percent| message!("smart-endurance-used", percent)),
             nonzero(self.attribute(REALLOCATED)).map(|count| message!("smart-reallocated-sectors", count)),
             self.scsi_grown_defect_list.and_then(nonzero).map(|count| message!("smart-grown-defects", count)),
-            nvme.and_then(|nvme| nonzero(nvme.media_errors.get()?))
-                .map(|count| message!("smart-media-errors", count)),
+            nonzero(self.media_errors()).map(|count| message!("smart-media-errors", count)),
         ];
         figures.into_iter().flatten().collect()
     }
@@ -221,6 +328,9 @@ fn nvme_warning(bit: u8) -> Option<Message> {
 }
 
 const PROGRAM: &str = "smartctl";
+const OPTIONS: &[&str] = &["--json", "--info", "--health", "--attributes", "--log=ssd"];
+/// Either makes smartctl list a SCSI disk's pending defects.
+const LOGS: &[&str] = &["--log=error", "--log=defects"];
 /// Timeout of `smartctl`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// ATA attributes: reallocated, pending and offline uncorrectable sectors.
@@ -228,12 +338,87 @@ const REALLOCATED: &[&str] = &["Reallocated_Sector_Ct"];
 const PENDING: &[&str] = &["Current_Pending_Sector", "Pending_Sector_Count"];
 const UNCORRECTABLE: &[&str] =
     &["Offline_Uncorrectable", "Uncorrectable_Sector_Ct", "Offline_Scan_UNC_SectCt"];
+/// The starts of the names of attributes that count down with the endurance.
+const LIFE_LEFT: &[&str] = &["SSD_Life_Left", "Wear_Leveling", "Percent_Lifetime_Remain"];
 /// Healthy SSDs of some makes report a pending sector for minutes at a time.
 const BAD_SECTOR_READINGS: u32 = 3;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse_output(text: &[u8], suspicions: &mut u32) -> Health {
+        judge(&serde_json::from_slice(text).unwrap(), suspicions)
+    }
+
+    /// The verdict on a disk that passes its own check, and reports these fields.
+    fn verdict(fields: &str) -> String {
+        let health =
+            parse_output(format!(r#"{{"smart_status":{{"passed":true}},{fields}}}"#).as_bytes(), &mut 9);
+        format!("{}: {}", health.name(), health.detail())
+    }
+
+    #[test]
+    fn wear_counts_with_each_protocol_and_version_of_smartctl() {
+        let attribute = |id: u8, name: &str, value: u8, raw: u32| {
+            format!(
+                r#""ata_smart_attributes":{{"table":[{{"id":{id},"name":"{name}","value":{value},"raw":{{"value":{raw}}}}}]}}"#
+            )
+        };
+        let statistic = |percent: u8| {
+            format!(
+                r#""ata_device_statistics":{{"pages":[{{"number":7,"table":[{{"offset":8,"value":{percent}}}]}}]}}"#
+            )
+        };
+        for (fields, state, percent) in [
+            (r#""scsi_percentage_used_endurance_indicator":104"#.to_owned(), "failing", 104),
+            (r#""scsi_percentage_used_endurance_indicator":99"#.to_owned(), "good", 99),
+            (r#""endurance_used":{"current_percent":100}"#.to_owned(), "failing", 100),
+            (statistic(120), "failing", 120),
+            (statistic(4) + "," + &attribute(177, "Wear_Leveling_Count", 0, 40), "good", 4),
+            (attribute(177, "Wear_Leveling_Count", 1, 3012), "failing", 100),
+            (attribute(173, "Wear_Leveling_Count", 200, 1), "good", 0),
+            (attribute(202, "Percent_Lifetime_Remain", 0, 100), "failing", 100),
+            (attribute(233, "Media_Wearout_Indicator", 1, 0), "failing", 100),
+            (attribute(231, "SSD_Life_Left", 1, 0), "failing", 100),
+            (attribute(231, "SSD_Life_Left", 1, 99), "good", 1),
+        ] {
+            assert_eq!(verdict(&fields), format!("{state}: {percent} % of write endurance used"), "{fields}");
+        }
+        assert_eq!(verdict(&attribute(230, "Media_Wearout_Indicator", 1, 0)), "good: ");
+        assert_eq!(verdict(&attribute(233, "Media_Wearout_Indicator", 0, 5120)), "good: ");
+    }
+
+    #[test]
+    fn a_scsi_disk_reports_defects_and_is_unknown_without_smart() {
+        assert_eq!(
+            verdict(r#""scsi_pending_defects":{"count":2}"#),
+            "failing: 2 unreadable (pending) sectors"
+        );
+        let errors = r#""scsi_error_counter_log":{"read":{"total_uncorrected_errors":3},"verify":{"total_uncorrected_errors":1}}"#;
+        assert_eq!(verdict(errors), "good: 4 media errors");
+        assert_eq!(
+            verdict(r#""smart_support":{"available":false}"#),
+            "unknown: the device does not support SMART"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_smartctl_that_aborts_on_pending_defects_still_reveals_them() {
+        for (protocol, state) in [("SCSI", "failing"), ("ATA", "good")] {
+            let run = async |options: &[&str]| {
+                Ok(match options.iter().any(|option| LOGS.contains(option)) {
+                    true => b"Smartctl: Exception".to_vec(),
+                    false => format!(
+                        r#"{{"device":{{"protocol":"{protocol}"}},"smart_status":{{"passed":true}}}}"#
+                    )
+                    .into_bytes(),
+                })
+            };
+            assert_eq!(judge(&query(run).await.unwrap(), &mut 9).name(), state);
+        }
+        assert!(query(async |_| Ok(b"no".to_vec())).await.unwrap_err().contains("cannot parse"));
+    }
 
     #[test]
     fn smartctl_output_is_parsed() {
@@ -280,7 +465,6 @@ mod tests {
             let shown = |health: Health| (std::mem::discriminant(&health), health.detail().to_string());
             assert_eq!(shown(parse_output(answer.as_bytes(), &mut 9)), shown(health), "{answer}");
         }
-        assert!(matches!(parse_output(b"no", &mut 0), Health::Unknown(why) if why.contains("cannot parse")));
     }
 
     #[test]

@@ -140,13 +140,22 @@ impl Disks {
         checked.map_err(|error| Refusal::Broken(Message::plain(error)))?.map_err(Refusal::Impossible)
     }
 
-    /// The disks in use that are failing.
+    /// The disks in use that are failing, or whose health is unknown.
     pub(super) fn troubles(&self, pool: &PoolReport) -> Vec<Trouble> {
         let failing = pool.disks.iter().filter_map(|disk| match self.health_of(disk)? {
             Health::Failing(detail) => Some(Trouble::DiskFailing(disk.id.clone(), detail)),
             _ => None,
         });
-        failing.collect()
+        // Notices are listed without a report of the pool.
+        let known = self.disk_health.lock().clone();
+        let unknown = known.into_iter().filter_map(|(path, health)| match health {
+            Health::Unknown(cause) => Some((path, cause)),
+            _ => None,
+        });
+        let (paths, causes): (Vec<_>, Vec<_>) = unknown.unzip();
+        failing
+            .chain(causes.into_iter().next().map(|cause| Trouble::DiskHealthUnknown(paths, cause)))
+            .collect()
     }
 
     /// Has a spare replace a failing disk. If that `is_read`, it stays in service until the spare is complete. Returns whether the
