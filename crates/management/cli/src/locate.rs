@@ -35,14 +35,13 @@ pub fn text(disk: &Disk) -> String {
     }
     let is_there = !matches!(disk.state(), DiskState::Missing);
     text.push_str(&format!("  {}   {path}\n", if is_there { "path" } else { "last path" }));
-    if path.starts_with("/dev/disk/by-id/") {
-        text.push_str("  The path ends with the serial number printed on the disk's label.\n");
-    } else if is_there && path.starts_with("/dev/") {
+    if let Some(hint) = path.strip_prefix("/dev/disk/by-id/").and_then(label_hint) {
+        text.push_str(&format!("  {hint}\n"));
+    }
+    if is_there && path.starts_with("/dev/") {
         text.push_str(&format!(
             "  To show the serial number on its label, run on node {node}: smartctl -i {path}\n"
         ));
-    }
-    if is_there && path.starts_with("/dev/") {
         text.push_str(&format!(
             "  To turn on its locate LED, run on node {node}: ledctl locate={path} (locate_off={path} turns it off)\n  \
              If the enclosure has none, make the activity LED blink: dd if={path} of=/dev/null bs=1M count=20000\n"
@@ -51,6 +50,20 @@ pub fn text(disk: &Disk) -> String {
         text.push_str("  The disk is missing: look for a dark LED or an empty bay.\n");
     }
     text
+}
+
+/// What a name in `/dev/disk/by-id` says about the disk's label. udev's `60-persistent-storage.rules` make these names.
+fn label_hint(name: &str) -> Option<&'static str> {
+    let is_any = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
+    if is_any(&["wwn-", "scsi-2", "scsi-3", "nvme-eui.", "nvme-uuid."]) {
+        Some(
+            "The path has the disk's worldwide identifier (WWN or EUI), not its serial number. Some labels show it.",
+        )
+    } else if is_any(&["ata-", "nvme-", "scsi-S"]) && !is_any(&["nvme-nvme."]) {
+        Some("The path has the model, and then the serial number that is on the disk's label.")
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -82,6 +95,23 @@ mod tests {
         assert!(find(&disks, "0", None).unwrap_err().to_string().contains("--node"));
         assert_eq!(find(&disks, "0", Some("b")).unwrap().id, "b-0");
         assert!(find(&disks, "7", None).unwrap_err().to_string().contains("disk 7 not found"));
+    }
+
+    #[test]
+    fn only_some_names_have_the_serial_number() {
+        for (name, has_serial) in [
+            ("ata-X_123", true),
+            ("nvme-X_123_1", true),
+            ("wwn-0x5000c500a1b2c3d4", false),
+            ("scsi-35000c500a1b2c3d4", false),
+            ("nvme-eui.0025385b71b07e2f", false),
+            ("nvme-nvme.1b36-3132-58-00000001", false),
+            ("dm-name-disk1", false),
+        ] {
+            let text = text(&disk("a", 1, &format!("/dev/disk/by-id/{name}"), DiskState::Failed));
+            assert_eq!(text.contains("then the serial number"), has_serial, "{text}");
+            assert!(text.contains("smartctl -i"), "{text}");
+        }
     }
 
     #[test]
