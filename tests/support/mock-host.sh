@@ -61,6 +61,31 @@ is_mapped
 "$gemel" initiator repair
 if is_mapped; then false; fi
 
+# A second host gets a volume only if both read, or if it is shared. An attach that is let through fails for lack of a path.
+attach() { "$gemel" initiator attach --timeout 1 disk "$@" 2>&1 | grep -o 'needs a path\|also has volume\|may write to'; }
+allow() { "$gemel" api PUT "volumes/disk/access/host:$1.test" "{\"lun\": \"auto\", \"read_only\": $2}"; }
+"$gemel" initiator --name host2 setup
+allow host2 true
+[ "$(attach)/$(attach --read-only)" = 'also has volume/needs a path' ]
+allow host2 false
+[ "$(attach)/$(attach --guest)/$(attach --read-only)" = 'also has volume/also has volume/also has volume' ]
+[ "$(attach --shared)" = 'needs a path' ]
+allow host1 false
+[ "$(attach)" = 'needs a path' ]
+"$gemel" initiator --name host2 detach disk
+
+# Of three hosts that attach at once, one gets the volume and waits for a path.
+racers=
+for number in 2 3 4; do
+    "$gemel" initiator --name host$number attach --timeout 60 disk >/run/race$number 2>&1 &
+    racers="$racers $!"
+done
+until [ "$(find /run/race? -size +0 | wc -l)" -ge 2 ]; do sleep 0.1; done
+[ "$(grep -l 'also has volume\|may write to' /run/race? | wc -l)" = 2 ]
+for racer in $racers; do kill "$racer" || true; done
+wait
+[ "$("$gemel" api GET 'access?volume=disk' | grep -c '"host:host[234].test"')" = 1 ]
+
 # A host that was connected with the defaults of nvme-cli, to two addresses of one node.
 for number in 1 2; do
     mkdir -p /sys/class/nvme/nvme$number/nvme0c${number}n1

@@ -75,7 +75,7 @@ is($array->get('volumes/san-1.vm-100-disk-0')->{description}, 'Proxmox VM 100 (r
 $plugin->volume_resize(@reversed, 'vm-100-disk-0', (20 << 20) - 1024, 1) for 1 .. 2;
 is(scalar $plugin->volume_size_info(@reversed, 'vm-100-disk-0'), 20 << 20);
 refused { $plugin->volume_resize(@reversed, 'vm-100-disk-0', 4096) } qr/shrink/;
-is_deeply([splice @host, 0, 2], ['attach --guest san-1.vm-100-disk-0', 'grow san-1.vm-100-disk-0']);
+is_deeply([splice @host, 0, 2], ['attach --guest --shared san-1.vm-100-disk-0', 'grow san-1.vm-100-disk-0']);
 is(scalar $plugin->path($scfg, 'vm-100-disk-0', 'San_1', 'Up_1'), '/dev/gemel-guest/san-1.vm-100-disk-0@pve.Up_1');
 
 # A snapshot of the array's own is restored for another guest, and beside the present disks.

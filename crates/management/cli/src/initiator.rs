@@ -9,7 +9,7 @@ use super::commands::Output;
 use super::error::{CliError, Context};
 use super::show::table;
 use gemel_client::{ApiError, ApiOptions, Client, Method, Protocol};
-use gemel_initiator::{Connector, Disk, Host, HostError, Machine, Owner, Report, Unattached};
+use gemel_initiator::{Connector, Disk, Host, HostError, Machine, Mode, Owner, Report, Unattached};
 use gemel_rpc::size::show as size;
 use gemel_service::terminal;
 
@@ -63,6 +63,9 @@ enum TokenVerb {
         /// Attach it read-only.
         #[arg(long)]
         read_only: bool,
+        /// Attach it although other hosts have it. Use this only with a cluster file system, or for a live migration.
+        #[arg(long)]
+        shared: bool,
         /// It is a guest's disk: attach it as /dev/gemel-guest/VOLUME, and hide its contents from this host's LVM and udev.
         #[arg(long)]
         guest: bool,
@@ -180,10 +183,11 @@ async fn run_with_token(
                 format!("host       {}\ninitiator  {}\n", identity.host, identity.initiator)
             })
         }
-        TokenVerb::Attach { volume, read_only, guest, link } => {
+        TokenVerb::Attach { volume, read_only, shared, guest, link } => {
             hide_from_lvm(&machine, *guest || has_namespaces).await;
             let owner = if *guest { Owner::Guest } else { Owner::Host };
-            let mut disk = host.attach(volume.trim(), *read_only, owner).await.map_err(host_error)?;
+            let mode = Mode { is_read_only: *read_only, is_shared: *shared };
+            let mut disk = host.attach(volume.trim(), mode, owner).await.map_err(host_error)?;
             if let Some(name) = link {
                 disk = host.add_link(disk, name, owner).await.map_err(host_error)?;
             }
@@ -281,7 +285,7 @@ fn api_error(error: ApiError) -> CliError {
 fn host_error(error: HostError) -> CliError {
     match error {
         HostError::Api(error) => api_error(error),
-        HostError::NotMapped { .. } => CliError::Refused(error.to_string()),
+        HostError::NotMapped { .. } | HostError::NotShared { .. } => CliError::Refused(error.to_string()),
         HostError::InUse(_) | HostError::Local(_) => CliError::Local(error.to_string()),
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn host(error: HostError) -> Status {
     match error {
         HostError::Api(error) => api(error),
         HostError::NotMapped { .. } => Status::not_found(error.to_string()),
-        HostError::InUse(_) => Status::failed_precondition(error.to_string()),
+        HostError::InUse(_) | HostError::NotShared { .. } => Status::failed_precondition(error.to_string()),
         // The kubelet cleans up only after a status that leaves the outcome open.
         HostError::Local(reason) => Status::unavailable(reason),
     }

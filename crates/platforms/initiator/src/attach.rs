@@ -11,8 +11,8 @@ use tokio::time::{Duration, Instant, sleep};
 use crate::lock::Lock;
 use crate::machine::file_error;
 use crate::sysfs::{Device, Session};
-use crate::{Disk, Host, HostError, Owner, device_by, poll_interval, portals, setup};
-use gemel_client::models::{Allowed, HostLuns, Lun, Portal, Volume};
+use crate::{Disk, Host, HostError, Mode, Owner, device_by, poll_interval, portals, setup};
+use gemel_client::models::{AccessEntries, AccessEntry, Allowed, HostLuns, Lun, Portal, Volume};
 use gemel_client::{Method, Protocol, escaped};
 
 impl Host {
@@ -20,7 +20,7 @@ impl Host {
     ///
     /// # Errors
     /// A volume that was not attached before is then unmapped again.
-    pub async fn attach(&self, volume: &str, is_read_only: bool, owner: Owner) -> Result<Disk, HostError> {
+    pub async fn attach(&self, volume: &str, mode: Mode, owner: Owner) -> Result<Disk, HostError> {
         self.prepare().await?;
         // Without a session, an earlier registration may have ended before it set the CHAP secrets.
         if self.sessions().is_empty() || self.luns_if_registered().await?.is_none() {
@@ -37,16 +37,19 @@ impl Host {
             let lock = self.lock(&wwid).await?;
             (name, wwid, lock)
         };
-        let is_read_only = is_read_only || is_snapshot;
+        let is_read_only = mode.is_read_only || is_snapshot;
         let is_mapped = self.find(&self.luns().await?, &wwid).is_ok_and(|lun| lun.read_only == is_read_only);
         if !is_mapped {
+            self.check_sharing(&name, mode).await?;
             // A disk that has lost access has an outdated cache, and a change of the mode would fail its writes.
             self.remove_disk(&wwid, None).await?;
         }
         let is_new = self.machine.sysfs().map(&wwid).is_none();
         let attach = async {
             if !is_mapped {
-                self.map(&wwid, is_read_only).await?;
+                // Of two hosts that attach at once, the array refuses one if the other writes. A reader shows only afterwards.
+                self.map(&wwid, Mode { is_read_only, ..mode }).await?;
+                self.check_sharing(&name, mode).await?;
             }
             self.move_link_of_renamed(&name, &wwid, owner).await?;
             // The link comes first, because LVM's filter goes by it.
@@ -123,7 +126,7 @@ impl Host {
     async fn export(&self, snapshot: &str) -> Result<(String, Lock), HostError> {
         let _exports = self.keep_exports().await?;
         for _ in 0..EXPORT_ATTEMPTS {
-            let wwid = self.map(snapshot, true).await?;
+            let wwid = self.map(snapshot, Mode { is_read_only: true, is_shared: true }).await?;
             check_names(snapshot, &wwid)?;
             let lock = self.lock(&wwid).await?;
             // The lock's last holder may have detached it, which ends the export.
@@ -379,9 +382,31 @@ impl Host {
             .ok_or_else(|| self.not_mapped(volume))
     }
 
-    async fn map(&self, volume: &str, read_only: bool) -> Result<String, HostError> {
+    async fn map(&self, volume: &str, mode: Mode) -> Result<String, HostError> {
         let request = self.client.request(Method::PUT, self.access_path(volume));
-        Ok(request.body(json!({ "lun": "auto", "read_only": read_only })).send::<Allowed>().await?.wwid)
+        let body = json!({ "lun": "auto", "read_only": mode.is_read_only, "exclusive": !mode.is_shared });
+        Ok(request.body(body).send::<Allowed>().await?.wwid)
+    }
+
+    /// Refuses a volume that another entry may write to. A writer is also refused beside a host of its scope that reads, whose
+    /// file system would change under its cache. An administrator's entry for reading, as for a backup, is no obstacle.
+    async fn check_sharing(&self, volume: &str, mode: Mode) -> Result<(), HostError> {
+        if mode.is_shared || volume.contains('@') {
+            return Ok(());
+        }
+        let AccessEntries { entries } = self.client.get(format!("access?volume={}", escaped(volume))).await?;
+        let own = format!("host:{}", self.identity.host);
+        let is_of_scope =
+            |other: &str| other.starts_with("host:") && other.rsplit('.').next() == own.rsplit('.').next();
+        let is_obstacle = |entry: &AccessEntry| {
+            entry.volume == volume
+                && entry.initiator != own
+                && (!entry.read_only || !mode.is_read_only && is_of_scope(&entry.initiator))
+        };
+        match entries.into_iter().find(is_obstacle) {
+            Some(entry) => Err(HostError::NotShared { volume: entry.volume, other: entry.initiator }),
+            None => Ok(()),
+        }
     }
 
     /// If a link with this name leads to another volume, which has been renamed since, gives that one a link with its new name.

@@ -9,6 +9,7 @@
 //!
 //! Guarantees:
 //! - A disk is returned only if each of its paths has the volume's WWID, and there is a path to each node that is up.
+//! - Unless it is declared as shared, a volume is not attached beside another host if either may write.
 //! - A disk that is in use is never removed.
 //! - A LUN number is released only while the host has no disk at it.
 
@@ -64,6 +65,14 @@ pub enum Owner {
     Guest,
 }
 
+/// How a host uses a volume.
+#[derive(Clone, Copy, Debug)]
+pub struct Mode {
+    pub is_read_only: bool,
+    /// Other hosts may have it too, and something else keeps them from ruining it. Otherwise, only readers have it together.
+    pub is_shared: bool,
+}
+
 /// An attached volume.
 #[derive(Clone, Debug, Serialize)]
 pub struct Disk {
@@ -96,6 +105,12 @@ pub enum HostError {
         /// The host's name.
         host: String,
     },
+    /// Another entry of the volume's access list stands in the way.
+    #[error(
+        "{other} also has volume {volume}, and two hosts would ruin its file system: detach it there. If that host has failed, run \
+         `gemel access deny {volume} '{other}'` on a storage node. For a cluster file system or a live migration, add --shared"
+    )]
+    NotShared { volume: String, other: String },
     /// A program has the disk open.
     #[error("the disk {0} is in use: unmount it, or stop what has it open")]
     InUse(String),

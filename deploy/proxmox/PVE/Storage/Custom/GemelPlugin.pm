@@ -284,7 +284,8 @@ sub activate_volume ($class, $storeid, $scfg, $volname, $snapshot = undef, @) {
     my ($volume, $link) = (_volume($storeid, $scfg, $volname), _link($storeid, $scfg, $volname, $snapshot));
     my $source = _with_snapshot($volume->{name}, $snapshot);
     my @options = ($parts->{is_base} ? '--read-only' : (), $source eq $link ? () : ('--link', $link));
-    $array->initiator(attach => '--guest', @options, $source);
+    # Proxmox runs a guest on one host at a time, but both have its disks during a migration.
+    $array->initiator(attach => '--guest', '--shared', @options, $source);
     my %labels = _missing_labels($volume);
     _try_to_change($array, $volume, { labels => \%labels }) if %labels;
     # A guest often gets its name after its disks.
