@@ -152,6 +152,7 @@ fn steps(kind: &str, volume: &Volume, target: &str, portals: &[String]) -> Optio
             let prepare = "# If this asks for a restart, do that at a time that suits you, then run these lines again.\n\
                            Install-WindowsFeature Multipath-IO\n\
                            New-MSDSMSupportedHW -VendorId GEMEL -ProductId VOLUME\n\
+                           Set-MPIOSetting -NewPDORemovePeriod 150 -CustomPathRecovery Enabled -NewPathRecoveryInterval 20\n\
                            Update-MPIOClaimedHW -Confirm:$false\n\
                            Set-Service MSiSCSI -StartupType Automatic; Start-Service MSiSCSI\n";
             let connect = each(&|portal| {
