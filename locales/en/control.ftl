@@ -506,6 +506,7 @@ migration-not-its-source = the pool has recorded another source for volume { $vo
 migration-nodes-see-other-disks = node { $node } finds another disk at this address. Give both nodes the same disk, or migrate with --local and turn the mirror on afterwards
 migration-source-unusable = node { $node } cannot use the source: { $reason }
 migration-no-disks = no disk was found for the initiator { $initiator }
+migration-source-truncated = the source is truncated: its partition table needs { $size }. Give the whole disk, or add --force to take what is there
 migration-source-in-use = { $sign }. Stop it, or use --force if it is certain not to write
 migration-other-contents = this is not the disk that volume { $volume } is migrated from: it differs from the copied data near byte { $offset }
 migration-identifier-not-accepted = { $evidence } If it is the same disk, and not an older copy of it, add --force

@@ -506,6 +506,7 @@ migration-not-its-source = le pool a enregistré une autre source pour le volume
 migration-nodes-see-other-disks = le nœud { $node } trouve un autre disque à cette adresse. Donnez le même disque aux deux nœuds, ou migrez avec --local et activez le miroir ensuite
 migration-source-unusable = le nœud { $node } ne peut pas utiliser la source : { $reason }
 migration-no-disks = aucun disque n’a été trouvé pour l’initiateur { $initiator }
+migration-source-truncated = la source est tronquée : sa table de partitions demande { $size }. Indiquez le disque entier, ou ajoutez --force pour reprendre ce qui est présent
 migration-source-in-use = { $sign }. Arrêtez-le, ou utilisez --force s’il est certain qu’il n’écrit pas
 migration-other-contents = ce n’est pas le disque depuis lequel le volume { $volume } est migré : il diffère des données copiées vers l’octet { $offset }
 migration-identifier-not-accepted = { $evidence } Si c’est le même disque, et non une copie plus ancienne, ajoutez --force

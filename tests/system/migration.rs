@@ -211,8 +211,9 @@ fn a_written_source_is_found_and_own_disks_are_refused() {
     // An MBR whose partition has 4096 sectors, from sector 1 on.
     (start[450], start[454], start[459], start[510], start[511]) = (0x83, 1, 16, 0x55, 0xaa);
     std::fs::write(&cut, start).unwrap();
-    let plan = node.administer(&["volume", "migrate", cut.to_str().unwrap(), "cut", "--dry-run"]);
-    assert!(plan.contains("truncated"), "{plan}");
+    let line = ["volume", "migrate", cut.to_str().unwrap(), "cut", "--dry-run", "--force"];
+    assert!(stderr(node.gemel(&line[..4])).contains("truncated"));
+    assert!(node.administer(&line).contains("truncated"));
     let data = image(&path, 3);
     node.administer(&["volume", "migrate", path.to_str().unwrap(), "file", "--limit", "4K"]);
     node.kill();

@@ -45,7 +45,7 @@ pub struct MigrateArguments {
     /// Sector size of the new volume. The default is that of the source, or of a file's GPT.
     #[arg(long, value_parser = ["512", "4096"])]
     sector: Option<String>,
-    /// Accept what the plan shows: another user of the source, an unreadable area, a change or a new identifier.
+    /// Accept what the plan shows: another user of the source, a truncated source, an unreadable area, a change or a new identifier.
     #[arg(long)]
     force: bool,
     /// End the migration without its source. The plan says what is missing.

@@ -119,6 +119,10 @@ impl Migrations {
         if let Some(own) = known {
             found = found.limited_to(&own.settings.identity);
         }
+        if record.is_none() && found.partitions_end_bytes > found.identity.size_bytes && !request.force {
+            let size = show(found.partitions_end_bytes);
+            return Err(Refusal::Impossible(message!("migration-source-truncated", size)));
+        }
         let sign = found.other_user.as_ref();
         match sign.filter(|sign| !settings.accepts_user(sign)) {
             Some(sign) if !request.force => {
