@@ -357,7 +357,7 @@ fn a_lost_cluster_is_restored_from_its_backup() {
 fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
     let mut site = Site::complete();
     let fill = |site: &Site, volume: &str, byte: u8| {
-        let file = site.folder.path().join("contents");
+        let file = site.folder.path().join("contents.raw");
         std::fs::write(&file, vec![byte; 2 << 20]).unwrap();
         succeed(site.gemel("a", &["volume", "import", file.to_str().unwrap(), volume, "--confirm", volume]));
     };

@@ -78,10 +78,9 @@ fn a_pair_that_is_destroyed_under_load_is_rebuilt_from_the_third_site() {
         let target = pair.create_volume(VOLUMES[index], "64M", &["--primary", NODES[index]]);
         let file = third.folder.path().join("import.raw");
         std::fs::write(&file, noise(index as u64, FILLED * BLOCK_BYTES)).unwrap();
-        pair.administer(
-            "a",
-            &["volume", "import", file.to_str().unwrap(), VOLUMES[index], "--confirm", VOLUMES[index]],
-        );
+        std::fs::File::options().write(true).open(&file).unwrap().set_len(64 << 20).unwrap();
+        let (file, volume) = (file.to_str().unwrap(), VOLUMES[index]);
+        pair.administer("a", &["volume", "import", file, volume, "--confirm", volume]);
         Host::new("host", &target, NODES.map(|node| pair.portal(node)), FILLED as u64..BLOCKS as u64)
     });
     pair.administer("a", &["remote", "set", "dr", "--bandwidth", "2M"]);

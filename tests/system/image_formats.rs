@@ -1,66 +1,11 @@
 //! Imports of common image formats, and failed imports, which leave the volume unchanged.
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use crate::support::cluster::{Cluster, ClusterSettings};
+use crate::support::images::ImageSite;
 use crate::support::service::{Service, errors, wait_until};
-
-/// A node, and a folder with `disk.raw`.
-struct Site {
-    service: Service,
-    folder: PathBuf,
-    disk: Vec<u8>,
-}
-
-impl Site {
-    fn new() -> Self {
-        let service = Service::serving();
-        let folder = service.folder.path().join("images");
-        std::fs::create_dir(&folder).unwrap();
-        let mut disk = vec![0; 8 << 20];
-        for at in (0..1 << 20).chain((5 << 20) + 512..6 << 20).chain((8 << 20) - 4096..8 << 20) {
-            disk[at] = ((at * at) >> 9) as u8 | 1;
-        }
-        std::fs::write(folder.join("disk.raw"), &disk).unwrap();
-        Self { service, folder, disk }
-    }
-
-    /// Runs a script in the folder. `as FORMAT FILE [OPTIONS]` converts `disk.raw`.
-    fn shell(&self, script: &str) {
-        let script = format!(
-            "as() {{ f=$1 to=$2; shift 2; qemu-img convert -f raw -O $f \"$@\" disk.raw \"$to\"; }}\n{script}"
-        );
-        let output = Command::new("sh").args(["-ec", &script]).current_dir(&self.folder).output().unwrap();
-        assert!(output.status.success(), "{script}: {}", errors(&output));
-    }
-
-    /// Runs `gemel volume …` in the folder, and returns its error message if it fails.
-    fn volume(&self, arguments: &str) -> Result<(), String> {
-        let arguments: Vec<&str> = ["volume"].into_iter().chain(arguments.split(' ')).collect();
-        let output = self.service.gemel_command(&arguments).current_dir(&self.folder).output().unwrap();
-        if output.status.success() { Ok(()) } else { Err(errors(&output)) }
-    }
-
-    fn assert_imports(&self, arguments: &str, expected: &[u8]) {
-        self.volume(&format!("import {arguments} new")).unwrap();
-        assert!(self.service.contents("new") == expected, "{arguments}");
-        self.volume("delete new").unwrap();
-    }
-
-    /// Asserts that the import fails, both into a new volume and into `old`.
-    /// The volume `old` must hold 8 MiB of nines.
-    fn assert_refuses(&self, file: &str, cause: &str) {
-        for volume in ["new", "old --confirm old"] {
-            let refusal = self.volume(&format!("import {file} {volume}")).expect_err(file);
-            assert!(refusal.contains(cause), "{file}: {refusal}");
-        }
-        assert!(self.volume("show new").is_err(), "{file} has left a volume");
-        assert!(self.service.contents("old") == vec![9; 8 << 20], "{file} has changed the volume");
-        assert_eq!(self.service.succeed(&["--json", "snapshot", "list", "old"]), "");
-    }
-}
 
 const IMAGES: &str = "
     as qcow2 plain.qcow2; as qcow2 deflate.qcow2 -c; as qcow2 zstd.qcow2 -c -o compression_type=zstd
@@ -75,12 +20,12 @@ const SINGLE_FILES: &str = "plain.qcow2 deflate.qcow2 zstd.qcow2 subclusters.qco
     dynamic.vhd fixed.vhd disk.vhdx disk.vdi vm.ova disk.raw.gz disk.raw.xz disk.raw.zst fixed.vhd.gz plain.qcow2.xz";
 
 #[test]
-fn every_format_is_recognised_by_its_signature() {
-    let site = Site::new();
+fn every_format_is_imported() {
+    let site = ImageSite::start();
     site.shell(IMAGES);
     for file in SINGLE_FILES.split(' ') {
-        site.shell(&format!("cp {file} a,b:c.img"));
-        site.assert_imports("a,b:c.img", &site.disk);
+        site.shell(&format!("cp {file} a,b:c{file}"));
+        site.assert_imports(&format!("a,b:c{file}"), &site.disk);
     }
     site.shell("qemu-img create -q -f qcow2 -b flat.vmdk -F vmdk top.qcow2; tar cf two.ova vm.ovf stream.vmdk disk.vdi");
     for arguments in ["flat.vmdk", "split.vmdk", "top.qcow2", "two.ova --disk disk.vdi"] {
@@ -90,20 +35,13 @@ fn every_format_is_recognised_by_its_signature() {
     site.assert_imports("plain.qcow2 --format raw", &container);
 
     site.service.fill("piped", &vec![9; 8 << 20]);
-    let mut import = site.service.gemel_command(&["volume", "import", "-", "piped", "--confirm", "piped"]);
-    assert!(
-        import
-            .stdin(std::fs::File::open(site.folder.join("plain.qcow2.xz")).unwrap())
-            .status()
-            .unwrap()
-            .success()
-    );
+    site.shell("gemel volume import - piped --confirm piped --format qcow2 <plain.qcow2.xz");
     assert!(site.service.contents("piped") == site.disk);
 }
 
 #[test]
 fn an_image_is_read_from_a_block_device() {
-    let site = Site::new();
+    let site = ImageSite::start();
     site.shell("as qcow2 plain.qcow2; as qcow2 deflate.qcow2 -c; truncate -s 16M plain.qcow2 deflate.qcow2");
     for file in ["plain.qcow2", "deflate.qcow2"] {
         let attached =
@@ -125,13 +63,13 @@ fn an_image_is_read_from_a_block_device() {
         let claim = rustix::fs::open(device.as_str(), exclusive, rustix::fs::Mode::empty()).unwrap();
         assert!(site.volume(&format!("import {device} new")).unwrap_err().contains("is in use"));
         drop(claim);
-        site.assert_imports(&device, &site.disk);
+        site.assert_imports(&format!("{device} --format qcow2"), &site.disk);
     }
 }
 
 #[test]
 fn a_truncated_or_unreadable_file_changes_nothing() {
-    let site = Site::new();
+    let site = ImageSite::start();
     site.shell(IMAGES);
     site.service.fill("old", &vec![9; 8 << 20]);
     for file in SINGLE_FILES.split(' ') {
@@ -156,7 +94,7 @@ fn a_truncated_or_unreadable_file_changes_nothing() {
 
 #[test]
 fn no_file_outside_the_folder_of_an_image_is_read() {
-    let site = Site::new();
+    let site = ImageSite::start();
     site.service.fill("old", &vec![9; 8 << 20]);
     site.shell(
         "mkdir vm; ln -s ../disk.raw vm/link
@@ -174,7 +112,7 @@ fn no_file_outside_the_folder_of_an_image_is_read() {
 
 #[test]
 fn a_guest_cannot_make_its_raw_image_refer_to_another_file() {
-    let site = Site::new();
+    let site = ImageSite::start();
     site.service.fill("old", &vec![9; 8 << 20]);
     site.shell(
         "qemu-img create -q -f qcow2 -b disk.raw -F raw guest.raw; gzip -k guest.raw; cp guest.raw guest.img
@@ -184,14 +122,14 @@ fn a_guest_cannot_make_its_raw_image_refer_to_another_file() {
         site.assert_refuses(file, "which a guest can imitate");
     }
     for file in ["guest.img", "guest"] {
-        site.assert_refuses(file, "confirm that with --format");
+        site.assert_refuses(file, "say which with --format");
     }
     site.assert_imports("--format qcow2 guest.img", &site.disk);
 }
 
 #[test]
 fn an_export_takes_its_format_from_the_file_name_and_replaces_the_file_only_when_complete() {
-    let site = Site::new();
+    let site = ImageSite::start();
     site.service.fill("data", &site.disk);
     for (file, format) in
         [("qcow2", "qcow2"), ("vmdk", "vmdk"), ("vhd", "vpc"), ("VHDX", "vhdx"), ("vdi", "vdi")]
@@ -212,8 +150,37 @@ fn an_export_takes_its_format_from_the_file_name_and_replaces_the_file_only_when
 }
 
 #[test]
+fn only_its_owner_can_read_an_export() {
+    let site = ImageSite::start();
+    site.service.fill("data", &site.disk);
+    site.shell(
+        "umask 0; mkdir out; cd out; touch old.raw; gemel volume export data - >piped
+         for file in a.raw a.qcow2 a.raw.gz a.vmdk old.raw; do gemel volume export data $file --force; done
+         test $(find . -type f -perm 600 | wc -l) = 6",
+    );
+}
+
+#[test]
+fn a_piped_backup_is_restored_exactly_or_refused() {
+    let site = ImageSite::start();
+    site.service.fill("old", &vec![9; 8 << 20]);
+    site.shell(
+        "gemel volume import disk.raw data; gemel volume export data - >whole; head -c 4M whole >cut
+         gemel volume export data - --format qcow2 | tee own | gemel volume import - back
+         gemel volume import - sized --size 8M <whole
+         gemel volume import own holder --format raw",
+    );
+    assert!(["back", "sized"].iter().all(|volume| site.service.contents(volume) == site.disk));
+    site.assert_refuses("cut", "may be truncated");
+    site.assert_refuses("cut --size 8M", "is truncated");
+    for file in ["copy", "copy.qcow", "- >copy.qcow2"] {
+        site.shell(&format!("gemel volume export holder 2>&1 {file} | grep 'add --format qcow2'"));
+    }
+}
+
+#[test]
 fn a_sector_size_survives_export_and_import_or_is_mentioned() {
-    let site = Site::new();
+    let site = ImageSite::start();
     site.service.fill("old", &vec![9; 8 << 20]);
     let sectors = |volume| {
         let shown = &site.service.json(&["volume", "show", volume])[0];
@@ -238,7 +205,7 @@ fn a_sector_size_survives_export_and_import_or_is_mentioned() {
 
 #[test]
 fn an_increment_is_applied_only_to_its_base() {
-    let site = Site::new();
+    let site = ImageSite::start();
     let mut days = vec![site.disk.clone(); 3];
     days[1][..8192].fill(0);
     days[2][7 << 20] = 5;
@@ -267,6 +234,10 @@ fn an_increment_is_applied_only_to_its_base() {
         }
     }
     site.volume("export data@0 0.qcow2").unwrap();
+    site.shell("cp 0.qcow2 data@0.qcow2; cp 1.qcow2 data@1.qcow2");
+    site.assert_imports("2.qcow2", &days[2]);
+    site.volume("export data@2 data@0.qcow2 --force").unwrap();
+    assert!(site.volume("import 2.qcow2 new").unwrap_err().contains("does not match the base"));
     let refusal = site.volume("import 0.qcow2 back --incremental --confirm back").unwrap_err();
     assert!(refusal.contains("it is a full image"), "{refusal}");
     // An overlay that QEMU has made is checked against its backing file.
@@ -279,13 +250,16 @@ fn an_increment_is_applied_only_to_its_base() {
             .contains("does not match the base of")
     );
     site.volume("import 0.raw back --confirm back").unwrap();
+    site.shell("mkdir alone; cp own.qcow2 alone");
+    let refusal = site.volume("import alone/own.qcow2 back --incremental --confirm back").unwrap_err();
+    assert!(refusal.contains("--no-base-check"), "{refusal}");
     site.volume("import own.qcow2 back --incremental --confirm back").unwrap();
     assert!(site.service.contents("back") == days[2]);
 }
 
 #[test]
 fn an_import_that_runs_out_of_space_is_undone() {
-    let site = Site::new();
+    let site = ImageSite::start();
     let before = [vec![9; 6 << 20], vec![0; 26 << 20]].concat();
     site.service.fill("old", &before);
     std::fs::write(site.folder.join("large.raw"), vec![5; 32 << 20]).unwrap();
@@ -298,8 +272,8 @@ fn an_import_that_runs_out_of_space_is_undone() {
     });
 
     site.volume("set old --quota 10M").unwrap();
-    assert!(site.volume("import disk.raw old --confirm old").unwrap_err().contains("--in-place"));
-    site.volume("import disk.raw old --confirm old --in-place").unwrap();
+    assert!(site.volume("import disk.raw old --confirm old --size 8M").unwrap_err().contains("--in-place"));
+    site.volume("import disk.raw old --confirm old --size 8M --in-place").unwrap();
     let piped = |file| site.service.gemel(&["volume", "export", "old", file, "--force"]).stdout;
     assert!(piped("/dev/stdout") == piped("-"), "the summary is no part of the image");
 }

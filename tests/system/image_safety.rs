@@ -126,7 +126,7 @@ fn a_shrink_is_completed_after_a_crash() {
 }
 
 #[test]
-fn an_increment_of_a_shrunk_volume_warns_of_the_data_beyond_its_end() {
+fn an_increment_of_a_shrunk_volume_is_refused_while_data_lies_beyond_its_end() {
     let service = Service::serving();
     for volume in ["data", "back"] {
         service.fill(volume, &pages(1).repeat(2));
@@ -134,43 +134,57 @@ fn an_increment_of_a_shrunk_volume_warns_of_the_data_beyond_its_end() {
     succeed(&service, "snapshot create data@0");
     succeed(&service, "volume resize data 1M --shrink");
     succeed(&service, "volume export data changes --since 0");
-    let warning = succeed(&service, "volume import changes back --incremental --confirm back");
-    assert!(warning.contains("resize back --size 1048576 --shrink"), "{warning}");
+    let import = "volume import changes back --incremental --confirm back";
+    assert!(errors(&run(&service, import, &[])).contains("resize back --size 1048576 --shrink"));
+    succeed(&service, "volume resize back --size 1048576 --shrink");
+    succeed(&service, import);
 }
 
 #[test]
-fn an_increment_of_an_earlier_release_is_applied_with_a_warning() {
+fn an_increment_of_an_earlier_release_is_not_trusted() {
     let service = Service::serving();
     service.fill("data", &[1; 4096]);
     succeed(&service, "volume resize data --size 8G");
     let released = include_bytes!("../../crates/management/cli/src/image/fixtures/changes-2.bin");
-    for (code, text) in [(0, "only by CRC-32"), (65, "does not match the base")] {
-        let output = run(&service, "volume import - data --incremental --confirm data", released);
+    let check = |option, code, text| {
+        let output =
+            run(&service, &format!("volume import - data --incremental --confirm data{option}"), released);
         assert!(output.status.code() == Some(code) && errors(&output).contains(text), "{output:?}");
+    };
+    check("", 65, "only by CRC-32");
+    check(" --no-base-check", 0, "");
+    check("", 65, "does not match the base");
+}
+
+#[test]
+fn a_truncated_raw_stream_changes_nothing() {
+    let (service, before) = (Service::serving(), vec![7; 2 * MIB]);
+    service.fill("data", &before);
+    for (option, length) in [("", MIB + 123), ("", 2 * MIB - 512), (" --format raw", MIB)] {
+        let output = run(&service, &format!("volume import - data --confirm data{option}"), &vec![8; length]);
+        assert!(!output.status.success() && errors(&output).contains("truncated"), "{output:?}");
+        assert!(service.contents("data") == before);
     }
 }
 
 #[test]
-fn a_truncated_raw_image_is_refused_or_leaves_the_previous_contents_in_a_snapshot() {
-    let service = Service::serving();
-    let (before, image) = (vec![7; 2 * MIB], vec![0x88; 2 * MIB]);
-    let import =
-        |file, length| run(&service, &format!("volume import {file} data --confirm data"), &image[..length]);
-    service.fill("data", &before);
-    let refused = import("-", MIB + 123);
-    assert!(!refused.status.success() && errors(&refused).contains("inside a sector"), "{refused:?}");
-    assert!(service.contents("data") == before);
-
-    std::fs::write(service.folder.path().join("cut.raw"), &image[..MIB]).unwrap();
-    for (file, piped) in [("-", MIB), ("-", 2 * MIB - 512), ("- --format raw", MIB + 123), ("cut.raw", 0)] {
-        let (imported, kept) = (import(file, piped), snapshots(&service));
-        assert!(imported.status.success() && kept.len() == 1, "{file}: {kept:?} {imported:?}");
-        assert!(errors(&imported).contains(&kept[0]), "{imported:?}");
-        assert!(service.contents(&kept[0]) == before && service.contents("data")[..MIB] == image[..MIB]);
-        succeed(&service, &format!("snapshot delete {}", kept[0]));
-        service.fill("data", &before);
+fn an_export_does_not_go_on_with_what_has_taken_a_name() {
+    for change in
+        [["snapshot delete data@day", ""], ["volume delete data --purge", "volume create data --size 48M"]]
+    {
+        let mut service = Service::serving();
+        service.fill("data", &vec![1; 48 * MIB]);
+        succeed(&service, "snapshot create data@day");
+        let mut export = command(&service, "volume export data@day -").spawn().unwrap();
+        // It blocks on the full pipe, and finds its connection broken when it goes on.
+        export.stdout.as_mut().unwrap().read_exact(&mut [0; 100]).unwrap();
+        service.end("-KILL");
+        service.start();
+        for line in change.into_iter().chain(["snapshot create data@day"]).filter(|line| !line.is_empty()) {
+            succeed(&service, line);
+        }
+        assert_eq!(export.wait_with_output().unwrap().status.code(), Some(65), "{change:?}");
     }
-    assert_eq!((errors(&import("-", 2 * MIB)), snapshots(&service)), (String::new(), Vec::new()));
 }
 
 #[test]

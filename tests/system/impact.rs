@@ -28,7 +28,7 @@ fn no_dry_run_changes_anything() {
     let service = Service::serving();
     let [spare, image] = ["spare", "image"].map(|name| service.folder.path().join(name));
     create_disk(&spare, 256 << 20);
-    std::fs::write(&image, noise(2, 1 << 20)).unwrap();
+    std::fs::write(&image, noise(2, 2 << 20)).unwrap();
     service.fill("data", &noise(1, 2 << 20));
     let mut rest = script(&service);
     for line in [
@@ -291,7 +291,7 @@ fn an_import_a_rollback_and_several_reservations_stop_before_they_purge_a_delete
         (service.json(&["pool", "show"])[0]["capacity_bytes"].as_u64().unwrap() * percent / 100) >> 20 << 20
     };
     let import = |percent, rest: &str| {
-        let image = service.folder.path().join("image");
+        let image = service.folder.path().join("image.raw");
         std::fs::write(&image, noise(percent, part(percent) as usize)).unwrap();
         format!("volume import {} {rest}", image.display())
     };

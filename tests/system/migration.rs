@@ -350,7 +350,7 @@ fn a_migration_takes_a_renamed_source_and_ends_without_a_lost_one() {
     node.administer(&["job", "wait", "migration:moved"]);
     let copy = outside.path().join("copy.raw").display().to_string();
     node.administer(&["snapshot", "create", "undone@first"]);
-    node.administer(&["volume", "import", &same, "undone", "--confirm", "undone", "--format", "raw"]);
+    node.administer(&["volume", "import", &same, "undone", "--confirm", "undone", "--size", "16M"]);
     assert!(
         stderr(node.gemel(&["volume", "migrate", "undone", "--finish"])).contains("only older snapshots")
     );

@@ -163,11 +163,7 @@ fn node_with_data(pool_settings: &str) -> Service {
     service.configure();
     service.format();
     service.start();
-    let fill = |volume: &str, word: &str| {
-        let file = service.folder.path().join("import");
-        std::fs::write(&file, image(word)).unwrap();
-        service.succeed(&["volume", "import", &file.display().to_string(), volume, "--confirm", volume]);
-    };
+    let fill = |volume: &str, word: &str| service.fill(volume, &image(word));
     service.succeed(&["volume", "create", "data", "--size", "16M"]);
     fill("data", "first");
     service.succeed(&["snapshot", "create", "data@first"]);

@@ -223,6 +223,8 @@ fn hosts_are_quiesced_while_a_snapshot_is_taken() {
     cluster.administer("a", &["snapshot", "create", "data@plain", "--crash-consistent"]);
     let hook_log = std::fs::read_to_string(file("hook.log")).unwrap();
     assert_eq!(hook_log, "a data held yes\na data broken no\n");
+    refused(&cluster.gemel("b", &["volume", "export", VOLUME, "-"]), "failed with exit status: 3");
+    assert!(cluster.gemel("b", &["volume", "export", VOLUME, "-", "--crash-consistent"]).status.success());
     // A scheduled snapshot is taken even if the command fails.
     cluster.administer("a", &["snapshot", "schedule", VOLUME, "--every", "1h", "--keep", "1"]);
     cluster.wait_until("one is taken", || names(&cluster, "a", &[VOLUME]).len() == 3);

@@ -104,7 +104,7 @@ fn the_ports_between_machines_limit_handshakes_and_guests() {
         assert!(guests[69].is_answered(), "not before the deadline");
     }
     // An administrator is no guest.
-    let image = site.folder.path().join("image");
+    let image = site.folder.path().join("image.raw");
     std::fs::write(&image, vec![7; 1 << 20]).unwrap();
     succeed(site.administer("a", &["volume", "import", image.to_str().unwrap(), "data"]));
 }

@@ -171,6 +171,7 @@ impl Layout {
             extensions.extend([&kind.to_be_bytes(), &(data.len() as u32).to_be_bytes(), data].concat());
             extensions.resize(extensions.len().next_multiple_of(8), 0);
         };
+        extend(IMAGE_LENGTH, &self.image_bytes().to_be_bytes());
         if let Some(backing) = &self.backing {
             extend(BACKING_FORMAT, backing.format.as_bytes());
             if let Some(digest) = backing.digest {
@@ -285,6 +286,9 @@ pub const BASE_HASH: u32 = u32::from_be_bytes(*b"gemh");
 pub const BASE_CRC_SUM: u32 = u32::from_be_bytes(*b"geml");
 /// Header extension specific to gemel: the logical and the physical sector size in bytes, as two 32-bit numbers.
 pub const SECTOR_SIZES: u32 = u32::from_be_bytes(*b"gems");
+/// Header extension specific to gemel, always the first: the length of the file. It tells an export from a raw copy of
+/// a volume that holds one.
+pub const IMAGE_LENGTH: u32 = u32::from_be_bytes(*b"geme");
 /// The flag of an L2 entry whose cluster reads as zeros.
 pub const READS_AS_ZEROS: u64 = 1;
 const CLUSTER_BITS: u32 = 16;

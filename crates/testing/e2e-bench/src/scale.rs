@@ -49,11 +49,12 @@ fn large(suite: &mut Suite, folder: &Path) -> Result<()> {
 /// Both volumes hold the raw image in `IMAGE`. The load then overwrites it with incompressible data.
 fn compression(suite: &mut Suite, folder: &Path) -> Result<()> {
     let image = std::env::var("IMAGE").map_err(|_| "IMAGE must name a raw image of at most 1 GiB")?;
-    let bytes = std::fs::metadata(&image)?.len().next_multiple_of(1 << 20);
+    let length = std::fs::metadata(&image)?.len();
+    let (bytes, size) = (length.next_multiple_of(1 << 20), length.to_string());
     let start = |name| -> Result<_> {
         let site = Site::start(&folder.join(name), &Shape::default())?;
         let volume = Volume::new(name, site.volume("bench", bytes));
-        site.node.administer(&["volume", "import", &image, "bench", "--confirm", "bench"]);
+        site.node.administer(&["volume", "import", &image, "bench", "--confirm", "bench", "--size", &size]);
         Ok((volume, site))
     };
     let ((mut plain, _site), (mut compressed, site)) = (start("plain")?, start("compressed")?);

@@ -8,6 +8,7 @@ pub mod deploy;
 pub mod directory;
 pub mod fixture;
 pub mod guest;
+pub mod images;
 pub mod loaded_rooms;
 pub mod mail_server;
 pub mod node;

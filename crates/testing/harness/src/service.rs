@@ -191,7 +191,8 @@ impl Service {
     pub fn fill(&self, volume: &str, data: &[u8]) {
         let file = self.folder.path().join("contents");
         std::fs::write(&file, data).unwrap();
-        self.succeed(&["volume", "import", file.to_str().unwrap(), volume, "--confirm", volume]);
+        let (file, size) = (file.to_str().unwrap(), data.len().to_string());
+        self.succeed(&["volume", "import", file, volume, "--confirm", volume, "--size", &size]);
     }
 
     /// The contents of a volume or a snapshot.

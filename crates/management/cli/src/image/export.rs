@@ -9,14 +9,15 @@ use clap::Args;
 use serde::Serialize;
 
 use super::changes::ChangeWriter;
-use super::format::{self, Compression, Signature};
+use super::format::{self, Compression, Promise, Signature};
+use super::identity::Identity;
 use super::interruption::Interruption;
 use super::pieces::Pieces;
 use super::progress::Progress;
 use super::salvage::{Salvage, merged};
 use super::sink::Sink;
 use super::temporary::TemporarySnapshot;
-use super::{DiffArguments, ImageFormat, base, local};
+use super::{DiffArguments, ImageFormat, base, local, qcow2};
 use crate::args::Sector;
 use crate::client::Client;
 use crate::commands::Output;
@@ -34,7 +35,8 @@ pub struct ExportArguments {
     /// Volume or snapshot to export. A volume is exported from a temporary snapshot.
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
     source: String,
-    /// Output file, or '-' for standard output. A name ending in .gz, .xz, .zst or .bz2 is compressed.
+    /// Output file, or '-' for standard output. A name ending in .gz, .xz, .zst or .bz2 is compressed. Only its owner
+    /// can read the file.
     file: PathBuf,
     /// Image format (default: from the file extension, otherwise raw). `raw` writes plain bytes whatever the file name.
     #[arg(long)]
@@ -49,12 +51,15 @@ pub struct ExportArguments {
     /// Record the backing file's format as raw instead of qcow2.
     #[arg(long, requires = "backing")]
     backing_raw: bool,
-    /// Do not record a checksum of the --since snapshot. The export is faster, but an import cannot verify its base.
+    /// Do not record a checksum of the --since snapshot. The export is faster, but its import needs --no-base-check too.
     #[arg(long, requires = "since")]
     no_base_check: bool,
     /// Go on past unreadable data. The image has zeros there, and the ranges are listed.
     #[arg(long, conflicts_with = "since")]
     skip_unreadable: bool,
+    /// Take the temporary snapshot without running the node's pre-snapshot and post-snapshot commands.
+    #[arg(long)]
+    crash_consistent: bool,
     /// Overwrite an existing file.
     #[arg(long)]
     force: bool,
@@ -108,7 +113,7 @@ pub async fn export(client: &mut Client, output: Output, arguments: ExportArgume
     let (temporary, snapshot) = match snapshot {
         Some(snapshot) => (None, snapshot),
         None => {
-            let temporary = TemporarySnapshot::new(client, &volume, &found.wwid);
+            let temporary = TemporarySnapshot::new(client, &volume, &found.wwid, arguments.crash_consistent);
             let name = temporary.name.clone();
             (Some(temporary), name)
         }
@@ -117,7 +122,7 @@ pub async fn export(client: &mut Client, output: Output, arguments: ExportArgume
     let source = Source {
         client: client.clone(),
         volume,
-        wwid: found.wwid,
+        identity: Identity::new(&found.wwid, &[&snapshot, arguments.since.as_deref().unwrap_or_default()]),
         snapshot,
         size_bytes,
         sector,
@@ -196,6 +201,18 @@ impl ExportArguments {
         Err(CliError::Usage(refusal))
     }
 
+    /// Whether the default format gives a file that an import takes for the image which the volume holds.
+    fn would_mislead(&self, head: &[u8], size_bytes: u64) -> bool {
+        let redirected = Path::new("/dev/stdout").canonicalize().ok().filter(|_| self.file == Path::new("-"));
+        let promise = Promise::of(redirected.as_ref().unwrap_or(&self.file));
+        match format::signature(head) {
+            _ if self.format.is_some() => false,
+            Signature::Image(ImageFormat::Raw) => false,
+            _ if promise.extension.is_some() || promise.is_compressed && redirected.is_some() => true,
+            _ => !promise.is_raw && qcow2::recorded_length(head) == Some(size_bytes),
+        }
+    }
+
     fn backing_name(&self, volume: &str, since: &str) -> String {
         self.backing.clone().unwrap_or_else(|| format!("{volume}@{since}.qcow2"))
     }
@@ -217,6 +234,7 @@ pub async fn diff(
     if newer.as_ref().is_some_and(|newer| newer.volume != older.volume) {
         return Err(CliError::usage("both snapshots must belong to the same volume"));
     }
+    let wwid = client.get_volume(GetVolumeRequest { name: older.volume.clone() }).await?.into_inner().wwid;
     let request = ReadVolumeRequest {
         volume: older.volume,
         snapshot: newer.map(|newer| newer.name).unwrap_or_default(),
@@ -224,7 +242,8 @@ pub async fn diff(
         ranges_only: true,
         ..ReadVolumeRequest::default()
     };
-    let mut pieces = Pieces::new(client, request);
+    let mut pieces =
+        Pieces::new(client, &Identity::new(&wwid, &[&request.snapshot, &request.since]), request);
     while let Some(piece) = pieces.next().await? {
         output.one(&piece, |piece| {
             let kind = if piece.mapped { "data" } else { "zeros" };
@@ -239,7 +258,7 @@ pub async fn diff(
 struct Source {
     client: Client,
     volume: String,
-    wwid: String,
+    identity: Identity,
     snapshot: String,
     size_bytes: u64,
     sector: Sector,
@@ -272,7 +291,7 @@ impl Source {
     /// The digest of the snapshot `since`.
     async fn base(&self, since: &str) -> Result<BaseDigest, CliError> {
         let digest =
-            |snapshot| base::digest(&self.client, (&self.volume, &self.wwid, snapshot), self.size_bytes);
+            |snapshot| base::digest(&self.client, &self.identity, (&self.volume, snapshot), self.size_bytes);
         let base = digest(since).await?;
         if !is_temporary_name(&self.snapshot) {
             // The node derives the next increment's base from this one's, which may be deleted by then.
@@ -298,22 +317,27 @@ impl Source {
                 let backing = (!since.is_empty()).then(|| self.backing(since, base, arguments));
                 self.write_qcow2(&mut sink, since, backing).await?
             }
-            _ if since.is_empty() => self.write_disk(&mut sink, format).await?,
+            _ if since.is_empty() => self.write_disk(&mut sink, format, arguments).await?,
             _ => (self.write_changes(&mut sink, since, base).await?, Vec::new()),
         };
         sink.finish().map_err(|error| self.failed(error))?;
         Ok(written)
     }
 
-    async fn write_disk(&self, sink: &mut Sink, format: ImageFormat) -> Result<Written, CliError> {
+    async fn write_disk(
+        &self,
+        sink: &mut Sink,
+        format: ImageFormat,
+        arguments: &ExportArguments,
+    ) -> Result<Written, CliError> {
         let mut progress = Progress::new("exporting:", self.size_bytes);
         let mut pieces = self.pieces("", 4096, false);
         while let Some(piece) = pieces.next().await? {
             let is_raw_head = format == ImageFormat::Raw && piece.offset == 0;
-            if is_raw_head && format::signature(&piece.data) != Signature::Image(ImageFormat::Raw) {
-                terminal::notice(
-                    "warning: the volume starts with the signature of an image, an archive or a web page: import this file with --format raw",
-                );
+            if is_raw_head && arguments.would_mislead(&piece.data, self.size_bytes) {
+                return Err(CliError::usage(
+                    "the volume holds an image, and an import would take this raw export for that image: add --format qcow2",
+                ));
             }
             sink.put_at(piece.offset, &piece.data).map_err(|error| self.failed(error))?;
             progress.at(piece.offset, piece.length);
@@ -406,8 +430,7 @@ impl Source {
         }
         let mut request = self.request("", CLUSTER_BYTES, false);
         (request.from, request.end) = (cluster * CLUSTER_BYTES, (cluster + 1) * CLUSTER_BYTES);
-        let mut data = Pieces::new(&self.client, request)
-            .following(&self.wwid)
+        let mut data = Pieces::new(&self.client, &self.identity, request)
             .next()
             .await?
             .map(|piece| piece.data)
@@ -419,11 +442,11 @@ impl Source {
     fn pieces(&self, since: &str, granularity: u64, ranges_only: bool) -> Salvage {
         Salvage::new(
             &self.client,
+            &self.identity,
             self.request(since, granularity, ranges_only),
             self.size_bytes,
             self.may_skip,
         )
-        .following(&self.wwid)
     }
 
     fn request(&self, since: &str, granularity: u64, ranges_only: bool) -> ReadVolumeRequest {

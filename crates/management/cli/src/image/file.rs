@@ -60,9 +60,13 @@ impl ImageFile {
         if let Origin::File(path, _) = &self.origin { path.parent() } else { None }
     }
 
+    pub fn is_device(&self) -> bool {
+        matches!(self.origin, Origin::Device)
+    }
+
     /// The logical sector size, if this is a block device.
     pub fn sector_bytes(&self) -> Option<u32> {
-        matches!(self.origin, Origin::Device).then(|| rustix::fs::ioctl_blksszget(&self.file).ok())?
+        self.is_device().then(|| rustix::fs::ioctl_blksszget(&self.file).ok())?
     }
 
     /// Up to `limit` bytes from `at` on.

@@ -14,19 +14,19 @@ use tonic::Code;
 
 use super::blocks::BLOCK_BYTES;
 use super::changes::Change;
+use super::identity::Identity;
 use super::pieces::RETRY_DELAY;
 use super::progress::Progress;
 use super::resume::{self, Skipper};
-use super::short::{self, Precaution, UncheckedLength};
 use super::source::{Source, SourceOptions};
 use super::unpack;
 use super::{ImageFormat, base, local};
-use crate::args::{Sector, sector};
+use crate::args::{Sector, sector, size};
 use crate::client::Client;
 use crate::commands::Output;
 use crate::error::{CliError, connection_error};
 use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
-use gemel_rpc::images::{CLEARS_LATER, FAILOVER_WAIT, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE};
+use gemel_rpc::images::{CLEARS_LATER, FAILOVER_WAIT, OUTLASTS_CLIENT, OUTLASTS_NODE};
 use gemel_rpc::intent;
 use gemel_rpc::management::{
     CreateVolumeRequest, DeleteVolumeRequest, GetJobRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
@@ -41,18 +41,22 @@ pub struct ImportArguments {
     file: PathBuf,
     /// Volume name. If the volume does not exist, it is created with the size of the image.
     volume: String,
-    /// Expected image format (default: detected from the contents). `raw` imports the bytes unchanged, whatever they
-    /// contain.
+    /// Image format (default: from the file extension). Without either, the input must be a raw image or gemel's own
+    /// qcow2. `raw` imports the bytes unchanged, after unpacking a file whose name says that it is compressed.
     #[arg(long)]
     format: Option<ImageFormat>,
+    /// Size of the disk in a raw image, which must have exactly this length (default: the size of an existing volume).
+    /// Implies --format raw.
+    #[arg(long, value_parser = size, conflicts_with = "incremental")]
+    size: Option<u64>,
     /// Disk to import from an OVA that has several: its file name or its ID.
     #[arg(long, value_name = "NAME")]
     disk: Option<String>,
     /// Apply an incremental export (from `gemel volume export --since`) to a volume that contains its base.
     #[arg(long, requires = "confirm")]
     incremental: bool,
-    /// Apply the increment even if the volume does not match its base.
-    #[arg(long, requires = "incremental")]
+    /// Do not verify that the volume, or the image's backing files, match the base of an increment.
+    #[arg(long)]
     no_base_check: bool,
     /// Overwrite the volume directly, without keeping the old contents until the import completes. This needs less
     /// space, but a failure leaves the volume partly written.
@@ -193,7 +197,14 @@ async fn attempt(
             )));
         }
     }
-    let source = arguments.open(existing.as_ref().map(|known| known.size_bytes))?;
+    // The volume that was created for a file says nothing about that file's length.
+    let is_for_file = arguments.is_rereadable() && (attempts.has_created_volume || !may_overwrite);
+    let mut source =
+        arguments.open(existing.as_ref().filter(|_| !is_for_file).map(|known| known.size_bytes))?;
+    // After an interruption, the node does not wait long enough for this.
+    if attempts.interruptions == 0 {
+        source.check_chain().map_err(local("import", &arguments.file))?;
+    }
     if resumes && source.is_increment {
         return Err(CliError::usage("the import of an incremental image cannot be resumed"));
     }
@@ -205,10 +216,11 @@ async fn attempt(
         crate::impact::warn_of_import(client, &arguments.file, only).await;
     }
     let (format, is_new_volume) = (source.format.name(), existing.is_none());
-    let Volume { id, size_bytes, sector_bytes, .. } = match existing {
+    let target = match existing {
         Some(known) => check_fit(arguments, &source, &known).map(|()| known)?,
         None => create(client, arguments, &source).await?,
     };
+    let Volume { id, size_bytes, sector_bytes, .. } = target;
     attempts.volume_id = Some(id);
     attempts.has_created_volume |= is_new_volume;
     if let Some(Sector { bytes, .. }) = source.sector.filter(|sector| sector.bytes != sector_bytes) {
@@ -232,11 +244,7 @@ async fn attempt(
         commit: true,
         ..WriteVolumeRequest::default()
     };
-    let early_end = source.size_bytes().filter(|end| source.is_increment && *end < size_bytes);
-    let data_bytes = send(client, arguments, attempts, first, source, size_bytes).await?;
-    if let Some(end_bytes) = early_end {
-        short::warn_of_rest(client, volume, end_bytes).await;
-    }
+    let data_bytes = send(client, arguments, attempts, first, source, target).await?;
     let file = arguments.file.display().to_string();
     Ok(Imported { volume: volume.clone(), file, format, size_bytes, sector_bytes, data_bytes })
 }
@@ -248,7 +256,9 @@ impl ImportArguments {
 
     fn open(&self, volume_bytes: Option<u64>) -> Result<Source, CliError> {
         let wanted = SourceOptions {
-            format: self.format,
+            format: self.format.or(self.size.map(|_| ImageFormat::Raw)),
+            skips_base_check: self.no_base_check,
+            raw_bytes: self.size,
             is_increment: self.incremental,
             disk: self.disk.as_deref(),
             volume_bytes,
@@ -310,9 +320,9 @@ async fn create(
             measured.map_err(local("import", &arguments.file))?.0.next_multiple_of(BLOCK_BYTES)
         }
         None => {
-            return Err(CliError::Usage(format!(
-                "the size of a stream is unknown: create the volume first (gemel volume create {volume} --size …)"
-            )));
+            return Err(CliError::usage(
+                "the size of a raw stream is unknown: give the size of its disk with --size",
+            ));
         }
     };
     let sector = arguments.sector.or(source.sector).unwrap_or(Sector::logical(512));
@@ -336,32 +346,21 @@ async fn send(
     attempts: &mut Attempts,
     first: WriteVolumeRequest,
     source: Source,
-    size_bytes: u64,
+    target: Volume,
 ) -> Result<u64, CliError> {
-    let (volume, file) = (arguments.volume.as_str(), arguments.file.as_path());
+    let (volume, file, size_bytes) = (arguments.volume.as_str(), arguments.file.as_path(), target.size_bytes);
     let base = (source.is_increment && !arguments.no_base_check).then(|| source.base_digest());
-    let mut base = base.transpose().map_err(local("read the backing file of", file))?;
+    let mut base = base.transpose().map_err(local("import", file))?;
     // A dry run ends when the import begins, so its check must come first.
     if let Some(base) = base.take_if(|_| intent::is_dry_run()) {
-        intent::aside(base::check(client, (volume, source.size_bytes().unwrap_or(0)), (file, base))).await?;
+        intent::aside(base::check(client, (&target, source.size_bytes().unwrap_or(0)), (file, base))).await?;
     }
     let (compares, may_retry) = (first.zeros == CLEARS_LATER, first.offset != 0 && arguments.is_rereadable());
-    let overwrites = first.clear && !first.is_new_volume && !attempts.has_created_volume;
-    let precaution = match source.unchecked_length().filter(|_| overwrites) {
-        Some(_) if compares => Some(Precaution::of_resumed()),
-        Some(input) => Precaution::of(client, (volume, size_bytes), input).await?,
-        None => None,
-    };
-    // An image that holds all of its partitions is complete.
-    let complete_bytes = source.partitions_end.unwrap_or(size_bytes).min(size_bytes);
-    let keep_below = if precaution.as_ref().is_some_and(|precaution| precaution.keeps_previous) {
-        complete_bytes
-    } else {
-        0
-    };
     if intent::is_dry_run() {
         return intent::end_with(crate::impact::of_import(client, file, volume).await?).await;
     }
+    // Unpacking and checking the image may have taken hours.
+    Identity::new(&target.wwid, &[]).confirm(client, volume).await?;
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let mut requests = tonic::Request::new(tokio_stream::once(first).chain(ReceiverStream::new(receiver)));
     intent::current().unwrap_or_default().attach(&mut requests);
@@ -371,7 +370,7 @@ async fn send(
     // The check can take long, so it runs once the import has locked out hosts and other imports.
     if let Some(base) = base
         && let Err(error) =
-            base::check(client, (volume, source.size_bytes().unwrap_or(0)), (file, base)).await
+            base::check(client, (&target, source.size_bytes().unwrap_or(0)), (file, base)).await
     {
         drop(sender);
         // The node answers once it has released the volume.
@@ -379,19 +378,14 @@ async fn send(
         return Err(error);
     }
     let (result_sender, mut result) = oneshot::channel();
-    let (runtime, reader, name) = (tokio::runtime::Handle::current(), client.clone(), volume.to_owned());
+    let (runtime, reader) = (tokio::runtime::Handle::current(), client.clone());
     // Not joined, because it may block on a pipe forever.
     std::thread::spawn(move || {
         let put =
             |message| sender.blocking_send(message).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
-        let digest_of = |bytes: Range<u64>| runtime.block_on(resume::digest(&reader, &name, bytes));
+        let digest_of = |bytes: Range<u64>| runtime.block_on(resume::digest(&reader, &target, bytes));
         // The result is sent before the stream ends, and thus before the node's final response.
-        let _ = result_sender.send(read(
-            source,
-            size_bytes,
-            keep_below,
-            Skipper::new(compares, &digest_of, &put),
-        ));
+        let _ = result_sender.send(read(source, size_bytes, Skipper::new(compares, &digest_of, &put)));
     });
     let answered = async {
         let mut through = 0;
@@ -411,32 +405,16 @@ async fn send(
             }
             Err(status.into())
         }
-        (Ok(through), Ok(Ok((end, data_bytes)))) if through == size_bytes => {
-            if let Some(precaution) = precaution.filter(|_| end < complete_bytes) {
-                precaution.warn(client, (file, volume), size_bytes - end).await;
-            }
-            Ok(data_bytes)
-        }
+        (Ok(through), Ok(Ok(data_bytes))) if through == size_bytes => Ok(data_bytes),
         (Ok(_), _) => {
             Err(CliError::Unreachable("the node did not confirm the import: run it again".to_owned()))
         }
     }
 }
 
-/// Sends and commits. The previous contents are kept if the image ends before `keep_below`. Returns its end, and the
-/// bytes of data.
-fn read(
-    source: Source,
-    size_bytes: u64,
-    keep_below: u64,
-    mut skipper: Skipper<'_>,
-) -> io::Result<(u64, u64)> {
+/// Sends and commits. Returns the bytes of data.
+fn read(source: Source, size_bytes: u64, mut skipper: Skipper<'_>) -> io::Result<u64> {
     let mut put = |piece| skipper.put(piece);
-    // A file may end with a hole.
-    let file_bytes = match source.unchecked_length() {
-        Some(UncheckedLength::File(length)) => length,
-        Some(UncheckedLength::Stream) | None => 0,
-    };
     let (end, data_bytes) =
         source.read(Progress::new("importing:", size_bytes), &mut |change| match change {
             Change::Data(offset, data) => {
@@ -448,10 +426,8 @@ fn read(
             }
         })?;
     unpack::check_fit(end, Some(size_bytes))?;
-    let end = end.max(file_bytes);
-    let volume = if end < keep_below { KEEP_PREVIOUS.to_owned() } else { String::new() };
-    put(WriteVolumeRequest { volume, offset: size_bytes, commit: true, ..WriteVolumeRequest::default() })?;
-    Ok((end, data_bytes))
+    put(WriteVolumeRequest { offset: size_bytes, commit: true, ..WriteVolumeRequest::default() })?;
+    Ok(data_bytes)
 }
 
 const MAX_INTERRUPTIONS: u32 = 10;

@@ -10,8 +10,10 @@ mod export;
 mod file;
 mod format;
 mod header;
+mod identity;
 mod import;
 mod interruption;
+mod length;
 mod lock;
 mod nbd;
 mod ova;
@@ -22,7 +24,6 @@ mod qemu;
 mod raw;
 mod resume;
 mod salvage;
-mod short;
 mod sink;
 mod source;
 mod temporary;
@@ -31,7 +32,9 @@ mod tests;
 mod unpack;
 mod vmdk;
 
+use std::fs::Permissions;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 
 use clap::Args;
 
@@ -55,6 +58,11 @@ pub struct DiffArguments {
 /// The error for unsuitable input, which is reported as a usage error.
 fn refused(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.into())
+}
+
+/// Creates a temporary directory in `parent` that only its owner can enter, whatever the umask.
+fn private_folder(parent: &std::path::Path, prefix: &str) -> io::Result<tempfile::TempDir> {
+    tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)
 }
 
 /// Converts an I/O error on a local file.

@@ -17,7 +17,7 @@ impl NbdImage {
     /// Starts a private `qemu-nbd` with these arguments.
     pub fn open(arguments: &[&str]) -> io::Result<Self> {
         // Not under TMPDIR: the path of a socket has to be short.
-        let folder = tempfile::tempdir_in("/tmp")?;
+        let folder = super::private_folder("/tmp".as_ref(), "gemel-nbd-")?;
         let path = folder.path().join("nbd");
         let listener = OwnedFd::from(UnixListener::bind(&path)?);
         let socket = UnixStream::connect(&path)?;

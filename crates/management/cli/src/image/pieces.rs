@@ -1,12 +1,14 @@
 //! Reads a volume's ranges from a node, and resumes after a volume move, a rename, a failover or a broken connection.
+//! All of them come from the volume and the snapshots of one [`Identity`].
 
 use std::time::Duration;
 
 use tonic::{Code, Streaming};
 
 use super::super::error::{CliError, connection_error};
+use super::identity::Identity;
 use crate::client::Client;
-use gemel_rpc::management::{GetVolumeRequest, ReadVolumeRequest, VolumePiece};
+use gemel_rpc::management::{ReadVolumeRequest, VolumePiece};
 
 /// A stream of ranges that resumes after the last one received if it is interrupted.
 pub struct Pieces {
@@ -14,19 +16,13 @@ pub struct Pieces {
     request: ReadVolumeRequest,
     stream: Option<Streaming<VolumePiece>>,
     failures: u32,
-    /// Finds the volume after it was renamed. Empty if it is known only by its name.
-    wwid: String,
+    identity: Identity,
 }
 
 impl Pieces {
     /// The ranges that `request` asks for.
-    pub fn new(client: &Client, request: ReadVolumeRequest) -> Self {
-        Self { client: client.clone(), request, stream: None, failures: 0, wwid: String::new() }
-    }
-
-    /// The same under whatever name the volume with this WWID has by then.
-    pub(crate) fn following(self, wwid: &str) -> Self {
-        Self { wwid: wwid.to_owned(), ..self }
+    pub fn new(client: &Client, identity: &Identity, request: ReadVolumeRequest) -> Self {
+        Self { client: client.clone(), request, stream: None, failures: 0, identity: identity.clone() }
     }
 
     /// The next piece; none at the end.
@@ -45,7 +41,7 @@ impl Pieces {
                 Ok(None) => return Ok(None),
                 Err(status) => {
                     self.stream = None;
-                    if follow_rename(&self.client, &self.wwid, &mut self.request.volume).await {
+                    if self.identity.follow_rename(&self.client, &mut self.request.volume).await {
                         continue;
                     }
                     self.failures += 1;
@@ -59,22 +55,23 @@ impl Pieces {
     }
 
     async fn try_next(&mut self) -> Result<Option<VolumePiece>, tonic::Status> {
+        let Self { client, request, identity, .. } = self;
         let stream = match &mut self.stream {
             Some(stream) => stream,
-            None => self.stream.insert(self.client.read_volume(self.request.clone()).await?.into_inner()),
+            None => {
+                identity.pin(client, &request.volume).await?;
+                let stream = client.read_volume(request.clone()).await?.into_inner();
+                identity.confirm(client, &request.volume).await?;
+                self.stream.insert(stream)
+            }
         };
-        stream.message().await
+        let piece = stream.message().await?;
+        // Only the older snapshot keeps the record of what was unmapped after it.
+        if piece.is_none() && !request.since.is_empty() {
+            identity.confirm(client, &request.volume).await?;
+        }
+        Ok(piece)
     }
-}
-
-/// Gives `name` the present name of the volume with this WWID. Returns whether that is another one.
-pub(crate) async fn follow_rename(client: &Client, wwid: &str, name: &mut String) -> bool {
-    if wwid.is_empty() {
-        return false;
-    }
-    let (mut client, request) = (client.clone(), GetVolumeRequest { name: wwid.to_owned() });
-    let Ok(found) = client.get_volume(request).await else { return false };
-    std::mem::replace(name, found.into_inner().name) != *name
 }
 
 /// How long to retry after this error.

@@ -12,7 +12,8 @@ use super::header::field;
 use crate::args::Sector;
 use gemel_image::BaseDigest;
 use gemel_image::qcow2::{
-    BASE_CRC_SUM, BASE_HASH, CLUSTER_BYTES, ENTRY_BYTES, MAGIC, READS_AS_ZEROS, SECTOR_SIZES,
+    BASE_CRC_SUM, BASE_HASH, CLUSTER_BYTES, ENTRY_BYTES, HEADER_BYTES, IMAGE_LENGTH, MAGIC, READS_AS_ZEROS,
+    SECTOR_SIZES,
 };
 
 /// Why a file cannot be read as a qcow2 image.
@@ -175,6 +176,11 @@ impl Image {
         self.base
     }
 
+    /// Whether gemel exported this image.
+    pub fn is_export(&self) -> bool {
+        self.sector.is_some() || self.base.is_some()
+    }
+
     /// The sector sizes of the volume, if gemel exported this image.
     pub fn sector(&self) -> Option<Sector> {
         self.sector
@@ -267,6 +273,13 @@ impl Image {
     }
 }
 
+/// The length of the file that begins with `head`, if it is a qcow2 image as gemel wrote it.
+pub fn recorded_length(head: &[u8]) -> Option<u64> {
+    let at = HEADER_BYTES as usize;
+    (head.starts_with(&MAGIC) && field(head, at) == IMAGE_LENGTH.to_be_bytes())
+        .then(|| u64::from_be_bytes(field(head, at + 8)))
+}
+
 /// The header size of version 2.
 const OLD_HEADER_BYTES: usize = 72;
 const COMPRESSED: u64 = 1 << 62;
@@ -281,7 +294,7 @@ mod tests {
 
     use super::*;
     use crate::image::unpack::Spool;
-    use gemel_image::qcow2::{Backing, Clusters, HEADER_BYTES, Layout};
+    use gemel_image::qcow2::{Backing, Clusters, Layout};
 
     const BASE: BaseDigest = BaseDigest { crc_sum: 7, hash: Some([8; 32]) };
 

@@ -8,15 +8,19 @@ use std::process::{Command, Stdio};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::blocks::{Blocks, PIECE_BYTES};
+use super::blocks::{BLOCK_BYTES, Blocks, PIECE_BYTES};
+use super::changes::Change;
 use super::file::{ImageFile, truncated};
 use super::format::{self, HEAD_BYTES, ImageFormat, Signature};
+use super::length::recorded_bytes;
 use super::nbd::NbdImage;
 use super::program::{Program, ProgramOutput};
+use super::progress::Progress;
 use super::qcow2::{Image, ImageError};
 use super::vmdk::Descriptor;
-use super::{header, refused};
-use gemel_base::partitions::partitions_end;
+use super::{base, header, refused};
+use gemel_image::BaseDigest;
+use gemel_volume::digest::Digest;
 
 /// An image, and the part of its backing chain that has been added.
 pub struct QemuImage {
@@ -29,6 +33,8 @@ struct Layer {
     format: ImageFormat,
     descriptor: Option<Descriptor>,
     info: Info,
+    /// Its header, if gemel exported it.
+    export: Option<Image>,
 }
 
 /// From `qemu-img info`.
@@ -70,9 +76,39 @@ impl QemuImage {
         Ok(self)
     }
 
-    /// The image's backing chain, if it has one and the files are in its directory.
-    pub fn base(&self) -> Option<Self> {
-        Self { layers: vec![self.layers[0].backing().ok()??] }.with_backing_files().ok()
+    /// The digest of the image's backing chain, if it has one and the files are in its directory.
+    pub fn backing_digest(&self) -> io::Result<Option<BaseDigest>> {
+        let Ok(Some(below)) = self.layers[0].backing() else { return Ok(None) };
+        let chain = Self { layers: vec![below] }.with_backing_files()?;
+        chain.check_chain()?;
+        digest(&chain.layers, self.size_bytes()).map(Some)
+    }
+
+    /// Refuses backing files that are not those which an export was made for. The topmost export's hash covers all
+    /// layers below it. Other programs' overlays record only a name.
+    pub fn check_chain(&self) -> io::Result<()> {
+        let overlays = self.layers[..self.layers.len() - 1].iter().enumerate();
+        let mut exports = overlays.filter_map(|(index, layer)| Some((index, layer, layer.export.as_ref()?)));
+        let Some((index, layer, export)) = exports.next() else { return Ok(()) };
+        let name = export.backing().unwrap_or_default();
+        let Some(hash) = export.base().and_then(|base| base.hash) else {
+            return Err(refused(format!(
+                "no hash was recorded of its backing file {name:?}, so that cannot be verified: {}",
+                base::OVERRIDE
+            )));
+        };
+        if digest(&self.layers[index + 1..], layer.info.virtual_size)?.hash != Some(hash) {
+            return Err(refused(format!(
+                "its backing file {name:?} does not match the base that the increment was exported from: that file, or \
+                 one below it, was replaced or changed. Put the original files back"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether gemel exported the topmost layer.
+    pub fn is_export(&self) -> bool {
+        self.layers[0].export.is_some()
     }
 
     /// A VMDK snapshot beside the image that has newer contents of its disk.
@@ -90,56 +126,14 @@ impl QemuImage {
     pub fn head(&self) -> io::Result<Vec<u8>> {
         let mut head = vec![0; self.size_bytes().min(HEAD_BYTES) as usize];
         if !head.is_empty() {
-            NbdImage::open(&["--read-only", &self.name()?])?.read(0, &mut head)?;
+            NbdImage::open(&["--read-only", &name(&self.layers)?])?.read(0, &mut head)?;
         }
         Ok(head)
     }
 
     /// Passes the contents of the layers to `blocks`.
     pub fn read(&self, blocks: &mut Blocks<'_>) -> io::Result<()> {
-        let name = self.name()?;
-        let (mut image, mut buffer) =
-            (NbdImage::open(&["--read-only", &name])?, vec![0; PIECE_BYTES as usize]);
-        // One entry per line. A large image has millions.
-        for line in BufReader::new(qemu_img_output(&["map", "--output=json", &name])?).lines() {
-            let line = line?;
-            let line = line.trim_matches(['[', ']', ',', ' ']);
-            if line.is_empty() {
-                continue;
-            }
-            let entry: MapEntry = serde_json::from_str(line)?;
-            if entry.zero {
-                let too_old = || io::Error::other("this increment needs qemu-img 6.1 or later");
-                if blocks.is_increment() && entry.present.ok_or_else(too_old)? {
-                    blocks.zeros(entry.start, entry.length)?;
-                }
-                continue;
-            }
-            // QEMU reads zeros beyond the end of a file.
-            let has_extents =
-                |layer: &Layer| layer.descriptor.as_ref().is_some_and(|found| found.has_extents);
-            let layer = self.layers.get(entry.depth).filter(|layer| !has_extents(layer));
-            if layer
-                .zip(entry.offset)
-                .is_some_and(|(layer, at)| at + entry.length > layer.file.length.next_multiple_of(512))
-            {
-                return Err(truncated());
-            }
-            let end = entry.start + entry.length;
-            for offset in (entry.start..end).step_by(buffer.len()) {
-                let data = &mut buffer[..(end - offset).min(PIECE_BYTES) as usize];
-                image.read(offset, data).map_err(damaged)?;
-                blocks.data(offset, data)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn name(&self) -> io::Result<String> {
-        let mut layers = self.layers.iter().rev();
-        let options =
-            layers.try_fold(Value::Null, |below, layer| options(&layer.file, layer.format, below))?;
-        Ok(format!("json:{options}"))
+        read(&self.layers, blocks)
     }
 }
 
@@ -147,11 +141,10 @@ impl Layer {
     fn open(file: ImageFile, format: ImageFormat) -> io::Result<Self> {
         let descriptor = (format == ImageFormat::Vmdk).then(|| Descriptor::read(&file)).transpose()?;
         header::check(&file, format)?;
-        if format == ImageFormat::Qcow2 {
-            match Image::open(&file).and_then(|image| image.check()) {
-                Ok(()) | Err(ImageError::NeedsQemu) => {}
-                Err(error) => return Err(error.into()),
-            }
+        let qcow2 = (format == ImageFormat::Qcow2).then(|| Image::open(&file)).transpose()?;
+        match qcow2.as_ref().map_or(Ok(()), Image::check) {
+            Ok(()) | Err(ImageError::NeedsQemu) => {}
+            Err(error) => return Err(error.into()),
         }
         let name = format!("json:{}", options(&file, format, Value::Null)?);
         let info =
@@ -163,7 +156,7 @@ impl Layer {
         if let Some(descriptor) = &descriptor {
             descriptor.check_size(info.virtual_size)?;
         }
-        Ok(Self { file, format, descriptor, info })
+        Ok(Self { file, format, descriptor, info, export: qcow2.filter(Image::is_export) })
     }
 
     fn backing(&self) -> io::Result<Option<Self>> {
@@ -194,7 +187,7 @@ impl Layer {
             let head = file.head()?;
             if head.is_empty()
                 || format::signature(&head) == Signature::Text
-                || file.length < partitions_end(&head)
+                || file.length < recorded_bytes(&head)
             {
                 return Err(refused(format!(
                     "its backing file {name:?} is truncated, or is not a disk image"
@@ -209,6 +202,68 @@ impl Layer {
             _ => Ok(Some(below)),
         }
     }
+}
+
+/// Passes the contents of a chain to `blocks`.
+fn read(layers: &[Layer], blocks: &mut Blocks<'_>) -> io::Result<()> {
+    let name = name(layers)?;
+    let (mut image, mut buffer) = (NbdImage::open(&["--read-only", &name])?, vec![0; PIECE_BYTES as usize]);
+    // One entry per line. A large image has millions.
+    for line in BufReader::new(qemu_img_output(&["map", "--output=json", &name])?).lines() {
+        let line = line?;
+        let line = line.trim_matches(['[', ']', ',', ' ']);
+        if line.is_empty() {
+            continue;
+        }
+        let entry: MapEntry = serde_json::from_str(line)?;
+        if entry.zero {
+            let too_old = || io::Error::other("this increment needs qemu-img 6.1 or later");
+            if blocks.is_increment() && entry.present.ok_or_else(too_old)? {
+                blocks.zeros(entry.start, entry.length)?;
+            }
+            continue;
+        }
+        // QEMU reads zeros beyond the end of a file.
+        let has_extents = |layer: &Layer| layer.descriptor.as_ref().is_some_and(|found| found.has_extents);
+        let layer = layers.get(entry.depth).filter(|layer| !has_extents(layer));
+        if layer
+            .zip(entry.offset)
+            .is_some_and(|(layer, at)| at + entry.length > layer.file.length.next_multiple_of(512))
+        {
+            return Err(truncated());
+        }
+        let end = entry.start + entry.length;
+        for offset in (entry.start..end).step_by(buffer.len()) {
+            let data = &mut buffer[..(end - offset).min(PIECE_BYTES) as usize];
+            image.read(offset, data).map_err(damaged)?;
+            blocks.data(offset, data)?;
+        }
+    }
+    Ok(())
+}
+
+/// The digest of the first `size_bytes` of a chain.
+fn digest(layers: &[Layer], size_bytes: u64) -> io::Result<BaseDigest> {
+    let (mut digest, end) = (Digest::default(), size_bytes.next_multiple_of(BLOCK_BYTES));
+    let mut add = |change| {
+        if let Change::Data(offset, data) = change {
+            let within = end.saturating_sub(offset).min(data.len() as u64) as usize;
+            digest += Digest::of(offset / BLOCK_BYTES, &data[..within]);
+        }
+        Ok(())
+    };
+    let progress = Progress::new("reading the base:", layers[0].info.virtual_size);
+    let mut blocks = Blocks::new(false, progress, &mut add);
+    read(layers, &mut blocks)?;
+    blocks.finish()?;
+    Ok(base::recorded(&digest))
+}
+
+/// QEMU's name for a chain.
+fn name(layers: &[Layer]) -> io::Result<String> {
+    let mut layers = layers.iter().rev();
+    let options = layers.try_fold(Value::Null, |below, layer| options(&layer.file, layer.format, below))?;
+    Ok(format!("json:{options}"))
 }
 
 /// Checks the reference counts of a qcow2 image that can be read without QEMU.

@@ -3,35 +3,20 @@
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 
-use gemel_rpc::size::show as show_size;
-
 use super::blocks::{Blocks, PIECE_BYTES};
 use super::file::{ImageFile, Stream};
 use super::format::{self, VHD_FOOTER_BYTES};
+use super::length::ExpectedLength;
 use super::refused;
 use super::unpack::check_fit;
-
-/// The length of a disk is a multiple of this.
-pub const SECTOR_BYTES: u64 = 512;
 
 /// Raw bytes whose length is known only at their end.
 pub struct RawStream {
     pub input: Stream,
-    pub footer: Footer,
-    /// The least that the disk is known to hold.
-    pub min_bytes: u64,
-    /// Whether an end inside a sector is taken for truncation.
-    pub needs_whole_sectors: bool,
+    /// `None` for a fixed VHD, whose footer has the length and is not part of the disk.
+    pub length: Option<ExpectedLength>,
     /// The size of the volume, if it exists.
     pub volume_bytes: Option<u64>,
-}
-
-/// Whether a stream ends with the footer of a fixed VHD, which is not part of the disk.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Footer {
-    Never,
-    Possible,
-    Required,
 }
 
 impl RawStream {
@@ -46,17 +31,11 @@ impl RawStream {
             buffer.drain(..ready);
             offset += ready as u64;
         }
-        match self.footer {
-            Footer::Possible | Footer::Required if format::is_fixed_vhd_footer(&buffer, offset) => Ok(()),
-            Footer::Required => Err(no_footer()),
-            Footer::Possible | Footer::Never => {
-                let length = offset + buffer.len() as u64;
-                check_length(length, self.min_bytes)?;
-                if self.needs_whole_sectors && !length.is_multiple_of(SECTOR_BYTES) {
-                    return Err(refused(format!(
-                        "it is truncated: it ends inside a sector, after {length} bytes; to import it anyway, use --format raw"
-                    )));
-                }
+        match self.length {
+            None if format::is_fixed_vhd_footer(&buffer, offset) => Ok(()),
+            None => Err(no_footer()),
+            Some(expected) => {
+                expected.check(offset + buffer.len() as u64)?;
                 blocks.data(offset, &buffer)
             }
         }
@@ -83,19 +62,6 @@ pub(crate) fn read_file(image: &ImageFile, blocks: &mut Blocks<'_>) -> io::Resul
         }
     }
     Ok(())
-}
-
-/// Refuses a raw image that ends before its last partition does, or before the length that an OVA gives.
-pub(crate) fn check_length(length: u64, min_bytes: u64) -> io::Result<()> {
-    if length >= min_bytes {
-        return Ok(());
-    }
-    Err(refused(format!(
-        "it is truncated: its partition table or descriptor needs {}, and {} bytes of that are missing; to import the \
-         rest anyway, use --format raw",
-        show_size(min_bytes),
-        min_bytes - length
-    )))
 }
 
 /// The error for a file that should be a fixed VHD.

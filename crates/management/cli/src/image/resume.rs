@@ -6,9 +6,10 @@ use std::io;
 use std::ops::Range;
 
 use super::blocks::BLOCK_BYTES;
+use super::identity::Identity;
 use super::pieces::Pieces;
 use crate::client::Client;
-use gemel_rpc::management::{ReadVolumeRequest, WriteVolumeRequest};
+use gemel_rpc::management::{ReadVolumeRequest, Volume, WriteVolumeRequest};
 use gemel_rpc::size::show as show_size;
 use gemel_service::terminal;
 use gemel_volume::digest::Digest;
@@ -66,16 +67,17 @@ impl<'a> Skipper<'a> {
 }
 
 /// The digest of a range of a volume; `None` if it cannot be read, and so must be written.
-pub async fn digest(client: &Client, volume: &str, bytes: Range<u64>) -> Option<Digest> {
+pub async fn digest(client: &Client, volume: &Volume, bytes: Range<u64>) -> Option<Digest> {
     let request = ReadVolumeRequest {
-        volume: volume.to_owned(),
+        volume: volume.name.clone(),
         from: bytes.start,
         end: bytes.end,
         ranges_only: true,
         digests: true,
         ..ReadVolumeRequest::default()
     };
-    let (mut pieces, mut sum) = (Pieces::new(client, request), Digest::default());
+    let (mut pieces, mut sum) =
+        (Pieces::new(client, &Identity::new(&volume.wwid, &[]), request), Digest::default());
     while let Some(piece) = pieces.next().await.ok()? {
         sum += Digest::decode(piece.digest?, &piece.data)?;
     }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::identity::Identity;
 use super::pieces::Pieces;
 use crate::client::Client;
 use crate::error::CliError;
@@ -23,15 +24,16 @@ pub struct Salvage {
 
 impl Salvage {
     /// Unless it `may_skip`, unreadable data is an error.
-    pub fn new(client: &Client, mut request: ReadVolumeRequest, size_bytes: u64, may_skip: bool) -> Self {
+    pub fn new(
+        client: &Client,
+        identity: &Identity,
+        mut request: ReadVolumeRequest,
+        size_bytes: u64,
+        may_skip: bool,
+    ) -> Self {
         let grain = may_skip.then(|| std::mem::replace(&mut request.granularity, SKIPS_UNREADABLE).into());
-        let (ranges_only, pieces) = (request.ranges_only, Pieces::new(client, request));
+        let (ranges_only, pieces) = (request.ranges_only, Pieces::new(client, identity, request));
         Self { ranges_only, size_bytes, pieces, grain, rest: None, unreadable: Vec::new() }
-    }
-
-    /// As [`Pieces::following`].
-    pub(crate) fn following(self, wwid: &str) -> Self {
-        Self { pieces: self.pieces.following(wwid), ..self }
     }
 
     /// The next piece; none at the end.

@@ -1,10 +1,10 @@
 //! The destination of an export. A file gets its name only when it is complete, and an existing file is kept until
-//! then.
+//! then. Only its owner can read it, from its first byte on.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::format::{Compression, ImageFormat};
 use super::nbd::NbdImage;
 use super::program::{self, Program};
-use super::{qemu, refused};
+use super::{private_folder, qemu, refused};
 
 /// An export that is being written.
 pub struct Sink {
@@ -53,10 +53,14 @@ impl Sink {
             (None, _) => {
                 Writer::Stream(open_stream(path, if format == ImageFormat::Raw { size_bytes } else { 0 })?)
             }
-            (Some(staged), _) if needs_qemu => Writer::Qemu(qemu::create(&staged, format, size_bytes)?),
-            (Some(staged), None) => Writer::File(File::create(staged)?),
+            (Some(staged), _) if needs_qemu => {
+                // QEMU keeps the mode of an existing file.
+                create_private(&staged)?;
+                Writer::Qemu(qemu::create(&staged, format, size_bytes)?)
+            }
+            (Some(staged), None) => Writer::File(create_private(&staged)?),
             (Some(staged), Some(compression)) => {
-                let file = File::create(staged)?;
+                let file = create_private(&staged)?;
                 Writer::Compressed(program::compress(compression, file.try_clone()?)?, file)
             }
         };
@@ -104,11 +108,7 @@ impl Sink {
             Writer::Qemu(image) => image.close()?,
         }
         let Some((folder, target)) = self.staging else { return Ok(()) };
-        let staged = staged_path(&folder, &target);
-        if let Ok(replaced) = target.metadata() {
-            std::fs::set_permissions(&staged, replaced.permissions())?;
-        }
-        std::fs::rename(staged, &target)?;
+        std::fs::rename(staged_path(&folder, &target), &target)?;
         // Not every file system can sync a directory.
         let _ = target.parent().map(|parent| File::open(parent)?.sync_all());
         Ok(())
@@ -138,16 +138,25 @@ impl Write for Sink {
 fn stage(path: &Path) -> io::Result<(TempDir, PathBuf)> {
     let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let parent = target.parent().ok_or(io::ErrorKind::NotFound)?;
-    Ok((tempfile::Builder::new().prefix("gemel-export-partial-").tempdir_in(parent)?, target))
+    Ok((private_folder(parent, "gemel-export-partial-")?, target))
 }
 
 fn staged_path(folder: &TempDir, target: &Path) -> PathBuf {
     folder.path().join(target.file_name().unwrap_or_default())
 }
 
+fn create_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(path)
+}
+
 fn open_stream(path: &Path, needed_bytes: u64) -> io::Result<File> {
     if path == Path::new("-") {
-        return Ok(io::stdout().as_fd().try_clone_to_owned()?.into());
+        let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        if output.metadata()?.is_file() {
+            // The shell has created it. It may be another user's, or on a file system without modes.
+            let _ = output.set_permissions(Permissions::from_mode(PRIVATE));
+        }
+        return Ok(output);
     }
     if !path.metadata()?.file_type().is_block_device() {
         return OpenOptions::new().write(true).open(path);
@@ -161,3 +170,5 @@ fn open_stream(path: &Path, needed_bytes: u64) -> io::Result<File> {
     device.rewind()?;
     Ok(device)
 }
+
+const PRIVATE: u32 = 0o600;

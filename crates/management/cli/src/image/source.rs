@@ -1,4 +1,7 @@
 //! The input of an import: detects its format, unpacks it and reads it.
+//!
+//! A volume can hold any bytes, so its raw export can look like any image. A signature therefore counts only if the file's
+//! name or an option says that the input is not raw.
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
@@ -8,27 +11,29 @@ use std::path::Path;
 
 use super::blocks::{BLOCK_BYTES, Blocks};
 use super::changes::{Change, ChangeReader};
-use super::file::{ImageFile, Stream};
+use super::file::{ImageFile, Stream, truncated};
 use super::format::{self, HEAD_BYTES, ImageFormat, Promise, Signature, VHD_FOOTER_BYTES};
+use super::length::{Evidence, ExpectedLength, recorded_bytes};
 use super::lock::Stamps;
 use super::ova::{Appliance, DiskFile};
 use super::progress::Progress;
-use super::qcow2::{ClusterMapping, Image, ImageError};
+use super::qcow2::{self, ClusterMapping, Image, ImageError};
 use super::qemu::{self, QemuImage};
-use super::raw::{self, Footer, RawStream};
-use super::short::UncheckedLength;
+use super::raw::{self, RawStream};
 use super::unpack::Spool;
-use super::{base, program, refused};
+use super::{program, refused};
 use crate::args::Sector;
-use gemel_base::partitions::{PartitionTable, partitions_end};
+use gemel_base::partitions::PartitionTable;
 use gemel_image::BaseDigest;
-use gemel_volume::digest::Digest;
 
 /// The user's options for the input.
 #[derive(Clone, Copy, Default)]
 pub struct SourceOptions<'a> {
     pub format: Option<ImageFormat>,
     pub is_increment: bool,
+    pub skips_base_check: bool,
+    /// The length that a raw image must have.
+    pub raw_bytes: Option<u64>,
     /// Which disk of an OVA.
     pub disk: Option<&'a str>,
     /// The size of the volume, if it exists.
@@ -41,10 +46,10 @@ pub struct Source {
     pub is_increment: bool,
     /// The sector size that the disk was written for, if the image or its partition table tells.
     pub sector: Option<Sector>,
-    /// Where the last partition ends, if the disk has a partition table.
-    pub partitions_end: Option<u64>,
     /// For an increment: the digest of its base, if recorded.
     recorded_base: Option<BaseDigest>,
+    /// Whether backing files are still to be verified.
+    needs_chain_check: bool,
     contents: Contents,
     stamps: Stamps,
 }
@@ -75,7 +80,13 @@ struct Expected<'a> {
 impl Source {
     /// Opens `path`; `-` is standard input.
     pub fn open(path: &Path, options: SourceOptions<'_>) -> io::Result<Self> {
-        let promise = if options.format.is_none() { Promise::of(path) } else { Promise::default() };
+        let promise = match options.format {
+            None => Promise::of(path),
+            Some(ImageFormat::Raw) if !options.is_increment => {
+                Promise { is_compressed: Promise::of(path).is_compressed, ..Promise::default() }
+            }
+            Some(_) => Promise::default(),
+        };
         let (expected, stamps) = (Expected { options, promise, ..Expected::default() }, Stamps::default());
         let source = if path == Path::new("-") {
             stamps.claim(&File::from(io::stdin().as_fd().try_clone_to_owned()?), Path::new("/dev/stdin"))?;
@@ -102,14 +113,17 @@ impl Source {
             _ if options.disk.is_some() && source.format != ImageFormat::Ova => {
                 Err(refused("--disk applies only to an OVA"))
             }
-            _ => Ok(Self { stamps, ..source }),
+            _ if options.raw_bytes.is_some() && source.format != ImageFormat::Raw => {
+                Err(refused("--size applies only to a raw image"))
+            }
+            _ => Ok(Self { stamps, needs_chain_check: !options.skips_base_check, ..source }),
         }
     }
 
     /// The disk size, rounded up to whole blocks; `None` if it is known only after reading.
     pub fn size_bytes(&self) -> Option<u64> {
         let size_bytes = match &self.contents {
-            Contents::Stream(_) => return None,
+            Contents::Stream(stream) => stream.length?.given_bytes?,
             Contents::Raw(file) => file.length,
             Contents::Qcow2(image) => image.size_bytes(),
             Contents::Qemu(image) => image.size_bytes(),
@@ -118,41 +132,35 @@ impl Source {
         size_bytes.checked_next_multiple_of(BLOCK_BYTES).or(Some(u64::MAX))
     }
 
-    /// `None` if the format records the disk's length.
-    pub(crate) fn unchecked_length(&self) -> Option<UncheckedLength> {
-        match (self.format, &self.contents) {
-            (ImageFormat::Raw, Contents::Stream(_)) => Some(UncheckedLength::Stream),
-            (ImageFormat::Raw, Contents::Raw(file)) => Some(UncheckedLength::File(file.length)),
-            _ => None,
-        }
+    /// The digest of an increment's base: as recorded, or computed from the backing file of another program's overlay.
+    pub(crate) fn base_digest(&self) -> io::Result<BaseDigest> {
+        let digest = match (self.recorded_base, &self.contents) {
+            (None, Contents::Qemu(image)) if !image.is_export() => image.backing_digest()?,
+            (recorded, _) => recorded,
+        };
+        digest.ok_or_else(|| {
+            refused(format!(
+                "it records no hash of its base, and has no backing file to prove that the volume matches: {}",
+                super::base::OVERRIDE
+            ))
+        })
     }
 
-    /// The digest of an increment's base: as recorded, or computed from its backing file.
-    pub(crate) fn base_digest(&self) -> io::Result<Option<BaseDigest>> {
-        let (None, Contents::Qemu(image)) = (self.recorded_base, &self.contents) else {
-            return Ok(self.recorded_base);
-        };
-        let Some(base) = image.base() else { return Ok(None) };
-        let (mut digest, end) = (Digest::default(), image.size_bytes().next_multiple_of(BLOCK_BYTES));
-        let mut add = |change| {
-            if let Change::Data(offset, data) = change {
-                let within = end.saturating_sub(offset).min(data.len() as u64) as usize;
-                digest += Digest::of(offset / BLOCK_BYTES, &data[..within]);
-            }
-            Ok(())
-        };
-        let mut blocks = Blocks::new(false, Progress::new("reading the base:", base.size_bytes()), &mut add);
-        base.read(&mut blocks)?;
-        blocks.finish()?;
-        Ok(Some(base::recorded(&digest)))
+    /// Verifies the backing files, which reads all of them. [`Self::read`] does so if this was not called.
+    pub fn check_chain(&mut self) -> io::Result<()> {
+        match &self.contents {
+            Contents::Qemu(image) if std::mem::take(&mut self.needs_chain_check) => image.check_chain(),
+            _ => Ok(()),
+        }
     }
 
     /// Passes all contents to `put`. Returns the end of the last range, and the bytes of data.
     pub fn read(
-        self,
+        mut self,
         progress: Progress,
         put: &mut dyn FnMut(Change) -> io::Result<()>,
     ) -> io::Result<(u64, u64)> {
+        self.check_chain()?;
         let mut blocks = Blocks::new(self.is_increment, progress, put);
         match self.contents {
             Contents::Stream(stream) => stream.read(&mut blocks)?,
@@ -179,13 +187,12 @@ impl Source {
     /// A full image whose disk begins with `head`.
     fn whole(format: ImageFormat, contents: Contents, head: &[u8]) -> Self {
         let sector = PartitionTable::find(head).map(|table| Sector::logical(table.sector_bytes));
-        let partitions_end = Some(partitions_end(head)).filter(|end| *end > 0);
         Self {
             format,
             is_increment: false,
             sector,
-            partitions_end,
             recorded_base: None,
+            needs_chain_check: false,
             contents,
             stamps: Stamps::default(),
         }
@@ -194,7 +201,7 @@ impl Source {
     fn of_stream(mut input: Stream, expected: Expected<'_>) -> io::Result<Self> {
         let mut head = Vec::new();
         input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-        let (signature, options) = (expected.signature(&head)?, expected.options);
+        let (signature, options) = (expected.signature(&head, None)?, expected.options);
         let input: Stream = Box::new(Cursor::new(head.clone()).chain(input));
         match signature {
             Signature::Compressed(compression) => {
@@ -204,23 +211,15 @@ impl Source {
             }
             Signature::Changes => {
                 let reader = ChangeReader::new(BufReader::new(input))?;
-                if reader.base().is_none() && !options.is_increment {
-                    return Err(refused("it is a change stream: apply it to its base with --incremental"));
-                }
                 let (recorded_base, contents) = (reader.base(), Contents::Changes(reader));
                 Ok(Self { is_increment: true, recorded_base, ..Self::whole(ImageFormat::Raw, contents, &[]) })
             }
             Signature::Image(ImageFormat::Raw) if options.format != Some(ImageFormat::Vhd) => {
-                let (format, footer) = match options.format {
-                    Some(_) => (ImageFormat::Raw, Footer::Never),
-                    None if expected.promise.is_raw => (ImageFormat::Raw, Footer::Never),
-                    None if expected.is_vhd() => (ImageFormat::Vhd, Footer::Required),
-                    None => (ImageFormat::Raw, Footer::Possible),
+                let (format, length) = match expected.is_vhd() {
+                    true => (ImageFormat::Vhd, None),
+                    false => (ImageFormat::Raw, Some(expected.length(&head, false))),
                 };
-                let (min_bytes, volume_bytes) = (expected.min_raw_bytes(&head), options.volume_bytes);
-                // A decompressor notices if its own input is cut short.
-                let needs_whole_sectors = options.format.is_none() && expected.depth == 0;
-                let stream = RawStream { input, footer, min_bytes, needs_whole_sectors, volume_bytes };
+                let stream = RawStream { input, length, volume_bytes: options.volume_bytes };
                 Ok(Self::whole(format, Contents::Stream(stream), &head))
             }
             Signature::Image(ImageFormat::Ova) => Self::of_appliance(
@@ -234,7 +233,7 @@ impl Source {
 
     fn of_file(mut file: ImageFile, expected: Expected<'_>) -> io::Result<Self> {
         let (head, data_bytes) = (file.head()?, file.length.saturating_sub(VHD_FOOTER_BYTES as u64));
-        let has_footer = expected.options.format != Some(ImageFormat::Raw)
+        let has_footer = expected.is_container()
             && !expected.promise.is_raw
             && format::is_fixed_vhd_footer(&file.bytes_at(data_bytes, VHD_FOOTER_BYTES as u64)?, data_bytes);
         // A fixed VHD begins with the guest's data, which may look like anything.
@@ -243,10 +242,10 @@ impl Source {
             file.length = data_bytes;
             return Ok(Self::whole(ImageFormat::Vhd, Contents::Raw(file), &head));
         }
-        match expected.signature(&head)? {
+        match expected.signature(&head, Some(file.length))? {
             Signature::Image(ImageFormat::Raw) if expected.is_vhd() => Err(raw::no_footer()),
             Signature::Image(ImageFormat::Raw) => {
-                raw::check_length(file.length, expected.min_raw_bytes(&head))?;
+                expected.length(&head, file.is_device()).check(file.length)?;
                 // Every device can hold a copy of a disk with 512-byte sectors, so only the larger size is a hint.
                 let of_device = file.sector_bytes().filter(|bytes| *bytes == 4096).map(Sector::logical);
                 let source = Self::whole(ImageFormat::Raw, Contents::Raw(file), &head);
@@ -284,10 +283,10 @@ impl Source {
             let image = Image::open(&file)?;
             (recorded_base, recorded_sector) = (image.base(), image.sector());
             // Other programs write increments that name no backing file, but gemel does not.
-            is_increment &= recorded_sector.is_none() || recorded_base.is_some() || image.backing().is_some();
-            // Without a recorded base, an increment is checked against its backing file, if that is there.
+            is_increment &= !image.is_export() || recorded_base.is_some() || image.backing().is_some();
+            // Another program's increment is checked against its backing file, if that is there.
             let needs_backing = image.backing().is_some_and(|name| {
-                !is_increment || recorded_base.is_none() && file.open_referenced(name).is_ok()
+                !is_increment || !image.is_export() && file.open_referenced(name).is_ok()
             });
             match image.check() {
                 Ok(()) if !needs_backing => {
@@ -318,13 +317,15 @@ impl Source {
 }
 
 impl Expected<'_> {
-    fn signature(&self, head: &[u8]) -> io::Result<Signature> {
+    /// What the input is. `length` is not known of a stream.
+    fn signature(&self, head: &[u8], length: Option<u64>) -> io::Result<Signature> {
         const AS_RAW: &str = "import its bytes unchanged with --format raw";
         match (format::signature(head), self.promise.container()) {
             _ if head.is_empty() => Err(refused("it is empty")),
-            _ if self.options.format == Some(ImageFormat::Raw) && !self.options.is_increment => {
-                Ok(Signature::Image(ImageFormat::Raw))
+            (signature @ Signature::Compressed(_), _) if self.is_raw() && self.promise.is_compressed => {
+                Ok(signature)
             }
+            _ if self.is_raw() => Ok(Signature::Image(ImageFormat::Raw)),
             _ if self.depth > MAX_WRAPPINGS => {
                 Err(refused("it has too many layers of compression or archiving: unpack it first"))
             }
@@ -340,22 +341,57 @@ impl Expected<'_> {
             (Signature::Image(ImageFormat::Raw), Some(container)) => Err(refused(format!(
                 "it should be {container}, but does not begin like one: repeat the download or the copy, or {AS_RAW}"
             ))),
+            (Signature::Changes, _) if !self.options.is_increment => Err(refused(format!(
+                "it is a change stream: apply it to its base with --incremental, or {AS_RAW}"
+            ))),
             (signature @ (Signature::Image(ImageFormat::Raw) | Signature::Changes), _) => Ok(signature),
             (Signature::Compressed(_) | Signature::Image(_), None) if self.promise.is_raw => Err(refused(
                 "its name says that it is raw, but it begins like another format, which a guest can imitate: \
-                 import the uncompressed file with --format raw, or give it the extension of its real format",
+                 import it with --format raw, or give it the extension of its real format",
             )),
-            (signature, _) => Ok(signature),
+            (signature, _) if self.is_container() => Ok(signature),
+            (signature @ Signature::Compressed(_), _) if self.promise.is_compressed => Ok(signature),
+            (Signature::Compressed(compression), _) => Err(refused(format!(
+                "it is compressed with {0}, or is a raw image of a disk that holds such data: pipe it through \
+                 `{0} -dc`, or {AS_RAW}",
+                compression.program().0
+            ))),
+            (signature @ Signature::Image(format), _) => match qcow2::recorded_length(head) {
+                Some(recorded) if length.is_none_or(|length| length == recorded) => Ok(signature),
+                Some(recorded) if length < Some(recorded) => Err(truncated()),
+                _ => Err(refused(format!(
+                    "it is a {0} image, or a raw image of a disk that holds one: say which with --format {0} or \
+                     --format raw",
+                    format.name()
+                ))),
+            },
         }
+    }
+
+    /// Whether the options ask for the bytes as they are.
+    fn is_raw(&self) -> bool {
+        self.options.format == Some(ImageFormat::Raw) && !self.options.is_increment
+    }
+
+    /// Whether anything but the input's own bytes says that it has a format.
+    fn is_container(&self) -> bool {
+        let is_named = self.options.format.is_some() || self.promise.extension.is_some();
+        !self.is_raw() && (is_named || self.options.is_increment || self.is_in_appliance)
     }
 
     fn is_vhd(&self) -> bool {
         self.options.format == Some(ImageFormat::Vhd) || self.promise.is_vhd()
     }
 
-    fn min_raw_bytes(&self, head: &[u8]) -> u64 {
-        let end_bytes = if self.options.format.is_none() { partitions_end(head) } else { 0 };
-        end_bytes.max(self.file_bytes)
+    fn length(&self, head: &[u8], is_device: bool) -> ExpectedLength {
+        let evidence = match self.options.volume_bytes {
+            _ if is_device || self.is_in_appliance => Evidence::Container,
+            Some(volume_bytes) => Evidence::Volume(volume_bytes),
+            None if self.is_raw() || self.promise.is_raw => Evidence::Declaration,
+            None => Evidence::None,
+        };
+        let min_bytes = recorded_bytes(head).max(self.file_bytes);
+        ExpectedLength { given_bytes: self.options.raw_bytes, min_bytes, evidence }
     }
 }
 

@@ -6,7 +6,8 @@ use std::time::Instant;
 use tonic::Code;
 
 use super::blocks::BLOCK_BYTES;
-use super::pieces::{RETRY_DELAY, follow_rename, retry_timeout};
+use super::identity::Identity;
+use super::pieces::{RETRY_DELAY, retry_timeout};
 use crate::client::Client;
 use crate::error::CliError;
 use gemel_rpc::images::{EXPORT_LEASE, temporary_name};
@@ -16,15 +17,17 @@ use gemel_rpc::management::{CreateSnapshotRequest, DeleteSnapshotRequest, ReadVo
 pub struct TemporarySnapshot {
     client: Client,
     volume: String,
-    wwid: String,
+    identity: Identity,
+    is_crash_consistent: bool,
     pub name: String,
 }
 
 impl TemporarySnapshot {
-    /// Chooses the name.
-    pub fn new(client: &Client, volume: &str, wwid: &str) -> Self {
+    /// Chooses the name. Unless it `is_crash_consistent`, the node will quiesce the hosts.
+    pub fn new(client: &Client, volume: &str, wwid: &str, is_crash_consistent: bool) -> Self {
         let name = temporary_name(gemel_service::now_ms(), std::process::id());
-        Self { client: client.clone(), volume: volume.to_owned(), wwid: wwid.to_owned(), name }
+        let identity = Identity::new(wwid, &[]);
+        Self { client: client.clone(), volume: volume.to_owned(), identity, is_crash_consistent, name }
     }
 
     /// Takes the snapshot, runs `work`, and deletes the snapshot whatever the result.
@@ -32,8 +35,7 @@ impl TemporarySnapshot {
         let request = CreateSnapshotRequest {
             volume: self.volume.clone(),
             name: self.name.clone(),
-            // For an application-consistent export, the user takes a snapshot and exports it by name.
-            crash_consistent: true,
+            crash_consistent: self.is_crash_consistent,
             ..CreateSnapshotRequest::default()
         };
         self.client.clone().create_snapshot(request).await?;
@@ -52,7 +54,7 @@ impl TemporarySnapshot {
             ReadVolumeRequest { volume, snapshot, end: BLOCK_BYTES, ranges_only: true, ..Default::default() };
         loop {
             tokio::time::sleep(EXPORT_LEASE / 8).await;
-            follow_rename(&self.client, &self.wwid, &mut request.volume).await;
+            self.identity.follow_rename(&self.client, &mut request.volume).await;
             // The export itself reports a lasting failure.
             let _ = self.client.clone().read_volume(request.clone()).await;
         }
@@ -63,7 +65,7 @@ impl TemporarySnapshot {
             DeleteSnapshotRequest { volume: self.volume.clone(), name: self.name.clone(), deferred: false };
         let began = Instant::now();
         loop {
-            follow_rename(&self.client, &self.wwid, &mut request.volume).await;
+            self.identity.follow_rename(&self.client, &mut request.volume).await;
             match self.client.clone().delete_snapshot(request.clone()).await {
                 Err(status) if status.code() == Code::NotFound => return Ok(()),
                 Err(status) if retries && began.elapsed() < retry_timeout(&status) => {

@@ -1,6 +1,7 @@
 //! Images as other programs and failed transfers leave them. Each is read exactly, or refused with its cause.
 
 mod appliances;
+mod backups;
 
 use std::fs::File;
 use std::io;
@@ -86,6 +87,10 @@ fn as_raw() -> SourceOptions<'static> {
     SourceOptions { format: Some(ImageFormat::Raw), ..SourceOptions::default() }
 }
 
+fn of_length(bytes: u64) -> SourceOptions<'static> {
+    SourceOptions { raw_bytes: Some(bytes), ..as_raw() }
+}
+
 #[test]
 fn a_file_that_is_not_what_its_name_says_is_refused() {
     let folder = Folder::new("gzip -1k disk.raw");
@@ -103,8 +108,10 @@ fn a_file_that_is_not_what_its_name_says_is_refused() {
     folder.assert_refuses("a.qcow2.gz", "should be a .qcow2 file");
 
     // A signature is better evidence than a name, and these names are those of raw files.
-    folder.shell("as qcow2 b.vmdk.gz; cp disk.raw.gz b.xz; cp disk.raw b-flat.vmdk; cp disk.raw b.qcow2.raw; cp disk.raw vdi");
-    for name in ["b.vmdk.gz", "b.xz", "b-flat.vmdk", "b.qcow2.raw", "vdi"] {
+    folder.shell(
+        "as qcow2 b.vmdk.gz; cp disk.raw.gz b.raw.xz; cp disk.raw b-flat.vmdk; cp disk.raw b.qcow2.raw",
+    );
+    for name in ["b.vmdk.gz", "b.raw.xz", "b-flat.vmdk", "b.qcow2.raw"] {
         folder.assert_reads(name);
     }
 }
@@ -146,7 +153,8 @@ fn a_partition_table_gives_the_sector_size_and_shows_truncation() {
         }
         folder.assert_refuses("cut", "49152 bytes of that are missing");
         folder.assert_refuses("cut.gz", "49152 bytes of that are missing");
-        assert_eq!(folder.read("cut", as_raw()).unwrap().len(), 2000 << 10);
+        assert!(folder.read("cut", as_raw()).is_err());
+        assert_eq!(folder.read("cut", of_length(2000 << 10)).unwrap().len(), 2000 << 10);
     }
 }
 
@@ -297,9 +305,10 @@ fn other_writers_are_noticed() {
 fn unpacking_stops_at_what_the_disk_can_need() {
     let folder = Folder::new("as qcow2 a.qcow2; as vmdk a.vmdk; as vpc a.vhd -o force_size=on; as vdi a.vdi");
     for name in ["a.qcow2", "a.vmdk", "a.vhd", "a.vdi"] {
-        folder.shell(&format!("zstd -q {name}; truncate -s 40M {name}; zstd -q {name} -o long.zst -f"));
+        folder
+            .shell(&format!("zstd -q {name}; truncate -s 40M {name}; zstd -q {name} -o long.{name}.zst -f"));
         folder.assert_reads(&format!("{name}.zst"));
-        folder.assert_refuses("long.zst", "that its disk can need");
+        folder.assert_refuses(&format!("long.{name}.zst"), "that its disk can need");
     }
     folder.shell("qemu-img create -q -f vhdx -o subformat=fixed large.vhdx 48M; zstd -q large.vhdx");
     assert_eq!(folder.open("large.vhdx.zst").unwrap().size_bytes(), Some(48 << 20));

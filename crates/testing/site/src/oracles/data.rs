@@ -27,10 +27,10 @@ pub fn check_group(read: &[(&str, &[Contents; 2], Vec<u8>)]) -> Result<(), Viola
     })
 }
 
-/// A copy that was visibly cut short is an error (snapshots.md, Export and import).
+/// A copy that was cut short is an error (snapshots.md, Export and import).
 pub fn check(step: &Step) -> Vec<Violation> {
     let signature = match (step.act.input(), step.act.output_limit()) {
-        (Some((_, bytes)), _) if bytes % 512 != 0 => "data/truncated-import-succeeds",
+        (Some(_), _) => "data/truncated-import-succeeds",
         (_, Some(_)) => "data/truncated-export-succeeds",
         _ => return vec![],
     };
@@ -81,7 +81,7 @@ mod tests {
     fn a_truncated_copy_that_succeeds_is_found() {
         let found = |line| judge(check, line, &View::default(), &View::default());
         assert_eq!(found("gemel volume export db - >100"), "data/truncated-export-succeeds");
-        assert_eq!(found("gemel volume import - db <full.raw:700"), "data/truncated-import-succeeds");
-        assert_eq!(found("gemel volume import - db <full.raw:64K"), "");
+        assert_eq!(found("gemel volume import - db <full.raw:64K"), "data/truncated-import-succeeds");
+        assert_eq!(found("gemel volume import full.raw db"), "");
     }
 }

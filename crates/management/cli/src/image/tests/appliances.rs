@@ -125,11 +125,11 @@ fn a_stream_is_unpacked_only_as_far_as_its_disk_needs() {
     let folder = Folder::new(&format!("{DISK}; cp disk.vmdk other.vmdk; truncate -s 40M other.vmdk"));
     folder.describe(&["ovf:href='disk.vmdk'"], "");
     folder.shell(
-        "tar c vm.ovf other.vmdk disk.vmdk | zstd -q >skipped.zst
-         { tar c vm.ovf disk.vmdk; head -c 40M /dev/zero; } | zstd -q >trailing.zst
-         mv other.vmdk disk.vmdk; tar c vm.ovf disk.vmdk | zstd -q >long.zst",
+        "tar c vm.ovf other.vmdk disk.vmdk | zstd -q >skipped.ova.zst
+         { tar c vm.ovf disk.vmdk; head -c 40M /dev/zero; } | zstd -q >trailing.ova.zst
+         mv other.vmdk disk.vmdk; tar c vm.ovf disk.vmdk | zstd -q >long.ova.zst",
     );
-    folder.assert_reads("skipped.zst");
-    folder.assert_refuses("trailing.zst", "beyond the end of its archive");
-    folder.assert_refuses("long.zst", "that its disk can need");
+    folder.assert_reads("skipped.ova.zst");
+    folder.assert_refuses("trailing.ova.zst", "beyond the end of its archive");
+    folder.assert_refuses("long.ova.zst", "that its disk can need");
 }
