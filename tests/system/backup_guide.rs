@@ -91,15 +91,25 @@ fn the_guide_restores_what_it_backed_up() {
     }
     server.succeed("gemel volume export earlier - | cmp - earlier.raw");
 
+    // A restore that fails leaves no volume with an older state.
+    server.succeed(&format!("borg delete ::{}.db.image", backups[1]));
+    server.fail(&format!("gemel-backup restore {} db broken", backups[2]), "does not exist");
+    server.fail("gemel volume show broken", "broken");
+
     // Pruning removes the whole of the old chain, and nothing of the new one.
     server.back_up(full);
     let archives = server.succeed("borg list --short");
     let (old_chain, _) = backups[0].split_once('.').unwrap();
     assert!(archives.lines().count() == 3 && !archives.contains(old_chain), "{archives}");
 
-    server.succeed("gemel volume resize db --size 32M; gemel volume export db grown.raw");
-    server.back_up(incremental);
-    server.succeed("gemel-backup restore $(gemel-backup list | tail -n1) db grown; gemel volume export grown - | cmp - grown.raw");
+    let replace = "s=db@backup-$(gemel-backup list | cut -d. -f2 | tail -n1); gemel snapshot delete $s; gemel snapshot create $s";
+    for (change, name) in [("gemel volume resize db --size 32M", "grown"), (replace, "replaced")] {
+        write(name.len());
+        server.succeed(&format!("{change}; gemel volume export db now.raw --force"));
+        server.back_up(incremental);
+        server.succeed(&format!("gemel-backup restore $(gemel-backup list | tail -n1) db {name}"));
+        server.succeed(&format!("gemel volume export {name} - | cmp - now.raw"));
+    }
 }
 
 /// A home directory with the guide's script and settings.
