@@ -110,7 +110,7 @@ mod tests {
     use gemel_test_support::mutant_search::{self as search, Found};
 
     /// Each mutant with the test that finds it.
-    const FOUND_BY: [(Mutant, fn()); 19] = [
+    const FOUND_BY: [(Mutant, fn()); 20] = [
         (Mutant::PathsNotFenced, fence::tests::an_abandoned_write_never_lands_on_newer_data),
         (Mutant::FenceEndsWithFailover, fence::tests::the_next_serving_node_probes_each_path),
         (Mutant::WritesOvertake, fence::tests::a_write_waits_for_the_one_that_another_path_has_begun),
@@ -125,6 +125,7 @@ mod tests {
             forward::world::tests::a_write_in_doubt_is_answered_at_once_but_cannot_be_aborted,
         ),
         (Mutant::LostNexusIsServed, logical_unit::tests::a_nexus_that_is_gone_has_no_effect_any_more),
+        (Mutant::ForwardedAgain, forward::world::tests::a_forwarded_nexus_is_not_forwarded_back),
         (Mutant::AttentionsForgotten, forward::world::tests::what_is_pending_comes_back_when_forwarding_ends),
         (
             Mutant::ReservationNotDrained,

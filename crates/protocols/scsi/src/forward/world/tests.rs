@@ -293,6 +293,17 @@ fn a_forwarded_session_waits_for_the_end_of_its_earlier_session_at_the_serving_n
 }
 
 #[test]
+pub(crate) fn a_forwarded_nexus_is_not_forwarded_back() {
+    let (World { sites: [former, next], .. }, _) = forwarding_world();
+    drop(former.leave_device());
+    next.take_device();
+    while former.hear_one() || next.serve_one() {}
+    assert!(former.front.is_forwarding(VOLUME));
+    let mut forwarded = next.unit.attached_nexuses().into_iter().filter(|id| next.unit.is_forwarded(*id));
+    assert!(forwarded.all(|id| next.unit.with_nexus(id, |nexus| nexus.target_port.portal_group) == Some(1)));
+}
+
+#[test]
 pub(crate) fn what_is_pending_comes_back_when_forwarding_ends() {
     let (mut world, session) = forwarding_world();
     world.sites[0].unit.capacity_changed();
@@ -521,12 +532,11 @@ fn every_mutant_is_found_in_random_runs() {
     });
 }
 
-pub(crate) const FOUND_IN_RANDOM_RUNS: [Mutant; 7] = [
+pub(crate) const FOUND_IN_RANDOM_RUNS: [Mutant; 6] = [
     Mutant::LimboAnswered,
     Mutant::LimboRepeated,
     Mutant::LostIsGood,
     Mutant::LostConnectionNotDrained,
     Mutant::WelcomeUndrained,
-    Mutant::ForwardedAgain,
     Mutant::ForwardedOutlivesItsTerm,
 ];
