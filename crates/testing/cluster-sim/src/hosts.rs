@@ -419,7 +419,9 @@ impl Host {
             let mut controller = None;
             if is_nvme {
                 let known = before.as_ref().and_then(|before| Some(before.controller.as_ref()?.all.clone()));
-                let all = known.unwrap_or_else(|| Controllers::new(at.world.clone(), portal_group(node), 64));
+                let all = known.unwrap_or_else(|| {
+                    Controllers::new(Rc::new(nvme::ScaledRuntime(at.world.clone())), portal_group(node), 64)
+                });
                 let Some(ready) = nvme::Controller::connect(all, Box::new(luns.clone())).await else {
                     return;
                 };

@@ -3,12 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::room::Incarnation;
 use super::unit::Device;
 use super::{command, transport};
+use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
 use gemel_nvme::authentication::Keys;
 use gemel_nvme::command::Request;
 use gemel_nvme::discovery::Record;
@@ -19,6 +21,7 @@ use gemel_nvme::status::Status;
 use gemel_scsi::command::{self as scsi, Command, Response};
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::session::{Inventory, Session};
+use gemel_testkit::executor::World;
 
 pub(super) struct Controller {
     /// Those of the node.
@@ -28,6 +31,27 @@ pub(super) struct Controller {
     /// The identifiers of the commands that are executing, by operation.
     ids: RefCell<BTreeMap<u64, u16>>,
     next_id: Cell<u16>,
+}
+
+/// The runtime of a node's controllers. Their pauses are constants in real time, of which simulated time takes a hundredth.
+pub(super) struct ScaledRuntime(pub Rc<World>);
+
+impl Runtime for ScaledRuntime {
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        self.0.sleep(duration / 100)
+    }
+
+    fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
+        self.0.spawn(task);
+    }
+
+    fn random(&self) -> u64 {
+        self.0.random()
+    }
 }
 
 /// A subsystem that admits one controller.
