@@ -110,11 +110,9 @@ fn plain_bytes<D: BlockDevice + 'static>(admitted: &Admitted<D>, command: &Comma
 /// Whether a command can begin at once on this node's device.
 pub(super) fn passes_checks<D: BlockDevice + 'static>(admitted: &Admitted<D>, cdb: &Cdb) -> bool {
     let (unit, task) = (admitted.unit(), &admitted.task);
-    let may_begin = unit.has_device()
-        && !unit.rate_limiter().is_on()
-        && unit.is_attached(task.nexus())
-        && !unit.is_held(task.nexus(), cdb)
-        && task.may_start();
+    // The checks refuse a lost nexus and a path in transition before they mark the task.
+    let may_begin =
+        unit.has_device() && !unit.rate_limiter().is_on() && !unit.awaits_settling(cdb) && task.may_start();
     if may_begin {
         unit.watch_space();
     }

@@ -72,7 +72,8 @@ impl TaskSet {
         if attribute == TaskAttribute::Ordered {
             self.shared.ordered_tasks.set(self.shared.ordered_tasks.get() + 1);
         }
-        let new = TaskState {
+        // A closure, so that it is built in place.
+        let new = || TaskState {
             sequence,
             nexus,
             tag,
@@ -90,10 +91,10 @@ impl TaskSet {
             // A drain may still be looking at it.
             && let Some(unused) = Rc::get_mut(&mut spare)
         {
-            *unused = new;
+            *unused = new();
             spare
         } else {
-            Rc::new(new)
+            Rc::new(new())
         };
         tasks.push_back(state.clone());
         Ok(Task { state, set: self.shared.clone() })
