@@ -16,6 +16,7 @@ value-too-large = { $number } exceeds the maximum of { $max }
 value-not-a-size = "{ $text }" is not a size: use a value such as 512M, 10G or 1.5 TiB
 value-not-a-duration = "{ $text }" is not a duration: use a value such as 15min, 1h or 30d
 value-not-a-date = "{ $text }" is not a date: use 2030-12-31, 2030-12-31 12:00 (UTC) or 2030-12-31 12:00+01:00
+value-time-without-zone = this time needs a zone: give { $local } for local time, or { $utc } for UTC
 
 ## The plan of a pool expansion
 

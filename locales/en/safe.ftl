@@ -94,4 +94,5 @@ safe-policies-conflict = all data. The volumes are replicated to the remote of t
 safe-policy-overridden = all data at this site. The remote has older data than the policy wants, or none.
 safe-machine-split = all data. Each replica is consistent by itself.
 safe-unprotected = all data, as long as no host overwrites it.
+safe-not-mirrored = all data, while its node and pool work.
 safe-memory-too-small = all acknowledged writes.

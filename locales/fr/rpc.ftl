@@ -16,6 +16,7 @@ value-too-large = { $number } dépasse le maximum de { $max }
 value-not-a-size = « { $text } » n’est pas une taille : utiliser par exemple 512M, 10G ou 1,5 Tio
 value-not-a-duration = « { $text } » n’est pas une durée : utiliser par exemple 15min, 1h ou 30d
 value-not-a-date = « { $text } » n’est pas une date : utiliser 2030-12-31, 2030-12-31 12:00 (UTC) ou 2030-12-31 12:00+01:00
+value-time-without-zone = il manque le fuseau horaire : indiquer { $local } pour l’heure locale, ou { $utc } pour UTC
 
 ## The plan of a pool expansion
 

@@ -94,4 +94,5 @@ safe-policies-conflict = toutes les données. Les volumes sont répliqués vers 
 safe-policy-overridden = toutes les données de ce site. Le site distant a des données plus anciennes que ne le demande la politique, ou aucune.
 safe-machine-split = toutes les données. Chaque réplique est cohérente en elle-même.
 safe-unprotected = toutes les données, tant qu’aucun hôte ne les écrase.
+safe-not-mirrored = toutes les données, tant que leur nœud et son pool fonctionnent.
 safe-memory-too-small = toutes les écritures acquittées.

@@ -36,7 +36,7 @@ fn mail_and_webhooks_are_delivered_or_the_error_is_shown() {
     for (host, password, reason) in
         [("127.0.0.1", MAIL_PASSWORD, "FAILED: mail server 127.0.0.1"), ("localhost", "a guess", "(535)")]
     {
-        mail.add_to(&node, host, password, &[]);
+        mail.add_to(&node, host, password, &["--name", "mail"]);
         let output = node.gemel(&["alert", "test", "mail"]);
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(output.status.code(), Some(65), "{text}");

@@ -264,7 +264,7 @@ fn clones(pair: &Pair, visit: &Visit) -> String {
     let at = local(at);
     visit.goto(page);
     let since = local(SystemTime::UNIX_EPOCH + Duration::from_millis(kept_since_ms.unwrap()));
-    assert!(visit.browser.text().contains(&format!("since {}", since.replace('T', " "))), "{since}");
+    assert!(visit.browser.text().contains(&format!("since {} +05:30", since.replace('T', " "))), "{since}");
     let then = [("at_ms", &*at), ("name", "then")];
     visit.done(page, ("clone_volume", None), &then, "as a clone of office");
     for (name, origin) in [("copy", "office@monday"), ("then", "office@moment-")] {

@@ -101,7 +101,7 @@ fn a_pool_beyond_the_supported_size_is_refused() {
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     for (index, disk) in service.disks.iter().enumerate() {
         let large = folder.path().join(index.to_string());
-        create_disk(&large, 23 << 40);
+        create_disk(&large, 24 << 40);
         std::fs::remove_file(disk).and_then(|()| std::os::unix::fs::symlink(large, disk)).unwrap();
     }
     let refused = errors(&service.gemeld(&["format"]));

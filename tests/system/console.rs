@@ -83,8 +83,8 @@ fn pages_require_signing_in() {
     assert_eq!(web.json("POST", "/api/v1/volumes", Some(&json!({ "name": "x" }))).0, 401);
     assert_eq!(web.script("gemel_anne_x_00").json("GET", "/api/v1/status", None).0, 401);
     assert_eq!(web.post("/act/delete_volume", &[("name", "x")]).status, 401);
-    // Metrics are open to this machine, even without TLS. Nothing else is.
-    assert_eq!(web.get("/metrics").status, 200);
+    // Metrics are open to this machine, but not over TLS, which a proxy would use. Nothing else is.
+    assert!(service.page("/metrics").0.contains("200") && web.get("/metrics").status == 401);
     let (head, _) = service.page("/volumes");
     assert!(head.contains("308"), "{head}");
 }

@@ -267,11 +267,11 @@ fn a_change_of_access_that_would_not_do_what_it_says_is_refused_and_leaves_nothi
     let warnings = |arguments: &[&str]| String::from_utf8(pair.gemel("a", arguments).stderr).unwrap();
     let restrict = ["access", "allow", "v", "host:one", "--read-only"];
     assert!(!warnings(&restrict).contains("still lets"), "a host's entry overrides its group's");
-    pair.list("a", &["access", "allow", "v", initiator]);
+    pair.list("a", &["access", "allow", "v", initiator, "--read-write"]);
     assert!(warnings(&restrict).contains("still lets host:one"));
     pair.list("a", &["access", "deny", "v", initiator]);
 
-    pair.list("a", &["access", "allow", "v", "host:one"]);
+    pair.list("a", &["access", "allow", "v", "host:one", "--read-write"]);
     let denied = pair.gemel("a", &["access", "deny", "v", "host:one"]);
     assert!(String::from_utf8_lossy(&denied.stderr).contains("still has access through group:all"));
 

@@ -177,18 +177,17 @@ fn a_mirrored_volume_leaves_space_for_a_local_volume_of_the_other_node() {
     assert!(write(&data, "a", 0..6) <= 3);
     assert_eq!(write(&local, "b", 0..reserved_mib * 2 / 3), reserved_mib * 2 / 3);
 
-    // Only the pool of node b is above the threshold.
+    // Only the pool of node b runs out of space.
     cluster.administer("b", &["volume", "set", "local", "--reserve", "0"]);
-    cluster.administer("a", &["cluster", "set", "--space-warning", "50", "--space-error", "55"]);
     cluster.administer("a", &["snapshot", "window", "data", "1h"]);
-    let mut writes = 0..3;
-    cluster.wait_until("the window is shortened", || {
-        if writes.next().is_some() {
-            write(&data, "a", 0..1);
-            std::thread::sleep(std::time::Duration::from_secs(1));
-        }
-        cluster.has_event("a", "window-shortened", "volume data")
-    });
+    for _ in 0..3 {
+        write(&data, "a", 0..1);
+        std::thread::sleep(std::time::Duration::from_secs(1));
+    }
+    write(&local, "b", 0..reserved_mib + 3);
+    let has_event = |kind| cluster.has_event("a", kind, "volume data");
+    cluster
+        .wait_until("the window gives way", || has_event("window-shortened") || has_event("window-closed"));
 }
 
 #[test]

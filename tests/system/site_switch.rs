@@ -197,7 +197,7 @@ fn the_third_site_keeps_its_objective_and_rehearses_by_itself() {
 }
 
 #[test]
-fn a_restore_of_a_group_names_the_disks_that_have_left_it() {
+fn a_restore_of_a_group_stops_for_the_disks_that_have_left_it() {
     let node = Service::serving();
     ["vm-1-a", "vm-1-b", "vm-1-c"].into_iter().for_each(|name| create(&node, name, 1));
     run(&node, "snapshot create vm-1-a vm-1-b vm-1-c@good");
@@ -207,12 +207,10 @@ fn a_restore_of_a_group_names_the_disks_that_have_left_it() {
         "clone create --label vm=1 @good --suffix -test",
         "snapshot rollback --label vm=1 @good --confirm vm=1",
     ] {
-        let said = errors(&node.gemel(&Vec::from_iter(command.split(' '))));
-        assert!(
-            said.contains("not restored") && said.contains("vm-1-b") && said.contains("vm-1-c"),
-            "{said}"
-        );
+        let said = node.refuse(&Vec::from_iter(command.split(' '))).1;
+        assert!(said.contains("nothing was restored") && said.contains("vm-1-b, vm-1-c"), "{said}");
     }
+    assert_eq!(node.json(&["snapshot", "list", "vm-1-a"]).len(), 1);
 }
 
 fn protected() -> (Service, Service) {

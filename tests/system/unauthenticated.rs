@@ -26,7 +26,7 @@ fn slow_clients_neither_lock_out_others_nor_stay() {
         "\x16\x03\x01\x3f\x00",
     ];
     let mut early = connect(9, console);
-    early.write_all(b"GET /health HTTP/1.1\r\nHost: a\r\n").unwrap();
+    early.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\n").unwrap();
     let mut slow = flood(console, 5, 64);
     for (stream, beginning) in slow.iter_mut().zip(beginnings.iter().cycle()) {
         // The first ones have been displaced.

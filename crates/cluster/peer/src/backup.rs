@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::authority::{Authority, AuthorityError};
 use super::sealing::seal;
 use super::settings::PeerAddress;
+use crate::joining::protection::PoolProtection;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
@@ -29,6 +30,9 @@ pub struct Backup {
     authority_certificate: String,
     authority_key: String,
     pub members: Vec<PeerAddress>,
+    /// That of the node which made the backup. Backups of 1.1.0 lack it, and that release ignores it.
+    #[serde(default)]
+    pub protection: PoolProtection,
     commands: Vec<Command>,
 }
 
@@ -74,6 +78,7 @@ impl Backup {
             authority_key: authority.key_pem(),
             commands: commands(state, &members)?,
             members,
+            protection: PoolProtection::default(),
         })
     }
 

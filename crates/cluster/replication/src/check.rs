@@ -26,7 +26,9 @@ impl<S: Site> Replicator<S> {
     pub(super) async fn check(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
         let (id, last) = (record.id, own.source().ok_or_else(superseded)?.last);
         let copy = self.site.state(|state| Some(copy_of(state, id)?.0.id));
-        let Holding { name, has_cut, .. } = self.ask(record, own).await?;
+        let answer = self.ask(record, own).await;
+        self.note_answer(id, answer.as_ref()).await?;
+        let Holding { name, has_cut, .. } = answer?;
         let (name, is_lost) = (name.filter(|name| *name != own.remote_volume), last.is_some() && !has_cut);
         if name.is_some() || is_lost {
             self.modify(id, |_, group| {

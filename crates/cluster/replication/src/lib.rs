@@ -8,7 +8,7 @@
 //! - A replica shows only states that its source had, and a group's replicas show the same cut.
 //! - A remote can add recovery points to its own replicas, within its quota. It cannot remove any, or affect other volumes.
 //! - A replica is known by the identity of its source. The source's labels have no effect on it until it is promoted.
-//! - A remote alone changes nothing that the hosts of a source read or may write.
+//! - A remote alone changes nothing that the hosts of a source read or may write, unless the source's whole site has just started.
 //! - Contents that hosts wrote are kept in a snapshot before replication overwrites them.
 //! - Any step can be interrupted. All progress is in the control state and the snapshots.
 //!
@@ -41,6 +41,7 @@ mod runs;
 mod schedule;
 mod sender;
 mod site;
+mod standing;
 pub mod switch;
 pub mod timeline;
 mod verification;
@@ -74,6 +75,7 @@ pub struct Replicator<S> {
     runtime: RuntimeHandle,
     /// The unit of all delays: one second, except in simulations.
     second: Duration,
+    started: Instant,
     activities: Activities,
     workers: RefCell<BTreeMap<VolumeId, schedule::Worker>>,
     /// Serializes the writers of each replica. A volume's number is its range.
@@ -98,6 +100,7 @@ impl<S: Site> Replicator<S> {
     pub fn new(site: S, runtime: RuntimeHandle, second: Duration, activities: Activities) -> Rc<Self> {
         Rc::new(Self {
             switching: switch::Memory::new(site.clocks().unix_ms, runtime.now()),
+            started: runtime.now(),
             queued_swaps: RefCell::default(),
             amounts: timeline::Amounts::default(),
             site,

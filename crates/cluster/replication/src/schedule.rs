@@ -59,6 +59,7 @@ impl<S: Site> Replicator<S> {
     /// Replicates the volumes that this node serves, until the task is dropped.
     pub async fn run(self: Rc<Self>) {
         let working = async {
+            self.question_sources().await;
             loop {
                 let is_idle = self.start_due_work();
                 self.runtime.sleep(if is_idle { self.second / 2 } else { self.second / 10 }).await;
@@ -150,7 +151,9 @@ impl<S: Site> Replicator<S> {
                 let is_asked = worker.attempted.is_some_and(|(_, known)| known != requests)
                     && own.source().is_some_and(|source| source.is_sent);
                 let check = own.source().filter(|_| now >= worker.check_at || is_asked).map(|_| Work::Check);
-                let attempt = next_work(state, record, own, &wanted, &mut groups)
+                let attempt = (!own.standing().is_current())
+                    .then_some(Work::Check)
+                    .or_else(|| next_work(state, record, own, &wanted, &mut groups))
                     .or(check)
                     .map(|work| (work, requests));
                 if let Some(attempt) =

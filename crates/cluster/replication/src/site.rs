@@ -25,6 +25,8 @@ pub trait Site: 'static {
     fn node(&self) -> &NodeName;
     /// The node's clocks.
     fn clocks(&self) -> Clocks;
+    /// Waits for a quorum, and returns whether no other node of the cluster has been running for longer.
+    async fn is_first_to_start(&self) -> bool;
     /// The minutes since midnight, in local time.
     fn minute_of_day(&self) -> u32;
     /// Reads the node's copy of the control state.

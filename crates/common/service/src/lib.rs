@@ -18,6 +18,13 @@ pub fn now_ms() -> u64 {
     unix_ms(SystemTime::now())
 }
 
+/// Whether the host of a URL is this machine.
+pub fn is_loopback_host(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    host.eq_ignore_ascii_case("localhost")
+        || address.is_ok_and(|address| address.to_canonical().is_loopback())
+}
+
 /// A time in milliseconds since 1970. An earlier time is zero.
 pub fn unix_ms(time: SystemTime) -> u64 {
     let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

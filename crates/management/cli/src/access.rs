@@ -20,7 +20,7 @@ use gemel_service::terminal;
 /// Runs `gemel access`.
 pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Result<(), CliError> {
     match verb {
-        AccessVerb::Allow { volume, initiator, read_only, lun, force } => {
+        AccessVerb::Allow { volume, initiator, read_only, read_write, lun, force } => {
             let has_lun = lun.as_ref().is_some_and(|lun| lun != "none");
             let volumes = selection::names(client, &[volume], false).await?;
             let allow = async |volume: String| {
@@ -28,7 +28,7 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
                 let request = AllowAccessRequest {
                     volume,
                     initiator: initiator.clone(),
-                    read_only,
+                    read_only: (read_only || read_write).then_some(read_only),
                     lun: lun.clone().unwrap_or_default(),
                     force,
                     ..Default::default()

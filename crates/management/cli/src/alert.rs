@@ -1,11 +1,15 @@
 //! `gemel alert`: builds the requests and formats the results.
 
+use std::path::PathBuf;
+
 use super::args::{AlertChannel, AlertOptions, AlertSeverity, MailProtection};
 use super::commands::read_secret;
 use super::error::CliError;
 use super::show::table;
 use gemel_cluster::state::alert::without_credentials;
-use gemel_rpc::management::{Alert, AlertTest, MailAlert, MailSecurity, Severity, WebhookAlert};
+use gemel_rpc::management::{
+    Alert, AlertTest, MailAlert, MailSecurity, SetAlertRequest, Severity, WebhookAlert,
+};
 use gemel_rpc::time::show as show_time;
 
 /// The submission port, with STARTTLS (RFC 6409).
@@ -15,47 +19,52 @@ const SUBMISSIONS: u32 = 465;
 /// The SMTP relay port.
 const SMTP: u32 = 25;
 
-/// Builds an alert recipient from the arguments.
-pub fn alert(channel: AlertChannel) -> Result<Alert, CliError> {
-    Ok(match channel {
-        AlertChannel::Mail { server, from, to, security, user, password_file, when } => {
-            let (security, usual_port) = match security {
-                MailProtection::Starttls => (MailSecurity::Starttls, SUBMISSION),
-                MailProtection::Tls => (MailSecurity::Tls, SUBMISSIONS),
-                MailProtection::None => (MailSecurity::None, SMTP),
+/// Builds the request from the arguments. What they omit stays as it is in the recipient of that name among `known`.
+pub fn request(channel: AlertChannel, known: &[Alert]) -> Result<SetAlertRequest, CliError> {
+    let read = |file: Option<PathBuf>| file.map(|file| read_secret(Some(&file))).transpose();
+    let (AlertChannel::Mail { when, .. } | AlertChannel::Webhook { when, .. }) = &channel;
+    let usual_name = if matches!(channel, AlertChannel::Mail { .. }) { "mail" } else { "webhook" };
+    let (name, keep_other) = (when.name.as_deref().unwrap_or(usual_name), when.name.is_none());
+    let before = known.iter().find(|alert| alert.name == name);
+    let mut alert = base_alert(name, when, before);
+    match channel {
+        AlertChannel::Mail { server: typed, from, to, security, user, password_file, .. } => {
+            let (server, _) = split(&typed, 0)?;
+            let before = before.and_then(|before| before.mail.as_ref()).filter(|mail| mail.server == server);
+            let (security, usual_port) = match (security, before) {
+                (None, Some(before)) => (before.security(), before.port),
+                (None | Some(MailProtection::Starttls), _) => (MailSecurity::Starttls, SUBMISSION),
+                (Some(MailProtection::Tls), _) => (MailSecurity::Tls, SUBMISSIONS),
+                (Some(MailProtection::None), _) => (MailSecurity::None, SMTP),
             };
-            let (server, port) = split(&server, usual_port)?;
-            let password = password_file.map(|file| read_secret(Some(&file))).transpose()?;
-            let mail = MailAlert {
-                server,
-                port,
-                security: security.into(),
-                user: user.unwrap_or_default(),
-                password: password.unwrap_or_default(),
-                from,
-                to,
-            };
-            Alert { mail: Some(mail), ..base_alert(when, "mail") }
+            // Another kind of connection has another port, and a password needs TLS.
+            let kept_port = before.filter(|before| before.security() == security).map(|before| before.port);
+            let (_, port) = split(&typed, kept_port.unwrap_or(usual_port))?;
+            let before = before.filter(|_| security != MailSecurity::None);
+            let user = user.or_else(|| Some(before?.user.clone())).unwrap_or_default();
+            let (password, security) = (read(password_file)?.unwrap_or_default(), security.into());
+            alert.mail = Some(MailAlert { server, port, security, user, password, from, to });
         }
-        AlertChannel::Webhook { url, token_file, when } => {
-            let token = token_file.map(|file| read_secret(Some(&file))).transpose()?;
-            let webhook = WebhookAlert { url, token: token.unwrap_or_default() };
-            Alert { webhook: Some(webhook), ..base_alert(when, "webhook") }
+        AlertChannel::Webhook { url, url_file, token_file, .. } => {
+            let url = url.or(read(url_file)?).unwrap_or_default();
+            alert.webhook = Some(WebhookAlert { url, token: read(token_file)?.unwrap_or_default() });
         }
-    })
+    }
+    Ok(SetAlertRequest { alert: Some(alert), keep_other, keep_token: true })
 }
 
-fn base_alert(when: AlertOptions, usual_name: &str) -> Alert {
+fn base_alert(name: &str, when: &AlertOptions, before: Option<&Alert>) -> Alert {
     let severity = match when.severity {
-        AlertSeverity::Info => Severity::Info,
-        AlertSeverity::Warning => Severity::Warning,
-        AlertSeverity::Error => Severity::Error,
+        None => before.map_or(Severity::Warning, Alert::severity),
+        Some(AlertSeverity::Info) => Severity::Info,
+        Some(AlertSeverity::Warning) => Severity::Warning,
+        Some(AlertSeverity::Error) => Severity::Error,
     };
     Alert {
-        name: when.name.unwrap_or_else(|| usual_name.to_owned()),
+        name: name.to_owned(),
         severity: severity.into(),
-        repeat_hours: when.repeat,
-        summary_at: when.summary.unwrap_or_default(),
+        repeat_hours: when.repeat.or(before.map(|before| before.repeat_hours)).unwrap_or(24),
+        summary_at: when.summary.clone().or_else(|| Some(before?.summary_at.clone())).unwrap_or_default(),
         ..Alert::default()
     }
 }
@@ -93,7 +102,8 @@ pub fn alerts(alerts: &[Alert]) -> String {
             (0, _) => "nothing sent yet".to_owned(),
             (time, _) => format!("delivered {}", show_time(time)),
         };
-        let summary = if alert.summary_at.is_empty() { "no".to_owned() } else { alert.summary_at.clone() };
+        let summary =
+            if alert.summary_at.is_empty() { "no".to_owned() } else { format!("{} UTC", alert.summary_at) };
         let severity = gemel_rpc::json::name::<Severity>(alert.severity);
         vec![alert.name.clone(), severity, repeat, summary, to, delivery]
     });

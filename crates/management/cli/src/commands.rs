@@ -25,8 +25,8 @@ use gemel_rpc::management::{
     CreateJoinTokenRequest, FailDiskRequest, ForcePrimaryRequest, GetBackupRequest, GetClusterRequest,
     GetPoolRequest, GetStatusRequest, Health, ListAlertsRequest, ListDisksRequest, ListNoticesRequest,
     RemoveAlertRequest, RemoveMemberRequest, ReplaceDiskRequest, ReplaceMemberRequest,
-    RevokeAdministratorRequest, SetAlertRequest, SetMaintenanceRequest, SetRebuildPriorityRequest,
-    SetRoomRequest, ShutdownClusterRequest, ShutdownNodeRequest, Status, TestAlertsRequest,
+    RevokeAdministratorRequest, SetMaintenanceRequest, SetRebuildPriorityRequest, SetRoomRequest,
+    ShutdownClusterRequest, ShutdownNodeRequest, Status, TestAlertsRequest,
 };
 use gemel_service::{small_file, terminal};
 
@@ -187,7 +187,9 @@ async fn run_node(client: &mut Client, output: Output, verb: NodeVerb) -> Result
         }
         NodeVerb::Maintenance { switch, node, yes } => {
             if switch == Switch::On {
-                host::check_last_paths(client, node.as_deref(), yes).await?;
+                // Maintenance itself keeps all paths, so a script goes on.
+                host::check_last_paths(client, node.as_deref(), yes || !crate::prompt::is_interactive())
+                    .await?;
             }
             let request = SetMaintenanceRequest { node: node.unwrap_or_default(), on: switch == Switch::On };
             output.one(client.set_maintenance(request).await?.get_ref(), show::maintenance)
@@ -197,10 +199,10 @@ async fn run_node(client: &mut Client, output: Output, verb: NodeVerb) -> Result
             output.done("changed", &name)
         }
         NodeVerb::Shutdown { node, force, yes } => {
-            host::check_last_paths(client, node.as_deref(), yes || force).await?;
+            let is_confirmed = host::check_last_paths(client, node.as_deref(), yes || force).await?;
             let request =
                 ShutdownNodeRequest { node: node.clone().unwrap_or_default(), force, ..Default::default() };
-            client.shutdown_node(request).await?;
+            gemel_rpc::intent::accepting_loss_if(is_confirmed, client.shutdown_node(request)).await?;
             let text = match &node {
                 Some(node) => format!("node {node} is shutting down"),
                 None => "the node is shutting down".to_owned(),
@@ -300,7 +302,8 @@ async fn run_pool(client: &mut Client, output: Output, verb: PoolVerb) -> Result
 async fn run_alert(client: &mut Client, output: Output, verb: AlertVerb) -> Result<u8, CliError> {
     match verb {
         AlertVerb::Add(channel) => {
-            let request = SetAlertRequest { alert: Some(alert::alert(channel)?) };
+            let known = client.list_alerts(ListAlertsRequest {}).await?.into_inner().alerts;
+            let request = alert::request(channel, &known)?;
             let made = client.set_alert(request).await?.into_inner();
             output.one(&made, |made| {
                 format!(
@@ -332,7 +335,7 @@ async fn run_alert(client: &mut Client, output: Output, verb: AlertVerb) -> Resu
 
 /// The first line of `file`, or of standard input.
 pub(super) fn read_secret(file: Option<&Path>) -> Result<String, CliError> {
-    let (source, read) = match file {
+    let (source, read) = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => {
             let opened = std::fs::File::open(path).map(std::io::BufReader::new);
             (path.display().to_string(), opened.and_then(small_file::read_line))

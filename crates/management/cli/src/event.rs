@@ -8,7 +8,7 @@ use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::show;
-use super::snapshot::point_in_time;
+use super::snapshot::time_or_age;
 use gemel_rpc::management::StreamEventsRequest;
 use gemel_service::unix_ms;
 
@@ -24,10 +24,10 @@ pub enum EventVerb {
         #[command(flatten)]
         filter: Filter,
         /// Only events from this time on: a UTC time (2027-01-31T14:03) or an age (2h).
-        #[arg(long, value_name = "TIME", value_parser = point_in_time)]
+        #[arg(long, value_name = "TIME", value_parser = time_or_age)]
         since: Option<SystemTime>,
         /// Only events before this time.
-        #[arg(long, value_name = "TIME", value_parser = point_in_time)]
+        #[arg(long, value_name = "TIME", value_parser = time_or_age)]
         until: Option<SystemTime>,
     },
     /// Print events as they happen, until interrupted.

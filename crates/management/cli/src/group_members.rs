@@ -78,7 +78,7 @@ async fn labelled(
             taken.extend(found.map(|snapshot| (volume.name.clone(), snapshot.taken_ms)));
         }
     }
-    let (names, notices) = choose(&volumes, &taken, target);
+    let (names, notices) = choose(&volumes, &taken, target).map_err(CliError::Refused)?;
     for notice in notices {
         terminal::notice(&notice);
     }
@@ -90,22 +90,34 @@ async fn labelled(
 }
 
 /// The members, and a notice for each disk that is left out. `taken` has the time of the snapshot on the volumes that have it.
+/// Fails if a disk that the machine had then cannot be restored.
 fn choose(
     volumes: &[Volume],
     taken: &BTreeMap<String, u64>,
     target: Target<'_>,
-) -> (Vec<String>, Vec<String>) {
+) -> Result<(Vec<String>, Vec<String>), String> {
     let (mut restored, mut notices) = (Vec::<String>::new(), Vec::new());
     let unknown_ms = if target.snapshot.is_empty() { u64::MAX } else { 0 };
     let moment_ms = target.at_ms.or(taken.values().copied().max()).unwrap_or(unknown_ms);
-    for Volume { name, deleted_ms, .. } in volumes.iter().filter(|volume| is_former(volume)) {
+    for Volume { name, deleted_ms, created_ms, .. } in volumes.iter().filter(|volume| is_former(volume)) {
         match deleted_ms {
             Some(ms) if *ms < moment_ms => {}
             _ if target.is_clone && taken.contains_key(name) => restored.push(name.clone()),
-            Some(_) => notices.push(format!(
-                "warning: {name} is deleted, and is left out; `gemel volume undelete` restores it"
-            )),
-            None => notices.push(format!("warning: the claim of {name} is deleted, so it is left out")),
+            _ if *created_ms > moment_ms => {}
+            // When a claim was deleted is not known.
+            None if !taken.contains_key(name) => {
+                notices.push(format!("warning: the claim of {name} is deleted, so it is left out"));
+            }
+            Some(_) => {
+                return Err(format!(
+                    "nothing was restored, because {name} is deleted: undelete it, {OR_LIST}"
+                ));
+            }
+            None => {
+                return Err(format!(
+                    "nothing was restored, because the claim of {name} is deleted: create it again, {OR_LIST}"
+                ));
+            }
         }
     }
     let live = || volumes.iter().filter(|volume| !is_former(volume));
@@ -129,19 +141,21 @@ fn choose(
         }
     }
     names.extend(restored);
-    (names, notices)
+    Ok((names, notices))
 }
 
 fn is_former(volume: &Volume) -> bool {
     volume.deleted_ms.is_some() || volume.labels.contains_key(claims::DELETED)
 }
 
+const OR_LIST: &str = "or list the disks to restore instead of the label";
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_deleted_disk_is_cloned_from_its_snapshot_or_reported() {
+    fn a_deleted_disk_is_cloned_from_its_snapshot_or_stops_the_restore() {
         let all = [
             ("a", None),
             ("b", None),
@@ -156,12 +170,13 @@ mod tests {
         let taken = BTreeMap::from(
             [("b", 10), ("a.deleted-7", 10), ("old", 1)].map(|(name, ms)| (name.to_owned(), ms)),
         );
-        let chosen = |is_clone| {
-            let (names, notices) =
-                choose(&volumes, &taken, Target { snapshot: "night", at_ms: None, is_clone });
-            (names.join(" "), notices.len())
+        let chosen = |volumes, is_clone| {
+            choose(volumes, &taken, Target { snapshot: "night", at_ms: None, is_clone })
+                .map(|(names, _)| names.join(" "))
         };
-        assert_eq!(chosen(true), ("b a.deleted-7".to_owned(), 2));
-        assert_eq!(chosen(false), ("a b".to_owned(), 3));
+        assert_eq!(chosen(&volumes[..4], true).unwrap(), "b a.deleted-7");
+        assert!(chosen(&volumes[..4], false).unwrap_err().contains("a.deleted-7 is deleted"));
+        assert!(chosen(&volumes, true).unwrap_err().contains("c is deleted"));
+        assert_eq!(chosen(&volumes[..3], false).unwrap(), "a b");
     }
 }

@@ -187,14 +187,14 @@ pub async fn reservations(
 }
 
 /// Names the hosts that would lose their last path if `node` stopped, and asks at a terminal unless `is_confirmed`. By
-/// default, that is the connected node.
+/// default, that is the connected node. Returns whether the user has accepted that.
 pub(crate) async fn check_last_paths(
     client: &mut Client,
     node: Option<&str>,
     is_confirmed: bool,
-) -> Result<(), CliError> {
+) -> Result<bool, CliError> {
     // A shutdown must be possible even if the node cannot answer this.
-    let Ok(nodes) = nodes_with_hosts(client).await else { return Ok(()) };
+    let Ok(nodes) = nodes_with_hosts(client).await else { return Ok(is_confirmed) };
     let name = match (node, &nodes[..]) {
         (Some(name), _) => Some(name.to_owned()),
         (None, [only]) => Some(only.name.clone()),
@@ -216,11 +216,12 @@ pub(crate) async fn nodes_with_hosts(client: &mut Client) -> Result<Vec<Node>, C
     Ok(client.get_status(GetStatusRequest {}).await?.into_inner().nodes)
 }
 
-/// Warns of the hosts that depend on these nodes, and asks at a terminal unless `is_confirmed`.
+/// Warns of the hosts that depend on these nodes, and asks unless `is_confirmed`. A script is refused instead.
+/// Returns whether the user has accepted the loss of paths.
 pub(crate) fn warn_of_last_paths<'a>(
     nodes: impl Iterator<Item = &'a Node>,
     is_confirmed: bool,
-) -> Result<(), CliError> {
+) -> Result<bool, CliError> {
     let mut is_any = false;
     for node in nodes.filter(|node| !node.last_path_hosts.is_empty()) {
         terminal::notice(&format!(
@@ -230,7 +231,12 @@ pub(crate) fn warn_of_last_paths<'a>(
         node.last_path_hosts.iter().for_each(|host| terminal::notice(&format!("  {host}")));
         is_any = true;
     }
-    if is_any && !is_confirmed && prompt::is_interactive() { prompt::confirm("Continue?") } else { Ok(()) }
+    let is_confirmed = is_confirmed || gemel_rpc::intent::current().is_some_and(|intent| intent.accepts_loss);
+    match is_confirmed || !is_any || gemel_rpc::intent::is_dry_run() {
+        true => Ok(is_confirmed),
+        false if prompt::is_interactive() => prompt::confirm("Continue?").map(|()| true),
+        false => Err(CliError::Refused("nothing was done: to cut these hosts off, add --yes".to_owned())),
+    }
 }
 
 /// The names in a list of arguments, each of which may itself be a list.

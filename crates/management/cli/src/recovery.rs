@@ -34,7 +34,7 @@ pub struct PromoteOptions {
     /// With --label: use the names and labels that the disks had this long ago, such as before an attack.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "volume")]
     labels_age: Option<Duration>,
-    /// Use the data, names and labels of this time, such as before an attack: a UTC time (2027-01-31T14:03:05) or an age (3days).
+    /// Use the data, names and labels of this time, such as before an attack: a time with its zone (2027-01-31T14:03:05+01:00) or an age (3days).
     #[arg(long, value_name = "TIME", value_parser = crate::snapshot::point_in_time, conflicts_with = "labels_age")]
     pub(super) at: Option<std::time::SystemTime>,
 }

@@ -24,7 +24,7 @@ pub struct RehearseOptions {
     /// Fail if a machine's data is older than this (default: the objective of its replication).
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "end")]
     max_age: Option<Duration>,
-    /// Use the data, names and labels of this time: a UTC time (2027-01-31T14:03:05) or an age (3days).
+    /// Use the data, names and labels of this time: a time with its zone (2027-01-31T14:03:05+01:00) or an age (3days).
     #[arg(long, value_name = "TIME", value_parser = crate::snapshot::point_in_time, conflicts_with = "end")]
     at: Option<std::time::SystemTime>,
     /// Rehearse at this interval from now on, and raise an alert unless that passes; off removes the schedule.

@@ -35,8 +35,12 @@ pub enum RemoteVerb {
     Add {
         /// Name for the other cluster.
         name: String,
-        /// The token from `gemel remote token`.
-        token: String,
+        /// The token from `gemel remote token`, or - for standard input.
+        #[arg(required_unless_present = "token_file")]
+        token: Option<String>,
+        /// File whose first line is the token, which keeps it out of the command line.
+        #[arg(long, value_name = "FILE", conflicts_with = "token")]
+        token_file: Option<std::path::PathBuf>,
         /// Connect to these addresses instead of the token's.
         #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
         address: Vec<String>,
@@ -92,10 +96,16 @@ pub async fn run(client: &mut Client, output: Output, verb: RemoteVerb) -> Resul
             let request = CreateRemoteTokenRequest { name, addresses, quota_bytes, keep_seconds };
             output.one(client.create_remote_token(request).await?.get_ref(), token_text)
         }
-        RemoteVerb::Add { name, token, address: addresses, replace } => output.row(
-            client.add_remote(AddRemoteRequest { name, token, addresses, replace }).await?.get_ref(),
-            remotes,
-        ),
+        RemoteVerb::Add { name, token, token_file, address: addresses, replace } => {
+            let token = match token.filter(|token| token != "-") {
+                Some(token) => token,
+                None => crate::commands::read_secret(token_file.as_deref())?,
+            };
+            output.row(
+                client.add_remote(AddRemoteRequest { name, token, addresses, replace }).await?.get_ref(),
+                remotes,
+            )
+        }
         RemoteVerb::ReplaceKey(plan) => {
             let call = async |dry_run| {
                 client.replace_remote_key(gemel_rpc::management::ReplaceRemoteKeyRequest { dry_run }).await

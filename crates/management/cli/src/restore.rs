@@ -28,7 +28,7 @@ pub struct RollbackArguments {
     /// snapshot as @NAME.
     #[arg(long, value_name = "KEY=VALUE", value_parser = crate::args::label)]
     label: Vec<(String, String)>,
-    /// Point in time within the retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
+    /// Point in time within the retention window: a time with its zone (2027-01-31T14:03:05+01:00) or an age (25min).
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<SystemTime>,
     /// Repeat the volume name to confirm. For a group: the label, the names with commas, or the number of volumes.
@@ -53,7 +53,7 @@ pub struct CloneArguments {
     /// last one, and --suffix, --prefix, --names or --proxmox-guest instead of a name.
     #[arg(value_name = "VOLUME[@SNAPSHOT] NAME", required_unless_present = "label")]
     words: Vec<String>,
-    /// Clone the volume as of a point in its retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
+    /// Clone the volume as of a point in its retention window: a time with its zone (2027-01-31T14:03:05+01:00) or an age (25min).
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<SystemTime>,
     /// Size of the clone, if it is to be larger than its origin.
@@ -136,6 +136,7 @@ pub(super) async fn clone_group(
         suffix: suffix.unwrap_or_default(),
         proxmox_guest: proxmox_guest.unwrap_or(0),
         labels: set_label.into_iter().collect(),
+        selected_by: labels_of(&typed, &label),
     };
     let row = |clone: &Volume| vec![clone.name.clone(), clone.origin.clone()];
     let created = client.clone_group(request).await?.into_inner();
@@ -173,6 +174,7 @@ pub(super) async fn roll_back(
     }
     let volumes =
         members(client, &typed, &label, Target { snapshot: &snapshot, at_ms, is_clone: false }).await?;
+    let selected_by = labels_of(&typed, &label);
     let selection =
         Vec::from_iter(typed.into_iter().chain(label.iter().map(|(key, value)| format!("{key}={value}"))));
     let (selection, count, names) =
@@ -183,7 +185,7 @@ pub(super) async fn roll_back(
             "--confirm must be {selection}, or {count} for the volumes {names}: nothing was done"
         )));
     }
-    let request = RollBackGroupRequest { volumes, snapshot, at_ms, force, discard, abandon };
+    let request = RollBackGroupRequest { volumes, snapshot, at_ms, force, discard, abandon, selected_by };
     let done = client.roll_back_group(request).await?.into_inner();
     output.one(&done, |RollBackGroupResponse { volumes, taken_ms, undo_snapshot }| {
         let result =
@@ -231,6 +233,13 @@ fn split_snapshot(words: &[String]) -> Result<(Vec<String>, String), CliError> {
         volumes.filter(|volume| !volume.is_empty()).map(str::to_owned).collect(),
         snapshot.unwrap_or_default().to_owned(),
     ))
+}
+
+/// The labels that stand for the group. With any, the user has not said which disks to leave out.
+fn labels_of(typed: &[String], labels: &[(String, String)]) -> Vec<String> {
+    let typed = typed.iter().filter_map(|word| word.strip_prefix("label:")?.split_once('='));
+    let all = typed.chain(labels.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+    all.map(|(key, value)| format!("{}={}", key.trim(), value.trim())).collect()
 }
 
 fn is_one_volume(word: &str) -> bool {

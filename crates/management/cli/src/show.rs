@@ -135,8 +135,11 @@ pub fn maintenance(node: &Node) -> String {
 /// The command for joining with a token.
 pub(crate) fn join_token(token: &JoinToken) -> String {
     let options = match token.kind.as_str() {
-        "node" => " --console ADDRESS:3262 --disk /dev/disk/by-id/… (repeat for each disk)",
-        _ => "",
+        "node" => format!(
+            " --console ADDRESS:3262{}",
+            crate::cluster::disks::join_options(token.parity as u8, token.fast_tier)
+        ),
+        _ => String::new(),
     };
     format!(
         "On {} {}, within {} (the token can be used once):\n    gemel cluster join {}{options}\n",

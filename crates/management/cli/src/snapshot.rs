@@ -19,7 +19,7 @@ use gemel_rpc::management::{
     ListSnapshotsRequest, ListVolumesRequest, SetRetentionWindowRequest, SetSnapshotScheduleRequest,
     SnapshotSchedule,
 };
-use gemel_rpc::time::show_seconds;
+use gemel_rpc::time::{DefaultTime, parse_unambiguous, show_seconds};
 use gemel_service::terminal;
 use gemel_service::unix_ms;
 
@@ -262,13 +262,22 @@ async fn create_by_group(
     }
 }
 
-/// Parses a time, or an age such as `25min`.
+/// Parses the time of a restore, or an age such as `25min`.
 pub(super) fn point_in_time(text: &str) -> Result<SystemTime, String> {
+    let time = time_or_age(text)?;
+    match date(text) {
+        Ok(_) => parse_unambiguous(text, DefaultTime::Start).map_err(|error| error.to_string()),
+        Err(_) => Ok(time),
+    }
+}
+
+/// Parses a time that is in UTC by default, or an age.
+pub(super) fn time_or_age(text: &str) -> Result<SystemTime, String> {
     if let Ok(ago) = gemel_rpc::time::parse_duration(text.trim().trim_end_matches(" ago")) {
         return SystemTime::now().checked_sub(ago).ok_or_else(|| "that is too long ago".to_owned());
     }
     date(text)
-        .map_err(|_| "expected a UTC time such as 2027-01-31T14:03:05, or an age such as 25min".to_owned())
+        .map_err(|_| "expected a time such as 2027-01-31T14:03:05+01:00, or an age such as 25min".to_owned())
 }
 
 pub(super) fn window(text: &str) -> Result<Duration, String> {
@@ -279,7 +288,7 @@ pub(super) fn window(text: &str) -> Result<Duration, String> {
 }
 
 fn date(text: &str) -> Result<SystemTime, String> {
-    gemel_rpc::time::parse(text, gemel_rpc::time::DefaultTime::Start).map_err(|error| error.to_string())
+    gemel_rpc::time::parse(text, DefaultTime::Start).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
   const exact = new Intl.NumberFormat(lang, { maximumFractionDigits: 3 });
   const clock = new Intl.DateTimeFormat(lang, { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' });
   const seconds = new Intl.DateTimeFormat(lang, { timeStyle: 'medium', hourCycle: 'h23' });
+  const zoned = new Intl.DateTimeFormat(lang, { timeStyle: 'long', hourCycle: 'h23' });
   const date = new Intl.DateTimeFormat(lang, { day: 'numeric', month: 'short' });
   // Readable on both backgrounds, and distinct under colour blindness.
   const COLORS = ['#2f7de1', '#d9730d'];
@@ -31,7 +32,7 @@
         label: ' ',
         value: (plot, _, series, index) => {
           const time = shown(plot, series, index) * 1000;
-          return `${date.format(time)} ${seconds.format(time)}`;
+          return `${date.format(time)} ${zoned.format(time)}`;
         },
       },
       ...JSON.parse(element.dataset.names).map((label, index) => ({

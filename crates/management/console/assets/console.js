@@ -15,12 +15,16 @@
   };
 
   const two = (number) => String(number).padStart(2, '0');
+  const offsetAt = (date) => {
+    const minutes = Math.abs(date.getTimezoneOffset());
+    return `${date.getTimezoneOffset() > 0 ? '-' : '+'}${two(Math.floor(minutes / 60))}:${two(minutes % 60)}`;
+  };
   const localize = (within) => {
     for (const time of all('time[datetime$=Z]', within)) {
       const at = new Date(time.dateTime);
       time.title = time.dateTime;
       time.textContent = `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())} `
-        + `${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}`;
+        + `${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())} ${offsetAt(at).replace('+00:00', 'UTC')}`;
     }
     for (const zone of all('.zone', within)) zone.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone;
     for (const control of all('#theme, [data-copy], [data-select-all]', within)) control.hidden = false;
@@ -84,10 +88,7 @@
   // Add the offset that applies at the typed time.
   document.addEventListener('formdata', ({ target, formData }) => {
     for (const { name, value } of all('[type=datetime-local]', target).filter((field) => field.value)) {
-      const offset = -new Date(value).getTimezoneOffset();
-      const minutes = Math.abs(offset);
-      const zone = `${offset < 0 ? '-' : '+'}${two(Math.floor(minutes / 60))}:${two(minutes % 60)}`;
-      formData.set(name, `${value.padEnd(19, ':00').slice(0, 19)}${zone}`);
+      formData.set(name, `${value.padEnd(19, ':00').slice(0, 19)}${offsetAt(new Date(value))}`);
     }
   }, true);
 })();

@@ -254,7 +254,9 @@ impl Submission {
                 Some(growth) if call.name == "resize_volume" && name == "size_bytes" => ("add_bytes", growth),
                 _ => (name, value),
             });
-        schema::read(call.request, fields)
+        let fields =
+            Vec::from_iter(fields.map(|(name, value)| (name, super::dialog::with_zone(name, value))));
+        schema::read(call.request, fields.iter().map(|(name, value)| (*name, value.as_str())))
     }
 
     /// Whether all test alerts were delivered, and the result for each recipient. The call is made directly, because

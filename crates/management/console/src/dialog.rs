@@ -357,3 +357,9 @@ impl Field {
         }
     }
 }
+
+/// A field's value. A time has no zone if the browser runs no scripts; its label then says UTC.
+pub(crate) fn with_zone(name: &str, value: &str) -> String {
+    let is_in_utc = name == "at_ms" && value.contains('T') && !gemel_rpc::time::has_zone(value);
+    format!("{value}{}", if is_in_utc { "Z" } else { "" })
+}

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
@@ -18,9 +18,10 @@ pub async fn metrics(
     State(console): State<Console>,
     visitor: Visitor,
     uri: axum::http::Uri,
+    version: Version,
     headers: HeaderMap,
 ) -> Response {
-    if let Some(refused) = refused(&console, &visitor, &headers) {
+    if let Some(refused) = refused(&console, &visitor, version, &headers) {
         return refused;
     }
     let actor = bearer(&headers).and_then(|token| console.accounts.script(token, visitor.peer.address.ip()));
@@ -50,8 +51,13 @@ pub async fn metrics(
 }
 
 /// `/health`: 200 while all volumes are served.
-pub async fn health(State(console): State<Console>, visitor: Visitor, headers: HeaderMap) -> Response {
-    if let Some(refused) = refused(&console, &visitor, &headers) {
+pub async fn health(
+    State(console): State<Console>,
+    visitor: Visitor,
+    version: Version,
+    headers: HeaderMap,
+) -> Response {
+    if let Some(refused) = refused(&console, &visitor, version, &headers) {
         return refused;
     }
     match console.calls.status().await {
@@ -64,8 +70,8 @@ pub async fn health(State(console): State<Console>, visitor: Visitor, headers: H
     }
 }
 
-fn refused(console: &Console, visitor: &Visitor, headers: &HeaderMap) -> Option<Response> {
-    if console.may_read_openly(visitor.peer) || visitor.session.is_some() {
+fn refused(console: &Console, visitor: &Visitor, version: Version, headers: &HeaderMap) -> Option<Response> {
+    if console.may_read_openly(visitor.peer, version, headers) || visitor.session.is_some() {
         return None;
     }
     let from = visitor.peer.address.ip();

@@ -39,6 +39,7 @@ pub(crate) fn allow_dialog<'a>(page: &'a Page, volume: Option<&str>) -> Dialog<'
         initiator_field(page),
         Field::text("lun", "console-lun-field").optional(),
         Field::check("read_only", "console-read-only"),
+        Field::check("read_write", "console-make-writable"),
         Field::check("own_target", "console-own-target"),
     ])
 }
@@ -100,7 +101,8 @@ pub async fn allow(
 ) -> Result<(AllowedInitiator, Html), Refusal> {
     let (entry, lun) = entry_with_lun(form, volume, entry).await?;
     let (initiator, is_read_only) = (entry.to_string(), !form.fields.get("read_only").is_empty());
-    let request = json!({ "volume": volume, "initiator": initiator, "lun": lun, "read_only": is_read_only });
+    let mode = (is_read_only || !form.fields.get("read_write").is_empty()).then_some(is_read_only);
+    let request = json!({ "volume": volume, "initiator": initiator, "lun": lun, "read_only": mode });
     let mut answer = form.call("allow_access", request.clone()).await?;
     if is_read_only {
         let hosts = &form.console.control.hosts;

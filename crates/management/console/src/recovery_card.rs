@@ -30,6 +30,14 @@ pub async fn recovery(page: &Page, remotes: &[Remote]) -> Html {
     }
     let at_ms = gemel_rpc::schema::read("GetRecoveryPlanRequest", [("at_ms", at)]);
     let at_ms = match at_ms {
+        // The node cannot know the zone of the browser.
+        Ok(_) if at.contains(':') && !gemel_rpc::time::has_zone(at) => {
+            return card(
+                title,
+                "",
+                html! { (form) p.danger { (page.label("console-recover-at-needs-zone")) } },
+            );
+        }
         Ok(fields) => fields.get("at_ms").and_then(serde_json::Value::as_u64),
         Err(error) => {
             return card(

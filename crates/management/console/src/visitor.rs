@@ -2,7 +2,8 @@
 
 use axum::extract::{ConnectInfo, FromRequestParts, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Method, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 use cookie::time::Duration;
@@ -77,7 +78,8 @@ fn is_refresh(query: &str) -> bool {
 pub async fn guard(State(console): State<Console>, request: Request, next: Next) -> Response {
     let peer = request.extensions().get::<ConnectInfo<Peer>>().map(|ConnectInfo(peer)| *peer);
     let Some(peer) = peer else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
-    let is_open = OPEN.contains(&request.uri().path()) && console.may_read_openly(peer);
+    let is_open = OPEN.contains(&request.uri().path())
+        && console.may_read_openly(peer, request.version(), request.headers());
     if console.is_tls() && !peer.is_tls && !is_open {
         return to_tls(&request);
     }
@@ -119,13 +121,27 @@ pub fn language_of(headers: &HeaderMap, query: &str) -> Language {
 
 impl Console {
     /// Whether this client may read metrics without signing in.
-    pub(crate) fn may_read_openly(&self, peer: Peer) -> bool {
+    pub(crate) fn may_read_openly(&self, peer: Peer, version: Version, headers: &HeaderMap) -> bool {
         match self.open_metrics {
             OpenMetrics::Everyone => true,
-            OpenMetrics::Local => peer.address.ip().to_canonical().is_loopback(),
+            // A proxy may be invisible. It has to use TLS if the console does, and a console without TLS is behind one.
+            OpenMetrics::Local if peer.is_tls || !self.is_tls() => false,
+            OpenMetrics::Local => {
+                peer.address.ip().to_canonical().is_loopback() && !is_proxied(version, headers)
+            }
             OpenMetrics::Nobody => false,
         }
     }
+}
+
+/// Whether a request shows that a proxy has passed it on. One that adds no header, as nginx by default, speaks HTTP/1.0.
+fn is_proxied(version: Version, headers: &HeaderMap) -> bool {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<Authority>().ok());
+    let is_of_proxy =
+        |name: &str| name.starts_with("x-forwarded-") || ["forwarded", "via", "x-real-ip"].contains(&name);
+    version < Version::HTTP_11
+        || headers.keys().any(|name| is_of_proxy(name.as_str()))
+        || !host.is_some_and(|host| gemel_service::is_loopback_host(host.host()))
 }
 
 /// Paths that `console.open_metrics` can open to clients that have not signed in.
@@ -255,5 +271,23 @@ mod tests {
         let fields = Fields::parse(b"name=a%20b&form_key=k&back=%2F&size_bytes=1G");
         assert_eq!((fields.get("name"), fields.get("none")), ("a b", ""));
         assert_eq!(fields.request().collect::<Vec<_>>(), [("name", "a b"), ("size_bytes", "1G")]);
+    }
+
+    #[test]
+    fn a_request_through_a_proxy_is_not_local() {
+        let is_local = |version, all: &[(&'static str, &str)]| {
+            let headers = all
+                .iter()
+                .map(|(name, value)| (header::HeaderName::from_static(name), value.parse().unwrap()));
+            !is_proxied(version, &headers.collect())
+        };
+        let own = ("host", "127.0.0.1:3262");
+        assert!(is_local(Version::HTTP_11, &[own]) && is_local(Version::HTTP_11, &[("host", "localhost")]));
+        assert!(
+            !is_local(Version::HTTP_10, &[own]) && !is_local(Version::HTTP_11, &[("host", "san.example")])
+        );
+        for name in ["forwarded", "via", "x-forwarded-for", "x-real-ip"] {
+            assert!(!is_local(Version::HTTP_11, &[own, (name, "192.0.2.9")]), "{name}");
+        }
     }
 }

@@ -65,8 +65,6 @@ kinds! {
     DiskOutOfService = ("disk-out-of-service", "redundancy", Other),
     /// A disk in service is failing.
     DiskFailing = ("disk-failing", "redundancy", Other),
-    /// A node cannot read the health of some devices.
-    DiskHealthUnknown = ("disk-health-unknown", "other", None),
     /// A node's disks have lost writes that they had confirmed.
     DiskCacheLost = ("disk-cache-lost", "redundancy", None),
     /// Encryption is configured, but some disks are unencrypted.
@@ -168,8 +166,12 @@ kinds! {
     PolicyOverridden = ("policy-overridden", "replication", None),
     /// The disks of one machine are not replicated as one group.
     MachineSplit = ("machine-split", "replication", None),
+    /// A node cannot read the health of some devices.
+    DiskHealthUnknown = ("disk-health-unknown", "other", None),
     /// Volumes have no snapshot schedule, retention window or replication.
     Unprotected = ("unprotected", "snapshots", Other),
+    /// A pair has volumes that are stored on one node only.
+    NotMirrored = ("not-mirrored", "redundancy", Other),
     /// A node cannot decrypt a host's CHAP secrets.
     ChapUnreadable = ("chap-unreadable", "paths", Other),
     /// The configuration needs more memory than the machine has.

@@ -151,7 +151,7 @@ pub fn shedding_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
         .max(nearly_full_bytes(Headroom { capacity_bytes, free_bytes: 0 }))
 }
 
-/// The usage of a quota from which a volume with `data_bytes` shortens its window. That is always before the window would be closed.
+/// The usage of a quota from which a volume with `data_bytes` thins its window. That is always before the window would be shortened.
 pub fn shedding_quota_bytes(quota_bytes: u64, data_bytes: u64) -> u64 {
     let closing_bytes = quota_bytes.saturating_sub(room_for_window(data_bytes));
     let margin_bytes = (closing_bytes.saturating_sub(data_bytes) / 4).min(quota_bytes / 100);
@@ -217,7 +217,7 @@ mod tests {
     use super::{choose, room_for_window, shedding_quota_bytes};
 
     #[test]
-    fn a_window_is_shortened_before_its_quota_closes_it() {
+    fn a_window_is_thinned_before_its_quota_shortens_it() {
         const PERCENT: u64 = 100 << 20;
         assert_eq!(shedding_quota_bytes(100 * PERCENT, 50 * PERCENT), 95 * PERCENT);
         for data_bytes in [70, 80, 90, 93].map(|percent| percent * PERCENT) {

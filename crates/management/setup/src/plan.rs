@@ -121,7 +121,7 @@ fn node_on_this_machine(form: &Fields, given: &LocalArguments) -> Result<LocalAr
     disks::check(&[&disk[..], &fast_disk, &spare].concat())
         .map_err(|error| invalid(&message!("setup-disks"), error))?;
     let parity = match form.get("parity") {
-        "" => given.parity.unwrap_or(1 + u8::from(parity::is_double_recommended_for(&disk))),
+        "" => given.parity.unwrap_or_else(|| parity::default_for(&disk)),
         "1" => 1,
         _ => 2,
     };

@@ -17,8 +17,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_disk::encrypted::record::RecordError;
 use gemel_message::{Message, message};
-use gemel_node::config::{Config, PoolConfig};
-use gemel_node::parity;
+use gemel_node::config::Config;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_names::only_on;
 use gemel_peer::quorum;
@@ -49,7 +48,7 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
         )
         .into());
     }
-    let warning = layout_warning(&config) + &parity_advice(&config.pool);
+    let warning = layout_warning(&config);
     // Without force, disks that hold anything are refused anyway.
     if force
         && config.pair.is_some()
@@ -68,17 +67,6 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
         "{warning}formatted {} disks; gemeld can be started",
         config.pool.disks.len() + config.pool.fast_disks.len()
     ))
-}
-
-/// A line that recommends double parity, if the disks call for it and the configuration makes no choice; otherwise empty.
-fn parity_advice(pool: &PoolConfig) -> String {
-    match pool.parity.is_none() && parity::is_double_recommended_for(&pool.disks) {
-        true => {
-            "the pool gets single parity. Double parity (pool.parity = 2) is recommended for these disks\n"
-                .to_owned()
-        }
-        false => String::new(),
-    }
 }
 
 /// A line that says so if the configuration lists other tiers than the node's last pool had; otherwise empty. Disks that

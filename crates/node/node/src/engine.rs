@@ -140,9 +140,8 @@ pub enum Request {
     /// against the given time.
     DropSnapshot(VolumeId, Version, u64, Reply<()>),
     /// Take a recovery point of a volume that this node serves, at the given time if one is due, and if the volume was
-    /// written since the last one. The versions are those that clones need. Returns true, and takes none, if there is
-    /// no space for recovery points or a write has been refused for lack of space since the last request.
-    TakeRecoveryPoint(VolumeId, Option<u64>, Vec<Version>, Reply<bool>),
+    /// written since the last one. The versions are those that clones need. It is taken unless space is exhausted.
+    TakeRecoveryPoint(VolumeId, Option<u64>, Vec<Version>, Reply<WindowSpace>),
     /// Delete surplus recovery points, except for the given versions. Returns how many were deleted.
     DropRecoveryPoints(VolumeId, PruneRule, Vec<Version>, Reply<usize>),
     /// List the recovery points in the retention window of a volume that this node serves, oldest first.
@@ -281,6 +280,16 @@ impl Request {
 /// The usual reason of a [`Request::HandOver`].
 pub fn moved_by_administrator() -> Message {
     message!("move-reason-administrator")
+}
+
+/// The space for a volume's recovery points.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WindowSpace {
+    Sufficient,
+    /// What is free is within the margin for hosts' writes, and has halved this many times since it got there.
+    Lacking(u32),
+    /// A write has been refused since the last request, or there would be no room for a window even without its recovery points.
+    Exhausted,
 }
 
 /// The result of [`Request::CopyInherited`].

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use gemel_message::{Message, message};
 
-/// Whether to recommend double parity for these disks. With many or large ones, a second failure or a bad block during a
-/// rebuild is likely enough to plan for.
-pub fn is_double_recommended_for(disks: &[PathBuf]) -> bool {
+/// The parity disks of a new pool on these disks, unless the administrator chooses. With many or large ones, a second failure or
+/// a bad block during a rebuild is likely enough to plan for.
+pub fn default_for(disks: &[PathBuf]) -> u8 {
     let size =
         |path: &PathBuf| File::open(path).and_then(|mut disk| disk.seek(SeekFrom::End(0))).unwrap_or(0);
-    is_double_recommended(disks.len(), disks.iter().map(size).min().unwrap_or(0))
+    1 + u8::from(is_double_recommended(disks.len(), disks.iter().map(size).min().unwrap_or(0)))
 }
 
 fn is_double_recommended(count: usize, min_bytes: u64) -> bool {

@@ -59,6 +59,10 @@ impl Restrictions {
             replication.is_some_and(|replication| replication.is_read_only()) && pinned.is_none();
         let is_leaving = state.is_closed_by_switch(record.id);
         let is_closed = record.is_being_imported() || record.is_deleted() || has_no_point || is_leaving;
-        Self { is_closed, is_read_only: state.is_replica(record.id) || is_leaving, pinned }
+        Self {
+            is_closed,
+            is_read_only: state.is_replica(record.id) || is_leaving || state.is_outdated(record.id),
+            pinned,
+        }
     }
 }

@@ -48,6 +48,9 @@ pub enum RescueError {
         "volume {volume} has no snapshot or recovery point {wanted}; `gemeld rescue inspect --quick` lists them"
     )]
     NoSuchSnapshot { volume: String, wanted: String },
+    /// A time could be local or in UTC.
+    #[error("{0}")]
+    AmbiguousTime(String),
     /// Neither a label nor the map gives the volume's size.
     #[error(
         "the size of volume {0} is not recorded, and its damaged map does not show it: give it with --size"

@@ -146,6 +146,10 @@ fn snapshot_of(volume: &Volume, wanted: &str) -> Result<Snapshot, RescueError> {
     };
     // An earlier snapshot of the same name is a deleted one that a clone needs.
     let named = volume.snapshots.iter().rfind(|snapshot| snapshot.name == wanted).cloned();
+    if named.is_none() && time::parse(wanted, DefaultTime::End).is_ok() {
+        time::parse_unambiguous(wanted, DefaultTime::End)
+            .map_err(|why| RescueError::AmbiguousTime(why.to_string()))?;
+    }
     named
         .or_else(at_time)
         .ok_or_else(|| RescueError::NoSuchSnapshot { volume: volume.name(), wanted: wanted.to_owned() })

@@ -103,6 +103,14 @@ pub fn current() -> Option<Intent> {
     CURRENT.try_with(|current| Some(current.as_ref()?.0)).ok().flatten()
 }
 
+/// Runs `work` as with `--accept-loss`, if the user has confirmed its losses in another way.
+pub fn accepting_loss_if<F: Future>(is_confirmed: bool, work: F) -> impl Future<Output = F::Output> {
+    let accepting = |(intent, stop): (Intent, _)| {
+        (Intent { accepts_loss: intent.accepts_loss || is_confirmed, ..intent }, stop)
+    };
+    CURRENT.scope(CURRENT.try_with(Clone::clone).ok().flatten().map(accepting), work)
+}
+
 /// Runs `work` for a caller who may know only of the volumes with this label. The other node is told so.
 pub fn within_scope<F: Future>(label: String, work: F) -> impl Future<Output = F::Output> {
     SCOPE.scope(label, work)

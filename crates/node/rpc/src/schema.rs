@@ -215,7 +215,8 @@ fn number(name: &str, text: &str) -> Result<u64, gemel_message::Message> {
         return Ok(super::time::parse_duration(text)?.as_secs());
     }
     if name.ends_with("_ms") && !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        let time = super::time::parse(text, super::time::DefaultTime::End)?;
+        let parse = if name == "at_ms" { super::time::parse_unambiguous } else { super::time::parse };
+        let time = parse(text, super::time::DefaultTime::End)?;
         let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         return u64::try_from(since.as_millis()).map_err(gemel_message::Message::plain);
     }
@@ -255,7 +256,7 @@ mod tests {
         assert_eq!(to.unwrap(), r#"{"alert":{"mail":{"to":["a@x","b@x"]},"severity":"error"}}"#);
         let until = json("CreateSnapshotRequest", &[("protected_until_ms", "1970-01-02")]);
         assert_eq!(until.unwrap(), r#"{"protected_until_ms":172799000}"#);
-        for at in ["1970-01-02T00:01", "1970-01-02T00:01:00"] {
+        for at in ["1970-01-02T00:01Z", "1970-01-02T01:01:00+01:00"] {
             assert_eq!(json("CloneVolumeRequest", &[("at_ms", at)]).unwrap(), r#"{"at_ms":86460000}"#);
         }
         let window = json("SetRetentionWindowRequest", &[("volume", "v"), ("seconds", "8h")]);

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use gemel_message::{Message, message};
+use jiff::tz::TimeZone;
 
 /// The last millisecond that RFC 3339 can represent: the end of the year 9999.
 const LAST_MS: u64 = 253_402_300_799_999;
@@ -61,6 +62,40 @@ pub fn parse(text: &str, day: DefaultTime) -> Result<SystemTime, Message> {
         .ok_or_else(|| message!("value-not-a-date", text = text.escape_debug()))
 }
 
+/// Like [`parse`], for the time of a restore. That needs its zone, unless this machine's clock shows UTC at that time.
+///
+/// # Errors
+/// A message with an example, or with both readings of the time.
+pub fn parse_unambiguous(text: &str, day: DefaultTime) -> Result<SystemTime, Message> {
+    parse_in(&TimeZone::system(), text, day)
+}
+
+fn parse_in(zone: &TimeZone, text: &str, day: DefaultTime) -> Result<SystemTime, Message> {
+    let time = parse(text, day)?;
+    let Some(stamp) = jiff::Timestamp::try_from(time).ok().filter(|_| !has_zone(text)) else {
+        return Ok(time);
+    };
+    let typed = TimeZone::UTC.to_datetime(stamp);
+    // The clock shows an hour twice when summer time ends.
+    let readings = [zone.to_ambiguous_timestamp(typed).earlier(), zone.to_ambiguous_timestamp(typed).later()];
+    let others = readings.into_iter().flatten().filter(|reading| *reading != stamp);
+    let mut local = Vec::from_iter(
+        others.map(|reading| reading.display_with_offset(zone.to_offset(reading)).to_string()),
+    );
+    local.dedup();
+    match local.is_empty() {
+        true => Ok(time),
+        false => Err(message!("value-time-without-zone", local = local.join(" / "), utc = stamp.to_string())),
+    }
+}
+
+/// Whether a time that [`parse`] accepts ends with `Z`, `UTC` or an offset.
+pub fn has_zone(text: &str) -> bool {
+    let text = text.trim().to_ascii_uppercase();
+    text.ends_with(['Z', 'C'])
+        || text.split_once(['T', ' ']).is_some_and(|(_, time)| time.contains(['+', '-']))
+}
+
 fn parse_normalized(text: &str, day: DefaultTime) -> Option<SystemTime> {
     let text = text.strip_suffix("UTC").or_else(|| text.strip_suffix('Z')).unwrap_or(text).trim_end();
     let whole_day = if day == DefaultTime::Start { "00:00:00" } else { "23:59:59" };
@@ -94,7 +129,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, Message> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DefaultTime, parse, parse_duration};
+    use super::{DefaultTime, TimeZone, parse, parse_duration, parse_in};
 
     #[test]
     fn dates_are_read_as_people_type_them() {
@@ -121,6 +156,31 @@ mod tests {
         }
         assert!(parse_duration("5").unwrap_err().contains("15min"));
         assert_eq!(parse_duration("7 Days"), parse_duration("7d"));
+    }
+
+    #[test]
+    fn the_time_of_a_restore_needs_a_zone_outside_utc() {
+        let [paris, london] = ["CET-1CEST,M3.5.0,M10.5.0/3", "GMT0BST,M3.5.0/1,M10.5.0"]
+            .map(|rule| TimeZone::posix(rule).unwrap());
+        let read = |zone, text| parse_in(zone, text, DefaultTime::Start);
+        for (zone, text, readings) in [
+            (&paris, "2027-01-31 13:00", &["2027-01-31T13:00:00+01:00", "2027-01-31T13:00:00Z"][..]),
+            (&paris, "2027-01-31", &["2027-01-31T00:00:00+01:00"]),
+            (&paris, "2027-10-31T02:30", &["T02:30:00+02:00", "T02:30:00+01:00", "T02:30:00Z"]),
+            (&london, "2027-07-31 13:00", &["T13:00:00+01:00"]),
+        ] {
+            let refusal = read(zone, text).unwrap_err();
+            assert!(readings.iter().all(|reading| refusal.contains(reading)), "{refusal}");
+        }
+        for (zone, text) in [
+            (&paris, "2027-01-31T13:00:00Z"),
+            (&paris, "2027-01-31 13:00 utc"),
+            (&paris, "2027-01-31T14:00:00+01:00"),
+            (&paris, "2027-01-31 8:00 -05"),
+            (&london, "2027-01-31 13:00"),
+        ] {
+            assert_eq!(read(zone, text), parse("2027-01-31 13:00", DefaultTime::Start), "{text}");
+        }
     }
 
     #[test]

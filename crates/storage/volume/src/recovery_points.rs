@@ -43,8 +43,10 @@ pub enum PruneRule {
     All,
     /// Those not needed to recover to this time (Unix milliseconds) or later.
     Before(u64),
-    /// Every second point in the older half, to free space.
+    /// Every second point in the older half, to bound their number.
     EverySecond,
+    /// All but at most this many, spread over the window. The oldest and the newest stay.
+    Beyond(usize),
     /// Of the points that a replica lacks and would receive one by one, all but an evenly spaced subset.
     Lacked {
         /// The replica is in sync up to this version. Points that it covers are kept.
@@ -169,6 +171,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 }
                 points[..first.unwrap_or(0)].to_vec()
             }
+            PruneRule::Beyond(most) => surplus_points(&points, most),
             PruneRule::EverySecond if shared.cuts.has_joined() => {
                 surplus_points(&points[..points.len() / 2], points.len() / 4)
             }
@@ -300,6 +303,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let durable = self.settle(vec![BlockWrite::Snapshot { record: record.into() }], lock);
         shared.cuts.note_current(self.latest_version());
         shared.cuts.is_unsettled.set(true);
+        shared.space_wait.rearm();
         // After a gap, take the next point even if nothing was written.
         let version = if times.begins_gap() { Version::default() } else { self.latest_version() };
         let last = Some(RecoveryPoint { version, times: RecoveryPointTimes { kept_since_unix_ms, ..times } });

@@ -65,6 +65,11 @@ impl<S: BlockStore + 'static> Volume<S> {
         self.shared.space_wait.poll(self.shared.services.runtime.now())
     }
 
+    /// Lets writes that lack space wait, as [`Self::poll_starved`] does, for a caller that learns of them otherwise.
+    pub fn expect_relief(&self) {
+        self.shared.space_wait.polled_at.set(Some(self.shared.services.runtime.now()));
+    }
+
     /// Runs `work`, and repeats it while it lacks space that may be freed. It must hold no locks in between.
     pub(super) async fn with_space<T>(
         &self,

@@ -436,8 +436,8 @@ fn a_resync_ends_although_the_snapshots_change_faster_than_it_copies_a_chunk() {
 }
 
 #[test]
-fn forwarding_resumes_in_a_term_and_ends_in_time_over_a_lossy_link() {
-    for seed in [32, 103_543_138] {
+fn commands_are_answered_in_time_after_a_resumed_term_over_a_lossy_link_and_by_nvme() {
+    for seed in [32, 103_543_138, 1280] {
         run(seed).unwrap();
     }
 }

@@ -95,6 +95,19 @@ impl ControlState {
         entries.into_iter().flat_map(names).collect()
     }
 
+    /// A volume, and an initiator that may only read it now but may write to it in `after`.
+    pub fn first_new_writer(&self, after: &Self) -> Option<(VolumeName, String)> {
+        self.live_volumes().filter(|record| !record.read_only.is_empty()).find_map(|record| {
+            let (old, new) = (self.write_access(record), after.write_access(after.volume_by_id(record.id)?));
+            let may_write =
+                |rules: &BTreeMap<String, bool>, name: &str| rules.get(name).or(rules.get(EVERYONE)).copied();
+            let mut names = old.keys().chain(new.keys());
+            let name = names
+                .find(|name| (may_write(&old, name), may_write(&new, name)) == (Some(false), Some(true)))?;
+            Some((record.name.clone(), name.clone()))
+        })
+    }
+
     /// The hosts for which an administrator has accepted that they reach only one node.
     pub fn accepted_single_paths(&self) -> impl Iterator<Item = &AllowedInitiator> {
         self.accepted_single_paths.iter()

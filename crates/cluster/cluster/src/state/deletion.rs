@@ -80,6 +80,7 @@ impl ControlState {
         deleted_unix_ms: u64,
     ) -> Result<Outcome, Rejection> {
         let id = self.check_deletable(name, force)?;
+        self.retire_target(id, force);
         self.purge(id, deleted_unix_ms);
         Ok(Outcome::VolumeDeleted { id })
     }
@@ -90,7 +91,9 @@ impl ControlState {
         force: bool,
         deleted_unix_ms: u64,
     ) -> Result<Outcome, Rejection> {
-        self.mark_deleted(self.check_deletable(name, force)?, deleted_unix_ms)?;
+        let id = self.check_deletable(name, force)?;
+        self.retire_target(id, force);
+        self.mark_deleted(id, deleted_unix_ms)?;
         Ok(Outcome::Changed)
     }
 

@@ -7,10 +7,11 @@
 //! To add a format, raise [`NEWEST_FORMAT`] and the newest control version, and list its commands in `Command::format`.
 //! What formats before [`BASE_FORMAT`] did differently is in `legacy.rs`.
 
+use super::replication::ReplicationCommand;
 use super::{Command, ControlState, Outcome, Rejection, legacy};
 
 /// The newest format that this release supports.
-pub const NEWEST_FORMAT: u32 = 23;
+pub const NEWEST_FORMAT: u32 = 24;
 
 /// The format of 1.1.0, which every member supports. A state in an older one takes only the commands that keep its volumes
 /// served and its members complete.
@@ -74,6 +75,11 @@ impl Command {
         legacy::format_of_essential(self).unwrap_or_else(|| match self {
             Self::RaiseFormat { format } => *format,
             Self::Batch(commands) => commands.iter().map(Self::format).fold(BASE_FORMAT, u32::max),
+            Self::Replicate(ReplicationCommand::Swap(changes))
+                if changes.values().flat_map(|(_, new)| new).any(|new| !new.standing().is_current()) =>
+            {
+                24
+            }
             _ => BASE_FORMAT,
         })
     }

@@ -41,6 +41,8 @@ pub(super) enum Rule {
     ForcedRevision,
     /// A volume's catalogue entry follows it to another remote.
     MovedEntries,
+    /// No new volume gets the target name of one that was deleted by force.
+    RetiredTargets,
 }
 
 impl Rule {
@@ -51,6 +53,7 @@ impl Rule {
             Self::DeferredDeletion | Self::OriginOfEmptyClone => 21,
             Self::RedoneMirroring | Self::CompressedClones | Self::IdleVolumesCountByData => 22,
             Self::MigrationOnNewPool | Self::ForcedRevision | Self::MovedEntries => 23,
+            Self::RetiredTargets => 24,
         }
     }
 }

@@ -153,6 +153,9 @@ pub struct ControlState {
     formatting: BTreeSet<VolumeId>,
     #[serde(default, skip_serializing_if = "is_zero")]
     compression: compression::Compression,
+    /// The target names of volumes that were deleted by force, oldest first. Their hosts may still try to log in.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    retired_targets: Vec<crate::name::VolumeName>,
 }
 
 impl ControlState {

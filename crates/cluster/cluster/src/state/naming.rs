@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::legacy::Rule;
 use super::volume::VolumeRecord;
 use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{MAX_VOLUME_NAME_BYTES, VolumeName, target_name};
@@ -32,13 +33,27 @@ impl ControlState {
             .unwrap_or_default()
     }
 
-    /// Gives a new volume another target name, with a number, if a renamed volume still uses the one that it would get.
+    /// Gives a new volume another target name, with a number, if the one that it would get is retired or in use.
     pub(super) fn choose_target(&self, record: &mut VolumeRecord) {
-        let is_free =
-            |suffix: &VolumeName| self.volumes.called(suffix).all(|other| other.target_suffix() != suffix);
+        let is_free = |suffix: &VolumeName| {
+            !self.retired_targets.contains(suffix)
+                && self.volumes.called(suffix).all(|other| other.target_suffix() != suffix)
+        };
         if !is_free(record.target_suffix()) {
             record.target = numbered_names(&record.name, "", record.id).find(is_free);
         }
+    }
+
+    /// Keeps new volumes from getting the target name of one that is deleted by force.
+    pub(super) fn retire_target(&mut self, id: VolumeId, is_forced: bool) {
+        let is_needed = is_forced && !self.predates(Rule::RetiredTargets);
+        let record = self.volume_by_id(id).filter(|record| is_needed && !record.access.is_empty());
+        let Some(suffix) = record.map(|record| record.target_suffix().clone()) else { return };
+        self.retired_targets.retain(|other| *other != suffix);
+        if self.retired_targets.len() == MAX_RETIRED_TARGETS {
+            self.retired_targets.remove(0);
+        }
+        self.retired_targets.push(suffix);
     }
 
     pub(super) fn rename_volume(
@@ -115,5 +130,6 @@ pub(super) fn is_label(key: &str, value: &str) -> bool {
 
 pub(super) const MAX_DESCRIPTION_CHARS: usize = 256;
 pub(super) const MAX_LABELS: usize = 16;
+const MAX_RETIRED_TARGETS: usize = 1024;
 const MAX_KEY_BYTES: usize = 63;
 const MAX_VALUE_CHARS: usize = 128;

@@ -72,6 +72,28 @@ pub struct SourceState {
     pub is_sent: bool,
     /// The last cut that the remote has in full.
     pub last: Option<Cut>,
+    /// Since format 24.
+    #[serde(skip_serializing_if = "Standing::is_current")]
+    pub standing: Standing,
+}
+
+/// Whether a source is still the copy in use. Only a start of its whole site puts that in question, so a remote alone cannot stop
+/// hosts that are running.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Standing {
+    #[default]
+    Current,
+    /// The site has started, and the remote has not answered since.
+    Unconfirmed,
+    /// Its first answer was that the replica is promoted. Hosts may not write.
+    Outdated,
+}
+
+impl Standing {
+    pub fn is_current(&self) -> bool {
+        *self == Self::Current
+    }
 }
 
 /// A snapshot of a group's volumes at the source.
@@ -166,6 +188,11 @@ impl Replication {
         if let ReplicationRole::Replica(replica) = &self.role { Some(replica) } else { None }
     }
 
+    /// The standing of a source. Other roles have the default.
+    pub fn standing(&self) -> Standing {
+        self.source().map(|source| source.standing).unwrap_or_default()
+    }
+
     /// Whether the two volumes are replicated at one cut.
     pub fn is_in_group_with(&self, other: &Self) -> bool {
         self.group == other.group
@@ -224,6 +251,11 @@ impl ControlState {
     /// Whether a volume is a replica that has not been promoted.
     pub fn is_replica(&self, volume: VolumeId) -> bool {
         self.replication(volume).is_some_and(Replication::is_read_only)
+    }
+
+    /// Whether a volume is a source that hosts may not write to, because its replica was promoted.
+    pub fn is_outdated(&self, volume: VolumeId) -> bool {
+        self.replication(volume).is_some_and(|own| own.standing() == Standing::Outdated)
     }
 
     pub(super) fn replicate(&mut self, command: ReplicationCommand) -> Result<Outcome, Rejection> {

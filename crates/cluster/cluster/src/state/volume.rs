@@ -233,6 +233,9 @@ impl ControlState {
 
     /// Adds a record from [`Self::new_record`]. A deleted volume gives up its name for it.
     pub(super) fn add_volume(&mut self, mut record: VolumeRecord) -> Outcome {
+        if self.retired_targets.contains(record.target_suffix()) {
+            self.choose_target(&mut record);
+        }
         self.free_name(&record.name, record.target_suffix());
         if self.predates(Rule::DeletedVolumesStay) {
             self.make_room_for(&record);

@@ -3,7 +3,7 @@
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 /// The protection of a pool.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct PoolProtection {
     /// Whether it has a key file.
     pub is_encrypted: bool,

@@ -195,7 +195,7 @@ impl Call for messages::SetRoomRequest {
 impl Call for messages::ShutdownNodeRequest {
     const ROUTES: &[Route] = &[post("/nodes/{node}/shutdown")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PURPOSE: Option<Purpose> = Some(Purpose::STOPS_NODE);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node shutdown {}{}", self.node, forced(self.force)))
@@ -220,7 +220,11 @@ impl Call for messages::ShutdownNodeRequest {
                     return Err(refused(gemel_message::message!("shutdown-without-successor", volumes)));
                 }
             }
-            service.control.operation.approve_shutdown(&message).await?;
+            // Nothing may keep a forced stop waiting for the other node's facts.
+            if !(message.force || message.cluster) || gemel_rpc::intent::is_dry_run() {
+                let approval = service.control.operation.approve_shutdown(&message);
+                gemel_rpc::intent::accepting_loss_if(message.force, approval).await?;
+            }
             service.control.operation.shutdown(&message)?;
             Ok(messages::ShutdownNodeResponse { last_path_hosts })
         };

@@ -8,6 +8,7 @@ use super::{ManagementService, failed_precondition, internal, invalid_name, stat
 use gemel_cluster::name::NodeName;
 use gemel_message::{ToMessage, argument, message};
 use gemel_peer::backup::Backup;
+use gemel_peer::joining::protection::PoolProtection;
 use gemel_peer::joining::service::JoinServiceError;
 use gemel_peer::joining::token_store::DEFAULT_VALIDITY;
 use gemel_rpc::error;
@@ -25,8 +26,17 @@ impl ManagementService {
         self.check_not_rotating()?;
         let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;
         let backup = self.control.core.look(|state| Backup::new(state, join_service.members(), &authority));
-        let contents =
-            backup.and_then(|backup| backup.encode()).map_err(|error| internal(argument!(error)))?;
+        let is_encrypted = self.control.config.pool.key_file.is_some();
+        let protection = PoolProtection {
+            is_encrypted,
+            has_double_parity: self.control.data_plane.outlook().parity[0] == 2,
+        };
+        let contents = backup
+            .and_then(|mut backup| {
+                backup.protection = protection;
+                backup.encode()
+            })
+            .map_err(|error| internal(argument!(error)))?;
         Ok(messages::Backup { contents })
     }
 
@@ -81,7 +91,10 @@ impl ManagementService {
             error::status(category, cause.to_message())
         })?;
         self.control.members.note_token(&name);
+        let [parity, fast_parity] = self.control.data_plane.outlook().parity;
         Ok(messages::JoinToken {
+            parity,
+            fast_tier: fast_parity > 0,
             name: name.to_string(),
             kind: token.kind.to_string(),
             token: token.to_string(),

@@ -268,6 +268,22 @@ impl ManagementService {
     pub(crate) fn reachable_others(&self) -> impl Iterator<Item = NodeName> {
         self.names_of_others().filter(|node| self.control.core.is_reachable(node))
     }
+
+    /// Whether the other node has been running for longer than this one.
+    pub(crate) async fn has_older_node(&self) -> bool {
+        let Some(other) = self.names_of_others().next() else { return false };
+        let mut theirs = None;
+        for _ in 0..5 {
+            theirs = self.ask(&other, messages::GetStatusRequest {}).await;
+            if theirs.is_some() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(400)).await;
+        }
+        let nodes = theirs.map(|status| status.into_inner().nodes).unwrap_or_default();
+        let own_seconds = self.control.monitor.uptime().as_secs();
+        nodes.iter().any(|node| node.name == other.as_str() && node.uptime_seconds > own_seconds)
+    }
 }
 
 /// Forwards a request to `other`, or else runs it here.

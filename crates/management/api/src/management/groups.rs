@@ -139,7 +139,10 @@ async fn clone_here(
     let control = &service.control;
     let clones = planned_clones(&control.core.state(), &request)?;
     let names = Vec::from_iter(clones.iter().map(|clone| clone.name.to_string()));
-    control.groups.clone_all(clones, moment(service, &request), (*service.others).clone()).await?;
+    control
+        .groups
+        .clone_all(clones, moment(service, &request), &request.selected_by, (*service.others).clone())
+        .await?;
     let mut volumes = Vec::new();
     for name in &names {
         let volume = control.volumes.volume(name).await?;

@@ -220,7 +220,8 @@ impl Call for messages::AllowAccessRequest {
     const PURPOSE: Option<Purpose> = Some(Purpose::SETS_ACCESS);
 
     fn audit(&self) -> Option<String> {
-        let options = [flag(self.read_only, "read-only"), option("lun", &self.lun), forced(self.force)];
+        let mode = flag(self.read_only.is_some(), if self.read_only() { "read-only" } else { "read-write" });
+        let options = [mode, option("lun", &self.lun), forced(self.force)];
         audited(format!("access allow {} {}{}", self.volume, self.initiator, options.concat()))
     }
 
@@ -245,7 +246,7 @@ impl Call for messages::AllowAccessRequest {
             if let Some((volume, snapshot)) = message.volume.split_once('@') {
                 let export =
                     service.control.volumes.export_snapshot(volume, snapshot, &message.initiator).await?;
-                (message.volume, message.read_only) = (export.to_string(), true);
+                (message.volume, message.read_only) = (export.to_string(), Some(true));
             }
             if let Err(refusal) = service.control.hosts.allow_access(message.clone()).await {
                 // The refusal says more than a failure to clean up.

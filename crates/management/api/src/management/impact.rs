@@ -5,6 +5,7 @@ use futures::future::BoxFuture;
 use super::*;
 use crate::calls::Calls;
 use gemel_control::control::gate::silent_nodes;
+use gemel_model::conditions::nodes::pool_differences;
 use gemel_model::facts::Facts;
 use gemel_model::impact::Change;
 
@@ -19,7 +20,15 @@ impl Call for messages::ListNoticesRequest {
             notices.extend(
                 theirs.unwrap_or_default().notices.into_iter().filter(|notice| !notice.node.is_empty()),
             );
-            notices.extend(pool.and_then(|pool| service.control.monitor.parity_notice(&pool)));
+            if let Some(other) = pool
+                && let Ok(Ok(own)) = tokio::time::timeout(
+                    super::forwarding::PEER_QUERY_TIMEOUT,
+                    service.control.disks.look_at_pool(),
+                )
+                .await
+            {
+                notices.extend([pool_differences(&own, &other), pool_differences(&other, &own)].concat());
+            }
         }
         answer(Ok(messages::ListNoticesResponse { notices }))
     }

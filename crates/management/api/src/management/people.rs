@@ -149,7 +149,8 @@ impl Call for messages::RemoveUserRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        done(service.control.users.remove_user(&request.into_inner().name).await)
+        let keeps_one = needs_user(&request);
+        done(service.control.users.remove_user(&request.into_inner().name, keeps_one).await)
     }
 }
 
@@ -163,7 +164,8 @@ impl Call for messages::SetUserRoleRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.users.set_user_role(request.into_inner()).await)
+        let keeps_one = needs_user(&request);
+        answer(service.control.users.set_user_role(request.into_inner(), keeps_one).await)
     }
 }
 
@@ -257,4 +259,13 @@ mod tests {
         let request = messages::CreateApiTokenRequest { user, name, role, ..Default::default() };
         assert_eq!(request.audit().as_deref(), Some("user token create anne backup --role viewer"));
     }
+}
+
+/// Whether the caller's interface is of no use without an administrator among the users. The command line needs none.
+fn needs_user<T>(request: &Request<T>) -> bool {
+    use gemel_control::actor::{Actor, CallSource};
+    request
+        .extensions()
+        .get::<Actor>()
+        .is_some_and(|actor| matches!(actor.way, CallSource::Console | CallSource::Script))
 }

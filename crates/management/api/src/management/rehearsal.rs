@@ -277,7 +277,7 @@ async fn create_clones(
         });
         Ok(make_way(state, &selection, &planned)?.into_iter().chain(record).collect())
     });
-    control.groups.clone_all_after(prelude, clones, Moment::Named, (*service.others).clone()).await?;
+    control.groups.clone_all_after(prelude, clones, Moment::Named, &[], (*service.others).clone()).await?;
     // The clones exist whatever the answer.
     let _ = service.confirm_on_other(None).await;
     Ok(())

@@ -138,6 +138,13 @@ impl Site for NodeSite {
         self.control.snapshots.clocks()
     }
 
+    async fn is_first_to_start(&self) -> bool {
+        while self.control.core.refresh().await.is_err() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        !self.service.has_older_node().await
+    }
+
     fn minute_of_day(&self) -> u32 {
         let now = jiff::ZonedDateTime::now();
         now.hour() as u32 * 60 + now.minute() as u32

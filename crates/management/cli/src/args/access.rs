@@ -14,9 +14,12 @@ pub enum AccessVerb {
         /// 'host:NAME', 'group:NAME', the iSCSI name of an initiator, or '*' for all initiators.
         #[arg(value_name = "IQN")]
         initiator: String,
-        /// Allow reading only. Without this option, an existing read-only entry becomes writable.
+        /// Allow reading only.
         #[arg(long)]
         read_only: bool,
+        /// Allow writing, also to an initiator that may only read so far. By default, an existing entry keeps its mode.
+        #[arg(long, conflicts_with = "read_only")]
+        read_write: bool,
         /// Present the volume in the target of the host or group, as this LUN. 'none' goes back to the volume's own target.
         #[arg(long, value_name = "auto|N|none")]
         lun: Option<String>,

@@ -38,9 +38,9 @@ pub enum AlertChannel {
         /// Recipient addresses.
         #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', required = true)]
         to: Vec<String>,
-        /// Connection security.
-        #[arg(long, default_value = "starttls")]
-        security: MailProtection,
+        /// Connection security (default: starttls).
+        #[arg(long)]
+        security: Option<MailProtection>,
         /// User name, if the server requires authentication.
         #[arg(long, requires = "password_file")]
         user: Option<String>,
@@ -53,10 +53,13 @@ pub enum AlertChannel {
     },
     /// Send alerts as JSON in an HTTP POST request.
     Webhook {
-        /// Webhook URL, starting with http:// or https://.
-        #[arg(long)]
-        url: String,
-        /// File whose first line is a token to send as `Authorization: Bearer`.
+        /// Webhook URL, starting with http:// or https://. Other users of this machine can see it in the command line.
+        #[arg(long, required_unless_present = "url_file")]
+        url: Option<String>,
+        /// File whose first line is the URL, or - for standard input.
+        #[arg(long, value_name = "FILE", conflicts_with = "url")]
+        url_file: Option<PathBuf>,
+        /// File whose first line is a token to send as `Authorization: Bearer`. It needs https://.
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
         /// Severity and schedule.
@@ -68,17 +71,18 @@ pub enum AlertChannel {
 /// Which alerts a recipient gets, and how often.
 #[derive(Debug, Args)]
 pub struct AlertOptions {
-    /// Recipient name (default: 'mail' or 'webhook'). An existing recipient with this name is replaced.
+    /// Recipient name (default: 'mail' or 'webhook'). Give the name of an existing recipient to change it; the settings
+    /// that you omit stay.
     #[arg(long)]
     pub name: Option<String>,
-    /// Minimum severity.
-    #[arg(long, default_value = "warning")]
-    pub severity: AlertSeverity,
-    /// Repeat active alerts at this interval; 0 to never repeat.
-    #[arg(long, value_name = "HOURS", default_value_t = 24)]
-    pub repeat: u32,
+    /// Minimum severity (default: warning).
+    #[arg(long)]
+    pub severity: Option<AlertSeverity>,
+    /// Repeat active alerts at this interval (default: 24); 0 to never repeat.
+    #[arg(long, value_name = "HOURS")]
+    pub repeat: Option<u32>,
     /// Send a daily summary from each node at this time (UTC), even if there are no problems. A missing summary then
-    /// indicates a failure.
+    /// indicates a failure. '' turns it off.
     #[arg(long, value_name = "HH:MM")]
     pub summary: Option<String>,
 }

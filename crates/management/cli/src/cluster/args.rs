@@ -186,7 +186,7 @@ pub struct LocalArguments {
     /// Disk for the pool's fast tier; repeat for each disk.
     #[arg(long, value_name = "PATH", requires = "disk")]
     pub fast_disk: Vec<PathBuf>,
-    /// Parity disks of the pool (default: 1). 2 is recommended from eight disks or 8 TB a disk.
+    /// Parity disks of the pool (default: 2 from eight disks or 8 TB a disk, otherwise 1).
     #[arg(long, requires = "disk", value_parser = clap::value_parser!(u8).range(1..=2))]
     pub parity: Option<u8>,
     /// Encrypt the pool with this key file, which `gemeld key new` creates.

@@ -14,7 +14,6 @@ use super::protection;
 use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::backup::Backup;
-use gemel_peer::joining::protection::PoolProtection;
 use gemel_peer::settings::PeerAddress;
 use gemel_service::small_file;
 
@@ -71,10 +70,12 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Created, CliError> {
     let has_shared_targets = state.shared_targets().next().is_some();
     let authority = backup.authority().map_err(|error| unusable(&error))?;
     let found = InitialCluster { cluster: &backup.cluster, uuid: backup.uuid, authority, state, own, peers };
-    // Surviving disks may be encrypted.
-    let pool =
-        protection::adopt(PoolProtection::default(), local, places.configuration.with_file_name("pool.key"))?;
-    let mut made = init::found(&places, &LocalArguments { key_file: pool.key_file, ..local.clone() }, found)?;
+    let pool = protection::adopt(backup.protection, local, places.configuration.with_file_name("pool.key"))?;
+    let mut made = init::found(
+        &places,
+        &LocalArguments { key_file: pool.key_file, parity: pool.parity, ..local.clone() },
+        found,
+    )?;
     pool.notes.iter().for_each(|note| gemel_service::terminal::notice(note));
     if has_shared_targets {
         gemel_service::terminal::notice(
@@ -122,7 +123,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_restored_onto_encrypted_disks_gets_a_key_file() {
+    fn a_restored_node_gets_a_key_file_if_its_disks_are_encrypted_or_its_pool_was() {
+        check_key_file(b"gemel encrypted\0", false);
+        check_key_file(&[0; 16], true);
+    }
+
+    fn check_key_file(contents: &[u8], was_encrypted: bool) {
         let (place, uuid) = (tempfile::tempdir().unwrap(), ClusterUuid([5; 16]));
         let [file, disk, dir] = ["backup", "disk", "a"].map(|name| place.path().join(name));
         let members = [("a", "192.0.2.1:3261"), ("b", "192.0.2.2:3261"), ("w", "192.0.2.3:3261")]
@@ -130,9 +136,10 @@ mod tests {
         let create = Command::CreateCluster { name: "main".parse().unwrap(), uuid, created_unix_ms: 1 };
         let [a, b] = ["a", "b"].map(|name| Command::AddNode { name: name.parse().unwrap() });
         let state = ControlState::founded([create, a, b]).unwrap();
-        let backup = Backup::new(&state, members.into(), &Authority::create(uuid).unwrap()).unwrap();
+        let mut backup = Backup::new(&state, members.into(), &Authority::create(uuid).unwrap()).unwrap();
+        backup.protection.is_encrypted = was_encrypted;
         keep(&file, &backup.encode().unwrap()).unwrap();
-        std::fs::write(&disk, b"gemel encrypted\0").unwrap();
+        std::fs::write(&disk, contents).unwrap();
         let local = LocalArguments { disk: vec![disk], dir: Some(dir), ..LocalArguments::default() };
         let made = restore(&RestoreArguments { file, name: "a".parse().unwrap(), local }).unwrap();
         let configuration = std::fs::read_to_string(made.configuration).unwrap();

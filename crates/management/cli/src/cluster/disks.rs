@@ -11,21 +11,36 @@ use crate::error::CliError;
 use gemel_node::{parity, unused_disks};
 use gemel_rpc::size::show as show_size;
 
-/// Like [`check`] for both tiers of a pool, which must also be enough for its parity. Recommends double parity on standard
-/// error if the disks call for it and no parity is chosen.
+/// Like [`check`] for both tiers of a pool, which must also be enough for its parity.
 ///
 /// # Errors
 /// [`CliError::Usage`].
 pub(crate) fn check_pool(local: &LocalArguments) -> Result<(), CliError> {
     check(&[&local.disk[..], &local.fast_disk].concat())?;
-    if local.parity.is_none() && parity::is_double_recommended_for(&local.disk) {
-        gemel_service::terminal::notice(
-            "note: double parity is recommended for these disks. Choose it with --parity 2, or with `parity = 2` under [pool] in gemeld.toml before formatting",
-        );
-    }
     let refusal =
-        parity::double_refusal(local.disk.len(), local.fast_disk.len()).filter(|_| local.parity == Some(2));
-    refusal.map_or(Ok(()), |refusal| Err(CliError::Usage(refusal.to_string())))
+        parity::double_refusal(local.disk.len(), local.fast_disk.len()).filter(|_| parity_of(local) == 2);
+    let advice =
+        if local.parity.is_none() { ". To use single parity on these disks, add --parity 1" } else { "" };
+    refusal.map_or(Ok(()), |refusal| Err(CliError::Usage(format!("{refusal}{advice}"))))
+}
+
+/// The parity that a new pool gets. Zero if none is chosen, and the disks may keep the pool that they have.
+pub(crate) fn parity_of(local: &LocalArguments) -> u8 {
+    local
+        .parity
+        .unwrap_or_else(|| if contain_pool(&local.disk) { 0 } else { parity::default_for(&local.disk) })
+}
+
+/// The parity to write to the configuration, which is only one that was chosen or is double.
+pub(crate) fn configured_parity(local: &LocalArguments) -> Option<u8> {
+    local.parity.or(Some(parity_of(local)).filter(|parity| *parity == 2))
+}
+
+/// The options of `gemel cluster join` for a pool with this layout.
+pub(crate) fn join_options(parity: u8, has_fast_tier: bool) -> String {
+    let parity = if parity > 0 { format!(" --parity {parity}") } else { String::new() };
+    let fast = if has_fast_tier { " --fast-disk /dev/disk/by-id/…" } else { "" };
+    format!("{parity}{fast} --disk /dev/disk/by-id/… (repeat for each disk)")
 }
 
 /// Checks that at least one disk is given, and that each exists and is given only once. Their contents are checked when

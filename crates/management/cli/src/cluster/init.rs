@@ -44,6 +44,9 @@ pub struct Created {
     /// The console address to suggest for the other node, if this node's console is reachable over the network.
     #[serde(skip)]
     other_console: Option<SocketAddr>,
+    /// The options that give the other node's pool the layout of this one.
+    #[serde(skip)]
+    other_pool: String,
 }
 
 /// A join token.
@@ -144,6 +147,8 @@ pub fn found(
     made.tokens = tokens(cluster, places, uuid, &own, &peers)?;
     let nodes = std::iter::once(&own).chain(peers.iter().filter(|peer| !peer.witness));
     made.endpoints = nodes.filter_map(|node| node.addresses.first().cloned()).collect();
+    made.other_pool =
+        disks::join_options(disks::parity_of(local_arguments), !local_arguments.fast_disk.is_empty());
     made.other_console = local_arguments.console.and_then(|console| other_console(console, &own, &peers));
     (made.uuid, made.identity) = (Some(uuid.to_string()), Some(places.identity.display().to_string()));
     let members = MembersConfiguration { uuid, own: &own, peers: &peers };
@@ -174,7 +179,7 @@ fn configuration(
         cluster,
         disks,
         fast_disks,
-        parity: arguments.parity,
+        parity: disks::configured_parity(arguments),
         key_file,
         portals,
         console,
@@ -269,6 +274,7 @@ impl Created {
             next: vec![places.format_command(), places.start_command()],
             endpoints: Vec::new(),
             other_console: None,
+            other_pool: String::new(),
         }
     }
 
@@ -281,8 +287,7 @@ impl Created {
             commands(next)
         );
         for Token { name, kind, token } in &self.tokens {
-            let disks =
-                if kind == "node" { " --disk /dev/disk/by-id/… (repeat for each disk)" } else { "" };
+            let disks = if kind == "node" { &self.other_pool } else { "" };
             let console = self.other_console.filter(|_| kind == "node");
             let console = console.map_or_else(String::new, |console| format!(" --console {console}"));
             text += &format!(

@@ -24,7 +24,11 @@ pub(super) fn adopt(
     local: &LocalArguments,
     key_file: PathBuf,
 ) -> Result<PoolSettings, CliError> {
-    let mut own = PoolSettings { key_file: local.key_file.clone(), parity: local.parity, notes: Vec::new() };
+    let mut own = PoolSettings {
+        key_file: local.key_file.clone(),
+        parity: disks::configured_parity(local),
+        notes: Vec::new(),
+    };
     let (has_pool, is_encrypted) =
         (disks::contain_pool(&local.disk), disks::contain_encrypted_pool(&local.disk));
     if own.key_file.is_none() && (other.is_encrypted || is_encrypted) {
@@ -55,6 +59,9 @@ fn create_key(path: &Path) -> Result<(), CliError> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| CliError::Local(format!("cannot create a key: {error}")))?;
     let text = format!("# The key of a gemel pool. Keep a backup elsewhere.\n{}\n", hex::encode(key));
+    path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(|error| {
+        CliError::Local(format!("cannot create the directory of {}: {error}", path.display()))
+    })?;
     write_secret(path, &text).map_err(|error| CliError::Local(error.to_string()))
 }
 

@@ -170,7 +170,7 @@ impl DataPlane {
     }
 
     /// The outlook that came with the last report.
-    pub(crate) fn outlook(&self) -> Arc<PoolOutlook> {
+    pub fn outlook(&self) -> Arc<PoolOutlook> {
         self.outlook.lock().clone()
     }
 

@@ -26,8 +26,15 @@ impl Recipients {
             request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required")))?;
         let name: AlertName = alert.name.parse()?;
         let stored = self.alert_targets().into_iter().find(|(known, _)| *known == name);
-        keep_secrets(&mut alert, stored.as_ref().map(|(_, target)| &target.channel))?;
+        let stored = stored.as_ref().map(|(_, target)| &target.channel);
+        keep_secrets(&mut alert, stored, request.keep_token)?;
         let target = target(alert)?;
+        if request.keep_other && stored.is_some_and(|stored| !is_same_destination(stored, &target.channel)) {
+            return Err(Refusal::Impossible(message!("alert-recipient-exists", name)));
+        }
+        if stored != Some(&target.channel) && sends_token_in_clear(&target.channel) {
+            return Err(Refusal::Invalid(message!("alert-webhook-token-needs-tls")));
+        }
         let shown = match &target.channel {
             Channel::Mail { server, port, to, .. } => {
                 message!("alert-recipient-mail-set", name, to = to.join(", "), server, port)
@@ -70,8 +77,36 @@ impl Recipients {
     }
 }
 
+fn is_same_destination(one: &Channel, other: &Channel) -> bool {
+    match (one, other) {
+        (Channel::Mail { server, to, .. }, Channel::Mail { server: other_server, to: other, .. }) => {
+            server == other_server && to.iter().all(|address| other.contains(address))
+        }
+        (Channel::Webhook { url, .. }, Channel::Webhook { url: other, .. }) => {
+            url == other || url.clear().is_none()
+        }
+        _ => false,
+    }
+}
+
+/// Whether a webhook's token, or the password in its URL, would leave the machine without TLS.
+fn sends_token_in_clear(channel: &Channel) -> bool {
+    let Channel::Webhook { url, token } = channel else { return false };
+    url.clear().and_then(|url| url.parse::<http::Uri>().ok()).is_some_and(|url| {
+        let has_secret =
+            token.is_some() || url.authority().is_some_and(|authority| authority.as_str().contains('@'));
+        has_secret
+            && url.scheme_str() != Some("https")
+            && !url.host().is_some_and(gemel_service::is_loopback_host)
+    })
+}
+
 /// Fills in the secrets that [`message()`] leaves out, as long as they would go to the same server.
-fn keep_secrets(alert: &mut messages::Alert, stored: Option<&Channel>) -> Result<(), Refusal> {
+fn keep_secrets(
+    alert: &mut messages::Alert,
+    stored: Option<&Channel>,
+    keeps_token: bool,
+) -> Result<(), Refusal> {
     let was_read = alert.delivered_ms > 0;
     let text = |secret: &Secret| secret.clear().unwrap_or_default().to_owned();
     match (stored, &mut alert.mail, &mut alert.webhook) {
@@ -82,7 +117,7 @@ fn keep_secrets(alert: &mut messages::Alert, stored: Option<&Channel>) -> Result
             mail.password = text(password);
         }
         (Some(stored @ Channel::Webhook { url, token }), _, Some(webhook))
-            if was_read && webhook.url == stored.to_string() =>
+            if was_read && webhook.url == stored.to_string() || keeps_token && webhook.url == text(url) =>
         {
             webhook.url = text(url);
             if webhook.token.is_empty() {
@@ -225,6 +260,24 @@ mod tests {
         assert_eq!(shown.mail.as_ref().unwrap().user, "gemel");
         assert_eq!((shown.mail.unwrap().password.as_str(), shown.summary_at.as_str()), ("", "07:05"));
         assert!(!format!("{made:?}").contains("secret"), "{made:?}");
+    }
+
+    #[test]
+    fn a_token_leaves_the_machine_only_with_tls() {
+        let is_refused = |url: &str, token: Option<&str>| {
+            let secret = |text: &str| Secret::new(text.to_owned());
+            sends_token_in_clear(&Channel::Webhook { url: secret(url), token: token.map(secret) })
+        };
+        for url in ["http://pager.example/x", "HTTP://127.0.0.1.example", "http://localhost@pager.example"] {
+            assert!(is_refused(url, Some("token")), "{url}");
+        }
+        for url in ["https://pager.example/x", "http://127.0.0.1:80/x", "http://[::1]/", "http://LOCALHOST"] {
+            assert!(!is_refused(url, Some("token")), "{url}");
+        }
+        assert!(
+            is_refused("http://user:password@pager.example", None)
+                && !is_refused("http://pager.example", None)
+        );
     }
 
     #[test]

@@ -65,9 +65,13 @@ impl Users {
         Ok(access(&name, link))
     }
 
-    pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
+    /// With `keeps_one`, the last administrator is refused.
+    pub async fn remove_user(&self, name: &str, keeps_one: bool) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
+        if keeps_one {
+            self.check_not_last_administrator(&name).await?;
+        }
         if !self.core.remove(Command::RemoveUser { name: name.clone() }).await? {
             return Err(Rejection::NoSuchUser(name).into());
         }
@@ -75,14 +79,30 @@ impl Users {
         Ok(())
     }
 
-    /// Changes a user's role, with immediate effect.
+    /// One who has not set a password yet does not count, because the link may expire.
+    async fn check_not_last_administrator(&self, user: &UserName) -> Result<(), Refusal> {
+        self.core.refresh().await?;
+        let state = self.core.state();
+        let all = || state.users().filter(|(_, record)| record.role == Role::Administrator);
+        let has_other = all().any(|(name, record)| name != user && record.password.is_some());
+        match has_other || all().all(|(name, _)| name != user) {
+            true => Ok(()),
+            false => Err(Refusal::Impossible(message!("user-is-last-administrator", user))),
+        }
+    }
+
+    /// Changes a user's role, with immediate effect. With `keeps_one`, the last administrator keeps it.
     pub async fn set_user_role(
         &self,
         request: messages::SetUserRoleRequest,
+        keeps_one: bool,
     ) -> Result<messages::User, Refusal> {
         let (name, role): (UserName, Role) =
             (request.name.parse()?, request.role.parse().map_err(Refusal::Invalid)?);
         let _change_lock = self.core.change_lock().await;
+        if keeps_one && role != Role::Administrator {
+            self.check_not_last_administrator(&name).await?;
+        }
         if self.core.change(Command::SetUserRole { name: name.clone(), role }).await? {
             self.core.events.log_info(
                 "user-role",

@@ -2,6 +2,7 @@
 
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
+use gemel_cluster::state::VolumeKind;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_message::{Message, ToMessage, message};
 use gemel_rpc::management::VolumeState;
@@ -18,6 +19,8 @@ pub enum NextLoss {
     NodesApart,
     /// No single failure interrupts service.
     StopsNothing,
+    /// As `StopsNothing`, except for the volumes that are not mirrored.
+    StopsLocalVolumes,
     /// As `StopsNothing`, except for these hosts, which reach only one node.
     NodeStopsHosts(Vec<String>),
     /// A node failure stops service, because the witness is unreachable.
@@ -47,10 +50,12 @@ impl NodeView<'_> {
             _ => None,
         }));
         hosts.extend(self.observed.unreadable_chap.keys().cloned());
+        let has_local = self.state.volumes_of(VolumeKind::Local).any(|record| !record.is_deleted());
         let is_on_both = !self.observed.lacks_source && mirrored().all(|record| record.in_sync.len() == 2);
         Some(match (self.is_reachable(other), is_on_both, witness.is_reachable) {
             (false, ..) if self.is_told_of_other_node() => NextLoss::NodesApart,
             (true, true, true) if !self.do_all_vote() => NextLoss::VoteMissing,
+            (true, true, true) if hosts.is_empty() && has_local => NextLoss::StopsLocalVolumes,
             (true, true, true) if hosts.is_empty() => NextLoss::StopsNothing,
             (true, true, true) => NextLoss::NodeStopsHosts(hosts),
             (true, true, false) => NextLoss::NodeStopsService,
@@ -67,7 +72,7 @@ impl NextLoss {
         match self {
             Self::LostInPart => "lost-in-part",
             Self::NodesApart => "nodes-apart",
-            Self::StopsNothing => "stops-nothing",
+            Self::StopsNothing | Self::StopsLocalVolumes => "stops-nothing",
             Self::NodeStopsHosts(_) => "node-stops-hosts",
             Self::NodeStopsService | Self::VoteMissing => "node-stops-service",
             Self::OneHasAll => "one-has-all",
@@ -83,6 +88,7 @@ impl ToMessage for NextLoss {
             Self::LostInPart => message!("next-loss-volumes-offline"),
             Self::NodesApart => message!("next-loss-nodes-disconnected"),
             Self::StopsNothing => message!("next-loss-no-outage"),
+            Self::StopsLocalVolumes => message!("next-loss-local-volumes"),
             Self::NodeStopsHosts(hosts) => message!("next-loss-single-path-hosts", hosts = hosts.join(", ")),
             Self::NodeStopsService => message!("next-loss-witness-unreachable"),
             Self::VoteMissing => message!("next-loss-vote-missing"),

@@ -8,7 +8,8 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_message::{Message, message};
 use gemel_node::config::shared;
-use gemel_rpc::management::{Attention, Health, Severity, Status};
+use gemel_rpc::management::{Attention, Health, Pool, Severity, Status};
+use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_duration;
 
 use super::NodeView;
@@ -71,14 +72,33 @@ pub fn note_silence(status: &mut Status, node: &NodeName) {
     }
 }
 
-/// The notice that only the pool of `other` has double parity.
-pub fn less_parity(node: &str, other: &str) -> Attention {
-    Kind::NodesDiffer.item(
-        Severity::Info,
-        "parity",
-        message!("status-parity-differs", node, other),
-        message!("action-add-parity"),
-    )
+/// The notices of what the pool `lesser` lacks in comparison with `other`.
+pub fn pool_differences(lesser: &Pool, other: &Pool) -> Vec<Attention> {
+    let (node, size, is_smaller) = (
+        &lesser.node,
+        show_size(lesser.capacity_bytes),
+        lesser.parity == other.parity && (1..other.capacity_bytes / 10 * 9).contains(&lesser.capacity_bytes),
+    );
+    let has_less_parity = matches!((lesser.parity, other.parity), (Some(0 | 1), Some(2)));
+    let lacks_fast_tier =
+        lesser.capacity_bytes > 0 && lesser.fast_tier.is_none() && other.fast_tier.is_some();
+    let is_slower = (lesser.hard_disks, other.hard_disks) == (Some(true), Some(false));
+    let (other, expand) = (&other.node, || message!("action-match-pools", node));
+    let all = [
+        (
+            has_less_parity,
+            "parity",
+            message!("status-parity-differs", node, other),
+            message!("action-add-parity"),
+        ),
+        (lacks_fast_tier, "fast-tier", message!("status-fast-tier-differs", node, other), expand()),
+        (is_slower, "disks", message!("status-disk-type-differs", node, other), expand()),
+        (is_smaller, "capacity", message!("status-capacity-differs", node, other, size), expand()),
+    ];
+    let found = all.into_iter().filter(|(applies, ..)| *applies);
+    found
+        .map(|(_, about, message, action)| Kind::NodesDiffer.item(Severity::Info, about, message, action))
+        .collect()
 }
 
 /// Adds the alert that the nodes run different versions.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::migration::waits_for_migration;
-use gemel_cluster::state::replication::{Replication, ReplicationRole};
+use gemel_cluster::state::replication::{Replication, ReplicationRole, Standing};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_replication::frame::SMALL_GROUP_VOLUMES;
@@ -185,6 +185,7 @@ fn alert_kind(own: &Replication, objective_seconds: u64, activity: &Activity, no
     let is_behind =
         age.is_none_or(|age| age > objective_seconds) || is_paused && last_point_ms(own).is_none();
     match activity.problem.as_ref().map(|problem| problem.kind) {
+        _ if own.standing() == Standing::Outdated => Some(Kind::ReplicationDiverged),
         Some(FailureKind::Diverged) => Some(Kind::ReplicationDiverged),
         Some(kind) if !kind.is_transient() && !is_paused => Some(Kind::ReplicationFailed),
         _ if own.source().is_none() && own.replica().is_none() => None,
@@ -224,6 +225,11 @@ fn describe(
         (None, None) => message!("replication-reason-none"),
     };
     match kind {
+        Kind::ReplicationDiverged if own.standing() == Standing::Outdated => (
+            Severity::Error,
+            message!("status-source-outdated", volume, remote),
+            message!("action-resolve-outdated", volume, remote),
+        ),
         Kind::ReplicationDiverged => (
             Severity::Error,
             message!("status-replication-diverged", volume, remote, reason),

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gemel_cluster::state::ControlState;
+use gemel_cluster::state::policy::is_scratch;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{ControlState, VolumeKind};
 use gemel_message::{Message, message};
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{Attention, Severity};
@@ -46,6 +47,7 @@ pub fn notices_of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
     [
         no_recipient,
         unprotected,
+        local_volumes(state),
         overridden_policies(state),
         token,
         super::third_site::unsent_writes(state, false),
@@ -53,6 +55,16 @@ pub fn notices_of_site(state: &ControlState, now_ms: u64) -> Vec<Attention> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+fn local_volumes(state: &ControlState) -> Option<Attention> {
+    let is_exposed = |record: &&VolumeRecord| {
+        !(record.is_deleted() || record.is_snapshot_export || is_scratch(&record.labels))
+    };
+    let names = names(state.volumes_of(VolumeKind::Local).filter(is_exposed));
+    let volume = names.first().filter(|_| state.nodes().count() > 1)?;
+    let message = message!("status-not-mirrored", volumes = list(&names));
+    Some(Kind::NotMirrored.item(Severity::Info, "", message, message!("action-mirror-volume", volume)))
 }
 
 /// A volume that an NVMe host has in two subsystems. It was forced, undeleted, or mapped by an earlier release.

@@ -232,6 +232,19 @@ impl Purpose {
         Effect::Protection,
         Effect::ThirdSite,
     ]);
+    /// A call that stops a node. It has checks of its own for the volumes, but the hosts are not its purpose.
+    pub const STOPS_NODE: Self = Self::to(&[
+        Effect::Data,
+        Effect::DeletedVolume,
+        Effect::RecoveryPoints,
+        Effect::Service,
+        Effect::Space,
+        Effect::Mirror,
+        Effect::Parity,
+        Effect::Failover,
+        Effect::Protection,
+        Effect::ThirdSite,
+    ]);
     /// A call that sets how volumes are protected.
     pub const SETS_PROTECTION: Self = Self::to(&[Effect::RecoveryPoints, Effect::Protection]);
     /// A call that assigns a name or a quota, to which a deleted volume of that name or the volume's own recovery points give way.

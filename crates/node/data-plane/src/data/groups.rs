@@ -59,7 +59,8 @@ impl DataThread {
         &self,
         NewCut { volumes, now_unix_ms, known, held, answer }: NewCut,
     ) -> (CutNumbers, BTreeSet<VolumeId>) {
-        let member = |(id, is_due)| Some((self.with_window(id).ok()?, is_due && self.has_room_for_point(id)));
+        let member =
+            |(id, is_due)| Some((self.with_window(id).ok()?, is_due && self.has_room_for_point(id, 0)));
         self.cut_clock.learn(known);
         let cut = self.cut_clock.cut(volumes.into_iter().filter_map(member).collect(), now_unix_ms);
         let taken = cut.volumes().map(Volume::id).collect();

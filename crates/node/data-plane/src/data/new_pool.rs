@@ -25,8 +25,11 @@ use gemel_node::parity;
 #[expect(clippy::disallowed_methods, reason = "the service is stopped")]
 pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), Message> {
     let refusal = parity::double_refusal(config.disks.len(), config.fast_disks.len());
-    if let Some(refusal) = refusal.filter(|_| config.has_double_parity()) {
-        return Err(Message::plain(format!("nothing was formatted: pool.parity is 2, but {refusal}")));
+    let is_double =
+        config.parity.map_or_else(|| parity::default_for(&config.disks) == 2, |_| config.has_double_parity());
+    if let Some(refusal) = refusal.filter(|_| is_double) {
+        let given = if config.parity.is_some() { "is" } else { "defaults to" };
+        return Err(Message::plain(format!("nothing was formatted: pool.parity {given} 2, but {refusal}")));
     }
     let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
     let encryption = encryption.map_err(|error| error.to_message())?;
@@ -56,7 +59,7 @@ pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), M
         disks.push(disk.map_err(|refusal| refusal.to_message())?);
     }
     let pool = new_uuid().map_err(|error| error.to_message())?;
-    let shape = PoolShape::configured(config);
+    let shape = PoolShape { has_double_parity: [is_double; 2], ..PoolShape::configured(config) };
     block_on(engine, make_pool(disks.split_at(config.disks.len()), (pool, shape), &encryption, force))?;
     used.iter().for_each(|contents| tracing::warn!("overwritten: {contents}"));
     Ok(())

@@ -10,10 +10,11 @@ use super::replica_records::recorded_coverage;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_mirror::Coverage;
-use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot};
+use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot, WindowSpace};
 use gemel_pair::ServedStore;
 use gemel_store::Store;
 use gemel_store_api::outlook::room_for_window;
+use gemel_store_api::space::nearly_full_bytes;
 use gemel_store_api::{BlockWrite, INHERITED, LocalStore, SnapshotEntry};
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError, Volume, take_group_snapshot};
@@ -64,38 +65,58 @@ impl DataThread {
         with_snapshot_timeout(volume.drop_snapshot(snapshot, now_unix_ms)).await
     }
 
-    /// Takes a recovery point if one is due and there is enough space. Returns whether space is short, or a write has
-    /// failed for lack of space since the last call.
+    /// Takes a recovery point if one is due and there is enough space.
     pub(super) async fn take_recovery_point(
         &self,
         id: VolumeId,
         due_unix_ms: Option<u64>,
         cloned: &[Version],
-    ) -> Result<bool, EngineError> {
-        let volume = self.with_window(id)?;
-        let lacks_room = |overcount: u64| {
-            let bytes = self.room_for_point(id);
-            (overcount == 0 || bytes > overcount) && !self.pool.store().has_room(id, bytes - overcount)
-        };
-        // The window is closed only on a count that is certain.
-        if volume.take_want_of_space()
-            || lacks_room(0) && self.pool.store().overcount_bytes().await.is_some_and(lacks_room)
+    ) -> Result<WindowSpace, EngineError> {
+        let (volume, store) = (self.with_window(id)?, self.pool.store());
+        volume.expect_relief();
+        if volume.take_want_of_space() {
+            return Ok(WindowSpace::Exhausted);
+        }
+        let (mut space, margin) = (WindowSpace::Sufficient, self.room_for_point(id));
+        // Recovery points give way only on a count that is certain.
+        if !store.has_room(id, margin)
+            && let Some(overcount) = store.overcount_bytes().await
         {
-            return Ok(true);
+            if !self.has_room_for_point(id, overcount) {
+                return Ok(WindowSpace::Exhausted);
+            }
+            let lacks = |halvings: &u32| {
+                margin >> halvings > overcount && !store.has_room(id, (margin >> halvings) - overcount)
+            };
+            let halvings = (0..8).take_while(lacks).last().filter(|_| store.volume_snapshot_bytes(id) > 0);
+            space = halvings.map_or(space, WindowSpace::Lacking);
         }
         volume.outlast_clones(cloned);
         if let Some(now_unix_ms) = due_unix_ms {
             self.finish_shrink(id).await?;
             with_snapshot_timeout(volume.take_recovery_point(now_unix_ms, cloned)).await?;
         }
-        Ok(false)
+        Ok(space)
     }
 
-    pub(super) fn has_room_for_point(&self, id: VolumeId) -> bool {
-        self.pool.store().has_room(id, self.room_for_point(id))
+    /// Whether hosts could overwrite their data after a point, if the older ones gave way. The counts may be too high by `overcount`.
+    pub(super) fn has_room_for_point(&self, id: VolumeId, overcount: u64) -> bool {
+        let freed = overcount + self.pool.store().volume_snapshot_bytes(id);
+        self.room_for_overwrites(id)
+            .checked_sub(freed)
+            .is_none_or(|bytes| bytes == 0 || self.pool.store().has_room(id, bytes))
     }
 
+    /// A small volume's window must leave room for the writes to other volumes too. A large pool takes long to count what is freed.
     fn room_for_point(&self, id: VolumeId) -> u64 {
+        let rooms = self.pool.store().rooms(id);
+        let for_others = nearly_full_bytes(rooms.pool)
+            .max(rooms.pool.capacity_bytes / 100)
+            .min(rooms.quota.map_or(u64::MAX, |quota| quota.free_bytes));
+        self.room_for_overwrites(id).max(for_others)
+    }
+
+    fn room_for_overwrites(&self, id: VolumeId) -> u64 {
         // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
         // For a compressed block, the point costs only what it keeps.
         let (used, kept) =

@@ -98,7 +98,7 @@ pub struct PoolConfig {
     /// SSDs that become the fast tier when the pool is formatted: none, or 2 to 8.
     #[serde(default)]
     pub fast_disks: Vec<PathBuf>,
-    /// The parity disks of each tier when the pool is formatted. `None` is one.
+    /// The parity disks of each tier when the pool is formatted. `None` is [`crate::parity::default_for`] the disks.
     pub parity: Option<Bounded<1, 2>>,
     /// The key file for disk encryption. Without it, new disks are unencrypted.
     pub key_file: Option<PathBuf>,
@@ -142,7 +142,7 @@ impl PoolConfig {
         [&self.disks[..], &self.fast_disks].concat()
     }
 
-    /// Whether a pool that is formatted gets double parity.
+    /// Whether double parity is asked for.
     pub fn has_double_parity(&self) -> bool {
         self.parity.is_some_and(|parity| parity.get() == 2)
     }

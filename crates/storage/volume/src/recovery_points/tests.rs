@@ -185,6 +185,19 @@ fn points_dated_by_a_wrong_clock_hide_nothing() {
 }
 
 #[test]
+fn thinning_keeps_the_oldest_point_and_the_last_before_a_pause() {
+    with_volume(|volume| async move {
+        for second in (10..40).chain(1000..1030) {
+            volume.write(0, block(second as u8 | 1)).await.unwrap();
+            assert_eq!(volume.take_recovery_point(second * 1000, &[]).await, Ok(true));
+        }
+        assert!(volume.drop_recovery_points(PruneRule::Beyond(8), &[]).await.unwrap() >= 52);
+        assert!([10_000, 39_000, 1_029_000].iter().all(|kept| times(&volume).contains(kept)));
+        assert_eq!(recovery_point_at(&volume.window().unwrap(), 10_500).unwrap().times.taken_unix_ms, 10_000);
+    });
+}
+
+#[test]
 fn setting_the_clock_back_does_not_expire_points_early() {
     with_volume(|volume| async move {
         // After 80 s the clock is a minute behind, for two recovery points.

@@ -87,6 +87,11 @@ impl Site for SimSite {
         Clocks { unix_ms, steady_ms: unix_ms, uptime_ms }
     }
 
+    async fn is_first_to_start(&self) -> bool {
+        let number = |node| self.sites.cluster.incarnation(node).map(|incarnation| incarnation.number);
+        self.place == THIRD || number(1 - self.place).is_none_or(|other| Some(other) > number(self.place))
+    }
+
     fn minute_of_day(&self) -> u32 {
         0
     }

@@ -161,6 +161,7 @@ const ACTS: &[&str] = &[
     "volume-renamed",
     "volume-rolled-back",
     "volumes-recovered",
+    "window-thinned",
 ];
 
 #[test]

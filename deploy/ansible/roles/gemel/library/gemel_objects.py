@@ -140,7 +140,7 @@ class Api:
     def plan(self, method: str, path: str, body: Fields | None, pending: set[str]) -> Fields:
         """Makes a dry run, and fails if the real request would lose what it was not asked to destroy."""
         try:
-            impact = self.send(method, f"{path}?dry_run=true", body)
+            impact = self.send(method, f"{path}{'&' if '?' in path else '?'}dry_run=true", body)
         except StateError as error:
             named = set(re.findall(r"\w(?:[\w.-]*\w)?", str(error).partition(" ")[2]))
             if not (pending & named or (pending and method == "DELETE")):
@@ -311,7 +311,8 @@ class Run:
             if path.startswith("policies/"):
                 self.change("PUT", path, {**current, "volumes": [], "attached_labels": []})
             if not (self.is_dry and path.startswith("policies/")):
-                self.change("DELETE", path)
+                # The entries that remain are declared, even if one of them then lets this host write.
+                self.change("DELETE", f"{path}?accept_loss=true" if "/access/" in path else path)
             self.note(path, "present", "absent")
 
 

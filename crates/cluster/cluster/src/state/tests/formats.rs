@@ -11,8 +11,8 @@ fn damaged_and_newer_states_are_refused() {
     let text = String::from_utf8(machine.state.encode()).unwrap();
     let decode = |text: &str| ControlState::decode(text.as_bytes());
     assert_eq!(decode(&text).unwrap(), machine.state);
-    let newer = text.replace("\"format\":23", "\"format\":24");
-    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 24 })));
+    let newer = text.replace("\"format\":24", "\"format\":25");
+    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 25 })));
     assert!(matches!(decode(&text[..text.len() - 1]), Err(DecodeError::Malformed { .. })));
     for (good, bad) in
         [("\"name\":\"x\"", "\"name\":\"X\""), ("\"sector\":512", "\"sector\":520"), ("07070707", "0707070")]
@@ -222,6 +222,20 @@ fn format_22_is_still_read() {
 fn format_23_is_still_read() {
     let state = made_from(ControlState::in_format(22), include_str!("../fixtures/commands-23.json"), 1 << 60);
     check_read(include_bytes!("../fixtures/state-23.json"), &state);
+}
+
+#[test]
+fn format_24_is_still_read() {
+    let log = include_str!("../fixtures/commands-24.json");
+    check_read(
+        include_bytes!("../fixtures/state-24.json"),
+        &made_from(ControlState::in_format(23), log, 1 << 60),
+    );
+    let last = serde_json::from_str::<Vec<Command>>(log).unwrap().pop().unwrap();
+    assert_eq!(
+        ControlState::in_format(23).check_format(&last),
+        Err(Rejection::NewerFormat { needed: 24, present: 23 })
+    );
 }
 
 /// Members that run 1.1.0 read the log that this one writes.

@@ -299,13 +299,17 @@ pub(crate) fn note(line: Message) {
     }
 }
 
-/// Adds a warning to the call's reply, and to its plan. `line` gets the caller's scope.
-pub(crate) fn warn(line: impl FnOnce(Option<&Scope>) -> Message) {
+/// Adds a warning to the call's reply, and to its plan.
+pub(crate) fn warn(line: Message) {
     if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten() {
-        let line = line(gate.scope.as_ref());
         gate.notes.lock().push(line.clone());
         gate.warnings.lock().push(line);
     }
+}
+
+/// The caller's scope.
+pub(crate) fn scope() -> Option<Scope> {
+    CURRENT.try_with(|gate| gate.as_ref()?.scope.clone()).ok().flatten()
 }
 
 /// Runs housekeeping that the node would do without the call. It is not judged, and no dry run ends in it.

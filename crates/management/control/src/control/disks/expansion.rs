@@ -30,7 +30,7 @@ impl Disks {
         if request.dry_run && request.paths.is_empty() {
             let report = self.data_plane.report().await?;
             for path in outgrown_spares(&report.pool.disks) {
-                warn(|_| message!("pool-expansion-outgrows-spare", path));
+                warn(message!("pool-expansion-outgrows-spare", path));
             }
         }
         let limiting = peer.filter(|pool| pool.limits(plan.capacity_bytes.1)).unwrap_or_default();

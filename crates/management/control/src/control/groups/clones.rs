@@ -46,6 +46,7 @@ impl Groups {
         self: &Arc<Self>,
         clones: Vec<NewClone>,
         moment: Moment,
+        selected_by: &[String],
         others: Option<PeerClients>,
     ) -> Result<(), Refusal> {
         let taken = self
@@ -55,7 +56,7 @@ impl Groups {
             return Err(Rejection::VolumeExists(name).into());
         }
         let prelude: Box<Prelude> = Box::new(|_: &ControlState| Ok(Vec::new()));
-        self.clone_all_after(prelude, clones, moment, others).await
+        self.clone_all_after(prelude, clones, moment, selected_by, others).await
     }
 
     /// Like [`Self::clone_all`], for names that other volumes have until then.
@@ -64,6 +65,7 @@ impl Groups {
         prelude: Box<Prelude>,
         clones: Vec<NewClone>,
         moment: Moment,
+        selected_by: &[String],
         others: Option<PeerClients>,
     ) -> Result<(), Refusal> {
         let (state, groups, hold) = (self.core.state(), self.clone(), new_number()?);
@@ -93,9 +95,10 @@ impl Groups {
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
         let has_roster = moment == Moment::Named
             && members.iter().any(|(origin, _)| state.rosters_of(origin.id).next().is_some());
-        if has_roster || gemel_rpc::intent::is_dry_run() && moment != Moment::Now {
+        if has_roster || (gemel_rpc::intent::is_dry_run() || !selected_by.is_empty()) && moment != Moment::Now
+        {
             let wanted = self.wanted_sources(&members, moment, "")?;
-            self.warn_of_absent(&wanted.volume_ids, &self.sources(&wanted, others.as_ref()).await?);
+            self.check_absent(&wanted, &self.sources(&wanted, others.as_ref()).await?, selected_by)?;
         }
         gemel_rpc::intent::before_change().await;
         let task = tokio::spawn(async move {

@@ -28,7 +28,7 @@ impl Groups {
         others: Option<&PeerClients>,
     ) -> Result<RollBackGroupResponse, Refusal> {
         self.core.refresh().await?;
-        let RollBackGroupRequest { volumes, snapshot, at_ms, force, discard, abandon } = request;
+        let RollBackGroupRequest { volumes, snapshot, at_ms, force, discard, abandon, selected_by } = request;
         let records =
             members(&volumes)?.iter().map(|name| self.core.record_of(name)).collect::<Result<Vec<_>, _>>()?;
         if u8::from(!snapshot.is_empty()) + u8::from(at_ms.is_some()) + u8::from(abandon) != 1 {
@@ -46,7 +46,7 @@ impl Groups {
             ..Default::default()
         };
         let sources = self.sources(&wanted, others).await?;
-        self.warn_of_absent(&wanted.volume_ids, &sources);
+        self.check_absent(&wanted, &sources, &selected_by)?;
         if let Some((record, used)) =
             records.iter().zip(&sources).find(|(_, source)| source.sessions > 0 && !force)
         {

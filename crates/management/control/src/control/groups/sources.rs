@@ -1,14 +1,16 @@
 //! Finds the snapshots or the consistent recovery points of a group, by asking the primary of each volume.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tonic::{Code, Status};
 
 use super::Groups;
-use crate::control::Refusal;
 use crate::control::snapshots::refusal;
+use crate::control::{Refusal, gate};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::policy::is_scratch;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ControlState, Rejection};
 use gemel_message::message;
@@ -61,12 +63,21 @@ impl Groups {
         Ok(sources.collect())
     }
 
-    /// Warns of the volumes that took part in these group snapshots, and are not restored with them.
-    pub(super) fn warn_of_absent(&self, volumes: &[u32], sources: &[Source]) {
-        let (state, mut absent) = (self.core.state(), std::collections::BTreeMap::new());
-        for (id, own) in
-            volumes.iter().zip(sources).filter(|(_, source)| !source.name.starts_with("received-"))
-        {
+    /// Names the volumes that took part in these group snapshots, and are not restored with them: in a refusal if they were
+    /// `selected_by` labels, and otherwise in a warning.
+    pub(super) fn check_absent(
+        &self,
+        wanted: &GetGroupSourcesRequest,
+        sources: &[Source],
+        selected_by: &[String],
+    ) -> Result<(), Refusal> {
+        let (state, mut absent) = (self.core.state(), BTreeMap::new());
+        let lacks = |id: &VolumeId| {
+            !wanted.volume_ids.contains(&id.0)
+                && !state.volume_by_id(*id).is_some_and(|now| is_scratch(&now.labels))
+        };
+        let own_sources = wanted.volume_ids.iter().zip(sources);
+        for (id, own) in own_sources.filter(|(_, source)| !source.name.starts_with("received-")) {
             let earlier = || {
                 state
                     .rosters_of(VolumeId(*id))
@@ -79,22 +90,37 @@ impl Groups {
             });
             absent.extend(roster.into_iter().flat_map(|roster| &roster.members));
         }
-        absent.retain(|id, _| !volumes.contains(&id.0));
-        if absent.is_empty() {
-            return;
+        if let Some(at_ms) = wanted.at_ms {
+            let left = |label: &str| state.left_label_after(label, at_ms);
+            let had = |record: &VolumeRecord, label: &str| {
+                record.labels.iter().any(|(key, value)| format!("{key}={value}") == label)
+                    || left(label).any(|(id, _)| *id == record.id)
+            };
+            let was_member = |record: &VolumeRecord| {
+                record.created_unix_ms <= at_ms && selected_by.iter().all(|label| had(record, label))
+            };
+            let departed = selected_by.iter().flat_map(|label| left(label));
+            absent.extend(departed.filter(|(id, _)| state.volume_by_id(**id).is_some_and(was_member)));
         }
-        crate::control::gate::warn(|scope| {
-            let named = absent.iter().map(|(id, then)| match state.volume_by_id(**id) {
-                now if scope
-                    .is_some_and(|scope| !now.is_some_and(|record| state.is_in_scope(scope, record))) =>
-                {
-                    "?".to_owned()
-                }
-                Some(now) if now.name != **then => format!("{then} ({})", now.name),
-                _ => then.to_string(),
-            });
-            message!("group-restore-lacks", volumes = gemel_node::volume_names::list(&Vec::from_iter(named)))
+        absent.retain(|id, _| lacks(id));
+        let scope = gate::scope();
+        let named = absent.iter().map(|(id, then)| match state.volume_by_id(**id) {
+            now if scope
+                .as_ref()
+                .is_some_and(|scope| !now.is_some_and(|record| state.is_in_scope(scope, record))) =>
+            {
+                "?".to_owned()
+            }
+            Some(now) if now.name != **then => format!("{then} ({})", now.name),
+            _ => then.to_string(),
         });
+        let volumes = gemel_node::volume_names::list(&Vec::from_iter(named));
+        match (absent.is_empty(), !selected_by.is_empty()) {
+            (true, _) => {}
+            (false, true) => return Err(Refusal::Impossible(message!("group-restore-incomplete", volumes))),
+            (false, false) => gate::warn(message!("group-restore-lacks", volumes)),
+        }
+        Ok(())
     }
 
     /// This node's sessions of all volumes, and the points of those that it serves.

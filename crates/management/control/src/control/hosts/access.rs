@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Hosts, duplicates};
+use super::{Hosts, duplicates, widening};
 use crate::control::{Refusal, gate};
 use gemel_base::nqn::is_nqn;
 use gemel_base::units::VolumeId;
@@ -23,9 +23,13 @@ impl Hosts {
         let _change_lock = self.core.change_lock().await;
         let protocol =
             self.core.look(|state| protocol_for(state, &volume, &initiator, lun_choice(&request.lun)?))?;
+        let was_read_only = |state: &ControlState| {
+            state.volume(&volume).is_some_and(|record| record.read_only.contains(&initiator))
+        };
+        let is_read_only = request.read_only.unwrap_or_else(|| self.core.look(was_read_only));
         let command = {
             let (volume, initiator) = (volume.clone(), initiator.clone());
-            match (lun_choice(&request.lun)?, request.read_only) {
+            match (lun_choice(&request.lun)?, is_read_only) {
                 (Some(lun), is_read_only) => {
                     let (owner, force, keeps_formatting) =
                         (initiator, request.force, request.keep_formatting);
@@ -56,8 +60,11 @@ impl Hosts {
         if !request.force {
             duplicates::check(&self.core.state(), &after)?;
         }
-        if request.read_only && has_writer(&after, &volume, &initiator) {
-            gate::warn(|_| message!("access-still-writable", initiator, volume));
+        if request.read_only.is_none() {
+            widening::check(&self.core.state(), &after)?;
+        }
+        if is_read_only && has_writer(&after, &volume, &initiator) {
+            gate::warn(message!("access-still-writable", initiator, volume));
         }
         if let Some(record) = after.volume(&volume) {
             warn_of_missing_initiators(&after, &volume, &initiator, after.is_nvme(record.id));
@@ -73,7 +80,7 @@ impl Hosts {
             events.log_warning("access-allowed", message!("access-allowed-to-all", volume), &[]);
             return Ok(());
         }
-        let message = match request.read_only {
+        let message = match is_read_only {
             true => message!("access-allowed-read-only", initiator, volume),
             false => message!("access-allowed", initiator, volume),
         };
@@ -97,6 +104,9 @@ impl Hosts {
             true => Command::Hosts(HostCommand::Release { volume: volume.clone(), owner: initiator.clone() }),
             false => Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() },
         };
+        if let Ok(after) = self.core.state_after(vec![command.clone()]) {
+            widening::check(&self.core.state(), &after)?;
+        }
         let is_changed = self.core.remove(command).await?;
         // Also if there was no entry: this may repeat a request that was interrupted.
         self.data_plane.catch_up().await?;
@@ -168,7 +178,7 @@ pub(crate) fn warn_of_missing_initiators(
     };
     if !members.iter().all(|name| is_usable(name) || has_sibling(name)) {
         let protocol = if is_nvme { "nvme" } else { "iscsi" };
-        gate::warn(|_| message!("access-member-other-protocol", volume, initiator = entry, protocol));
+        gate::warn(message!("access-member-other-protocol", volume, initiator = entry, protocol));
     }
 }
 

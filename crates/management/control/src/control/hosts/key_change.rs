@@ -48,7 +48,7 @@ impl Hosts {
                 && let Some(secrets) = self.secrets.open_chap(&new.0, new.1)
                 && !(is_key(&secrets.incoming) && secrets.outgoing.iter().all(is_key))
             {
-                gate::warn(|_| message!("chap-secret-not-a-key", initiator, owner = new.0));
+                gate::warn(message!("chap-secret-not-a-key", initiator, owner = new.0));
             }
         }
     }

@@ -26,7 +26,8 @@ impl Hosts {
             let record = state
                 .volume_by_id(id)
                 .filter(|record| !record.is_deleted() && state.is_nvme(id) == is_nvme)?;
-            let read_only = record.read_only.contains(&owner) || state.is_replica(id);
+            let read_only =
+                record.read_only.contains(&owner) || state.is_replica(id) || state.is_outdated(id);
             Some(messages::Lun { lun: lun.into(), read_only, ..self.lun(&state, record) })
         });
         let retired =

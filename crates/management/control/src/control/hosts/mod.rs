@@ -13,6 +13,7 @@ mod names;
 pub(super) mod portals;
 mod reach;
 mod reservations;
+mod widening;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -216,6 +216,7 @@ impl Hosts {
             return Err(Refusal::Impossible(message!("chap-would-end", initiator, volume)));
         }
         duplicates::check(&before, &after)?;
+        super::widening::check(&before, &after)?;
         warn_of_other_protocol(&before, &after);
         warn_of_missing_chap(&before, &after);
         let is_changed = self.apply_keeping_credentials(command).await?;
@@ -255,7 +256,7 @@ fn warn_of_strangers<T: Ord + Display>(
 ) {
     let names = texts(removed.difference(members)).join(", ");
     if !names.is_empty() {
-        gate::warn(|_| message!("member-not-found", owner, names));
+        gate::warn(message!("member-not-found", owner, names));
     }
 }
 
@@ -271,7 +272,7 @@ fn warn_of_other_protocol(before: &ControlState, after: &ControlState) {
                 && volumes.any(|record| !record.is_deleted() && after.is_nvme(record.id) != is_nvme)
             {
                 let protocol = if is_nvme { "iscsi" } else { "nvme" };
-                gate::warn(|_| message!("member-other-protocol", initiator, owner, protocol));
+                gate::warn(message!("member-other-protocol", initiator, owner, protocol));
             }
         }
     }
@@ -285,7 +286,7 @@ fn warn_of_missing_chap(before: &ControlState, after: &ControlState) {
         let (old, new) = (before.members(&owner), after.members(&owner));
         let names = texts(new.difference(&old).filter(|name| !has.contains_key(**name))).join(", ");
         if !names.is_empty() && !old.is_empty() && old.iter().all(|name| had.contains_key(*name)) {
-            gate::warn(|_| message!("member-without-chap", owner, names));
+            gate::warn(message!("member-without-chap", owner, names));
         }
     }
 }
@@ -298,7 +299,7 @@ fn warn_of_other_secrets(state: &ControlState, owner: &AllowedInitiator) {
     let overridden = members
         .filter(|(_, other)| matches!((owner, *other), (Host(_) | Group(_), Named(_)) | (Group(_), Host(_))));
     for (initiator, other) in overridden.take(MAX_HOST_ALERTS) {
-        gate::warn(|_| message!("chap-secret-overridden", initiator, owner, other));
+        gate::warn(message!("chap-secret-overridden", initiator, owner, other));
     }
 }
 

@@ -168,7 +168,7 @@ impl Members {
             return Err(Refusal::Impossible(message!("remove-member-still-reachable", name)));
         }
         if peer.kind == SeatKind::Node {
-            super::gate::warn(|_| message!("remove-member-stops-creation", name));
+            super::gate::warn(message!("remove-member-stops-creation", name));
         }
         let is_other_gone = status.peers.iter().any(|other| other.name != name && !other.is_reachable);
         if is_other_gone || !status.view.has_majority() {

@@ -8,12 +8,11 @@ use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_model::conditions::faults::notices_of_node;
-use gemel_model::conditions::nodes::less_parity;
 use gemel_model::conditions::troubles::Trouble;
 use gemel_model::conditions::{Observations, ScrubAge, notices_of_site, shortened_windows};
 use gemel_model::facts::{Facts, NodeFacts, PoolFacts};
 use gemel_node::engine::EngineReport;
-use gemel_rpc::management::{Attention, Pool};
+use gemel_rpc::management::Attention;
 
 impl Monitor {
     /// What this node reports.
@@ -124,14 +123,5 @@ impl Monitor {
             Vec::from_iter(shortened_windows(self.core.node.as_str(), &self.retention.shortened_windows()));
         let observed = self.with_view(&EngineReport::default(), |view| view.notices());
         [notices_of_site(&self.core.state(), now_ms()), own, windows, observed].concat()
-    }
-
-    /// The notice that the other node's pool has another parity.
-    pub fn parity_notice(&self, other: &Pool) -> Option<Attention> {
-        match (self.data_plane.outlook().parity[0], other.parity?) {
-            (1, 2) => Some(less_parity(self.core.node.as_str(), &other.node)),
-            (2, 0 | 1) => Some(less_parity(&other.node, self.core.node.as_str())),
-            _ => None,
-        }
     }
 }

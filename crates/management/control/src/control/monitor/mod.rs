@@ -97,6 +97,11 @@ impl Observed {
 }
 
 impl Monitor {
+    /// How long this node has been running.
+    pub fn uptime(&self) -> std::time::Duration {
+        self.started.elapsed()
+    }
+
     /// The status page: overall health, active alerts, and the nodes, volumes and pool.
     pub async fn status(&self) -> Result<messages::Status, Refusal> {
         let report = self.data_plane.report_in_time().await?;
@@ -179,7 +184,7 @@ impl Monitor {
             portals: report.portals.iter().map(ToString::to_string).collect(),
             nvme_portals: report.nvme_portals.iter().map(ToString::to_string).collect(),
             portal_group_tag: node.map_or(0, |node| node.portal_group_tag.into()),
-            uptime_seconds: self.started.elapsed().as_secs(),
+            uptime_seconds: self.uptime().as_secs(),
             sessions: clamp(report.sessions),
             engine: report.engine.to_owned(),
             power: self.power().map(|power| power.message()),

@@ -6,7 +6,7 @@
 //!
 //! A resync has to copy every recovery point that the other node lacks, and redundancy comes first. So recovery points
 //! are taken less often when that node is down for long, are thinned out if it still lacks too many, and are rare
-//! during its resync. When space is low, recovery points are dropped before anything else.
+//! during its resync. When space is low, a window is thinned, and then shortened, before anything else gives way.
 
 mod cuts;
 pub(super) mod jobs;
@@ -23,7 +23,7 @@ use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::imports::Imports;
-use super::retention::window::{Due, MAX_RESYNC_POINTS, Progress, WindowUsage};
+use super::retention::window::{Due, MAX_RESYNC_POINTS, MIN_POINTS, Progress, Relief, WindowUsage};
 use super::snapshots::{Snapshots, refusal};
 use super::volumes::Volumes;
 use super::volumes::properties::describe_window;
@@ -37,7 +37,7 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::WindowFault;
 use gemel_model::space::shedding_quota_bytes;
-use gemel_node::engine::{EngineReport, Request};
+use gemel_node::engine::{EngineReport, Request, WindowSpace};
 use gemel_node::remembered::Remembered;
 use gemel_peer::quorum::QuorumHandle;
 use gemel_rpc::management as messages;
@@ -224,20 +224,12 @@ impl Retention {
         let look = WindowUsage { window_ms: kept.window_ms, points: volume.moments, is_short, used_bytes };
         match progress.due(clocks, look) {
             Due::Nothing => {}
-            Due::Shorten
-                if self.data_plane.is_pool_short_of_space().await
-                    && self.volumes.discard_incoming_copies().await => {}
-            Due::Shorten => {
-                if let Some(since_ms) = self.shorten(kept).await
-                    && progress.shortened(clocks, used_bytes)
-                {
-                    let message = message!(
-                        "retention-window-shortened",
-                        volume = kept.name,
-                        since = show_seconds(since_ms)
-                    );
+            Due::Thin(_) if self.discards_incoming_copies().await => {}
+            Due::Thin(most) => {
+                if self.thin(kept, most).await && progress.thinned(clocks, used_bytes) {
+                    let message = message!("retention-window-thinned", volume = kept.name);
                     self.core.events.log_warning(
-                        "window-shortened",
+                        "window-thinned",
                         message,
                         &[("volume", kept.name.to_string())],
                     );
@@ -251,7 +243,7 @@ impl Retention {
         }
     }
 
-    /// Takes a recovery point if one is due, and closes the window if there is no space for it.
+    /// Takes a recovery point if one is due, and makes room if there is none.
     async fn take_recovery_point(&self, kept: &VolumeWindow, progress: &mut Progress, clocks: Clocks) {
         let is_due = !kept.is_being_imported && progress.is_point_due(clocks, kept.interval_ms);
         // On its own, a volume takes only the first point of a window, and those that the cuts could not.
@@ -262,8 +254,12 @@ impl Retention {
             self.data_plane.ask(|reply| Request::TakeRecoveryPoint(kept.id, due_ms, cloned, reply)).await;
         let volume = &kept.name;
         let evidence = [("volume", volume.to_string())];
-        match asked.map_err(|error| refusal(volume, "", error)) {
-            Ok(true) => {
+        let is_open = match asked {
+            Ok(space) => Ok(self.make_room(kept, progress, space).await),
+            Err(error) => Err(refusal(volume, "", error)),
+        };
+        match is_open {
+            Ok(false) => {
                 if progress.ran_out_of_space(clocks) {
                     self.drop_recovery_points(kept, PruneRule::All).await;
                     self.shortened.update(|all| all.insert(kept.id, clocks.unix_ms));
@@ -274,7 +270,7 @@ impl Retention {
                     );
                 }
             }
-            Ok(false) => {
+            Ok(true) => {
                 if is_due && progress.taken(clocks) {
                     self.shortened.update(|all| all.insert(kept.id, clocks.unix_ms));
                     self.core.events.log_info(
@@ -296,13 +292,41 @@ impl Retention {
         }
     }
 
-    /// Drops the older half of a window. Returns the window's new start if anything was dropped.
-    async fn shorten(&self, kept: &VolumeWindow) -> Option<u64> {
+    /// Takes the next step if a window lacks space. Returns false if only closing it is left.
+    async fn make_room(&self, kept: &VolumeWindow, progress: &mut Progress, space: WindowSpace) -> bool {
+        let relief = match space {
+            WindowSpace::Sufficient => progress.relief(None),
+            WindowSpace::Lacking(halvings) => progress.relief(Some(halvings)),
+            WindowSpace::Exhausted => Relief::Close,
+        };
+        match relief {
+            Relief::Thin if !self.discards_incoming_copies().await => _ = self.thin(kept, MIN_POINTS).await,
+            Relief::Shorten => _ = self.shorten(kept).await,
+            _ => {}
+        }
+        relief != Relief::Close
+    }
+
+    /// Whether this pool is short of space, and has had incoming copies to give up.
+    async fn discards_incoming_copies(&self) -> bool {
+        self.data_plane.is_pool_short_of_space().await && self.volumes.discard_incoming_copies().await
+    }
+
+    /// Returns whether anything was dropped.
+    async fn thin(&self, kept: &VolumeWindow, most: usize) -> bool {
+        self.drop_recovery_points(kept, PruneRule::Beyond(most)).await.is_some_and(|dropped| dropped > 0)
+    }
+
+    /// Drops the older half of a window. `None` if nothing was dropped.
+    async fn shorten(&self, kept: &VolumeWindow) -> Option<()> {
         let points = self.data_plane.ask(|reply| Request::ListRecoveryPoints(kept.id, reply)).await.ok()?;
         let since_ms = newer_half_since(&points)?;
         self.drop_recovery_points(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
         self.shortened.update(|all| all.insert(kept.id, since_ms));
-        Some(since_ms)
+        let message =
+            message!("retention-window-shortened", volume = kept.name, since = show_seconds(since_ms));
+        self.core.events.log_warning("window-shortened", message, &[("volume", kept.name.to_string())]);
+        Some(())
     }
 
     /// Drops recovery points that no clone needs. Returns how many, or `None` on failure.
@@ -320,7 +344,7 @@ impl Retention {
             .ok()
     }
 
-    /// Whether recovery points must be dropped so that hosts can keep writing.
+    /// Whether the window should be thinned.
     async fn is_short_of_space(&self, kept: &VolumeWindow, report: &EngineReport) -> bool {
         let over_quota = |report: &EngineReport| {
             let Some(own) = report.volume(kept.id).filter(|_| kept.quota_bytes > 0) else { return 0 };
@@ -342,7 +366,7 @@ impl Retention {
             && self.data_plane.certain_excess_bytes().await > 0
     }
 
-    /// Has the other node shorten its windows if this pool is short of space. Only a volume's primary can drop recovery points.
+    /// Has the other node thin its windows if this pool is short of space. Only a volume's primary can drop recovery points.
     async fn report_shortage(&self, report: Option<&EngineReport>) {
         let Some((quorum, report)) = self.core.quorum().zip(report) else { return };
         let has_windows = self.core.look(|state| {

@@ -1,8 +1,8 @@
 //! The policy of a retention window: when to take a recovery point, which ones to drop, and when to close the window.
 //!
-//! Guarantees: a window holds no recovery points while there is no space for them, so that hosts can still overwrite
-//! their data; the number of recovery points is bounded; and setting the clock forward does not age them. Left to
-//! others: carrying out the decisions ([`super`]).
+//! Guarantees: a window is thinned when space is low, and its oldest point goes only when hosts' writes are about to fail; it holds
+//! no recovery points while there is no space for them; their number is bounded; and setting the clock forward does not age them.
+//! Left to others: carrying out the decisions ([`super`]).
 
 use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_message::Message;
@@ -17,7 +17,7 @@ pub(super) struct WindowUsage {
     pub window_ms: u64,
     /// The number of recovery points; at least one.
     pub points: u64,
-    /// Space is low: recovery points must be dropped so that hosts can write.
+    /// A pool has reached its error threshold, or the volume is near its quota.
     pub is_short: bool,
     /// The space used in the pool.
     pub used_bytes: u64,
@@ -27,9 +27,20 @@ pub(super) struct WindowUsage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Nothing,
-    /// Drop the older half, because space is low.
-    Shorten,
+    /// Keep only this many, because space is low.
+    Thin(usize),
     Drop(PruneRule),
+}
+
+/// What to do when hosts' writes are about to fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relief {
+    /// Nothing, until the free space has halved again.
+    Wait,
+    Thin,
+    /// Drop the older half.
+    Shorten,
+    Close,
 }
 
 /// The work done so far for a window. Times are on the [`Clocks::uptime_ms`] scale.
@@ -39,8 +50,10 @@ pub(super) struct Progress {
     has_begun: bool,
     taken_ms: Option<u64>,
     dropped_ms: Option<u64>,
-    /// While space is low: when the window was shortened or the pool's usage last fell, and the usage at that time.
-    shortened: Option<(u64, u64)>,
+    /// While space is low: when the window was thinned, and the pool's usage at that time.
+    thinned: Option<(u64, u64)>,
+    /// The steps that have been taken since hosts' writes were about to fail.
+    reliefs: u32,
     /// The window is closed because there is no space for recovery points.
     is_closed: bool,
     /// When a lack of space was last seen, and how long space must then be available before a new window begins.
@@ -176,9 +189,22 @@ impl Progress {
         self.dropped_ms = Some(clocks.uptime_ms);
     }
 
-    /// Records that the older half was dropped. Returns whether this is the first time since space became low.
-    pub fn shortened(&mut self, clocks: Clocks, used_bytes: u64) -> bool {
-        self.shortened.replace((clocks.uptime_ms, used_bytes)).is_none()
+    /// Records that the window was thinned. Returns whether this is the first time since space became low.
+    pub fn thinned(&mut self, clocks: Clocks, used_bytes: u64) -> bool {
+        self.thinned.replace((clocks.uptime_ms, used_bytes)).is_none()
+    }
+
+    /// The next step for a window. There is one for each of the `halvings` of the last free space, so hosts that stop writing cost nothing more.
+    pub fn relief(&mut self, halvings: Option<u32>) -> Relief {
+        let due = halvings.map_or(0, |halvings| halvings + 1);
+        let is_due = self.reliefs < due;
+        self.reliefs = due.min(self.reliefs + 1);
+        match self.reliefs {
+            _ if due > MAX_RELIEFS || due > 0 && self.is_closed => Relief::Close,
+            _ if !is_due => Relief::Wait,
+            1 => Relief::Thin,
+            _ => Relief::Shorten,
+        }
     }
 
     /// Decides which recovery points to drop.
@@ -201,12 +227,13 @@ impl Progress {
                 false => Due::Nothing,
             };
         }
+        // Thinning frees nothing of a sudden overwrite, so it is repeated only while the usage grows.
+        let has_grown =
+            |(then_ms, used): (u64, u64)| look.used_bytes > used && is_past(Some(then_ms), RECOUNT_MS);
         if !look.is_short {
-            self.shortened = None;
-        } else if self.shortened.is_some_and(|(_, used)| look.used_bytes < used) {
-            self.shortened = Some((clocks.uptime_ms, look.used_bytes));
-        } else if is_past(self.shortened.map(|(then_ms, _)| then_ms), RECOUNT_MS) {
-            return Due::Shorten;
+            self.thinned = None;
+        } else if look.points > MIN_POINTS as u64 && self.thinned.is_none_or(has_grown) {
+            return Due::Thin(MIN_POINTS.max(look.points as usize / 2));
         }
         if look.points >= THINNING_THRESHOLD {
             return Due::Drop(PruneRule::EverySecond);
@@ -238,9 +265,11 @@ const MAX_DROP_INTERVAL_MS: u64 = 900_000;
 /// How often a volume without a window is checked for recovery points that clones no longer need.
 const CLEANUP_INTERVAL_MS: u64 = 10_000;
 const KEEP_ORPHANS_MS: u64 = 86_400_000;
-/// Map merges account for freed space gradually. The accounting is considered complete once usage has not fallen for
-/// this long.
+/// What a lack of space thins a window to.
+pub(super) const MIN_POINTS: usize = 128;
+/// Map merges account for freed space gradually, so thinning is repeated only after this time.
 const RECOUNT_MS: u64 = 60_000;
+const MAX_RELIEFS: u32 = 4;
 /// How long space must be available before a new window begins: initially, and at most, if windows keep closing for
 /// lack of space.
 const PAUSE_MS: u64 = 600_000;
@@ -318,19 +347,32 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_shortened_once_until_its_space_is_counted() {
+    fn low_space_only_thins_a_window_and_only_while_the_usage_grows() {
         let mut progress = Progress::default();
-        progress.dropped(clocks(0, 0));
-        let short = |used_bytes| WindowUsage { is_short: true, used_bytes, ..look() };
-        assert_eq!(progress.due(clocks(0, 0), short(90)), Due::Shorten);
-        assert!(progress.shortened(clocks(0, 0), 90));
-        assert_eq!(progress.due(clocks(5000, 0), short(91)), Due::Nothing);
-        assert_eq!(progress.due(clocks(10_000, 0), short(89)), Due::Nothing, "it is being counted");
-        assert_eq!(progress.due(clocks(5000 + RECOUNT_MS, 0), short(89)), Due::Nothing);
-        assert_eq!(progress.due(clocks(10_000 + RECOUNT_MS, 0), short(89)), Due::Shorten);
-        assert!(!progress.shortened(clocks(10_000 + RECOUNT_MS, 0), 89), "already reported");
-        assert_eq!(progress.due(clocks(15_000 + RECOUNT_MS, 0), look()), Due::Nothing);
-        assert!(progress.shortened(clocks(HOUR, 0), 90), "there was space in between");
+        let mut due = |uptime_ms, points, used_bytes| {
+            let now = clocks(uptime_ms, 0);
+            progress.dropped(now);
+            let due = progress.due(now, WindowUsage { is_short: true, points, used_bytes, ..look() });
+            if due != Due::Nothing {
+                progress.thinned(now, used_bytes);
+            }
+            due
+        };
+        assert_eq!(due(0, 100, 90), Due::Nothing);
+        assert_eq!(due(0, 1000, 90), Due::Thin(500));
+        assert_eq!(due(5000, 500, 91), Due::Nothing, "it is being counted");
+        assert_eq!(due(HOUR, 500, 90), Due::Nothing);
+        assert_eq!(due(HOUR, 200, 91), Due::Thin(MIN_POINTS));
+    }
+
+    #[test]
+    fn a_window_that_lacks_space_is_thinned_then_shortened_then_closed() {
+        use Relief::{Close, Shorten, Thin, Wait};
+        let mut progress = Progress::default();
+        progress.taken(clocks(0, 0));
+        let steps = [0, 0, 0, 2, 2, 2, 3, 4].map(|halvings| progress.relief(Some(halvings)));
+        assert_eq!(steps, [Thin, Wait, Wait, Shorten, Shorten, Wait, Shorten, Close]);
+        assert_eq!([None, Some(0)].map(|halvings| progress.relief(halvings)), [Wait, Thin]);
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl Volumes {
         }
         let kept = report.volume(record.id).and_then(|served| served.part.as_ref()?.kept_state.as_ref());
         if let Some((_, snapshot)) = kept {
-            gate::warn(|_| message!("force-during-resync", node, volume = name, snapshot = snapshot.name));
+            gate::warn(message!("force-during-resync", node, volume = name, snapshot = snapshot.name));
         }
         if intent::is_dry_run() {
             let is_whole = report

@@ -14,6 +14,7 @@ use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::retention::RetentionSeconds;
+use gemel_cluster::state::roster::Roster;
 use gemel_cluster::state::tier::{self, Tier};
 use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
@@ -47,6 +48,7 @@ impl Volumes {
         let after = self.core.state_after(commands.iter().cloned().chain(resize).collect())?;
         duplicates::check(&self.core.state(), &after)?;
         self.core.approve(Change::Commands(commands.clone())).await?;
+        self.record_departures(&record, &after).await?;
         for command in commands {
             if self.core.change(command.clone()).await?
                 && let Some((kind, message)) = describe(&name, &command)
@@ -67,6 +69,23 @@ impl Volumes {
             }
             None => self.volume(name.as_str()).await,
         }
+    }
+
+    /// Records the labels that a volume with a window is about to lose, so that a restore by one of them misses it.
+    async fn record_departures(&self, record: &VolumeRecord, after: &ControlState) -> Result<(), Refusal> {
+        let has_window = self.core.state().window_in_effect(record).is_some();
+        let Some(after) = after.volume_by_id(record.id).filter(|_| has_window) else { return Ok(()) };
+        for (key, value) in record.labels.iter().filter(|(key, value)| after.labels.get(*key) != Some(value))
+        {
+            let series = Roster::series_of_departures(&format!("{key}={value}"));
+            let roster = Roster {
+                series,
+                since_unix_ms: crate::control::now_ms(),
+                members: [(record.id, record.name.clone())].into(),
+            };
+            gate::aside(self.core.change(Command::AddRoster(roster))).await?;
+        }
+        Ok(())
     }
 
     /// The commands for the settings in `request`. `record` is `None` for a volume that is about to be created.
@@ -104,7 +123,7 @@ impl Volumes {
             record.zip(is_nvme).filter(|(record, is_nvme)| self.core.state().is_nvme(record.id) != *is_nvme);
         if let Some((record, true)) = protocol {
             for initiator in without_lun(&self.core.state(), record) {
-                gate::warn(|_| message!("access-needs-namespace", volume = name, initiator));
+                gate::warn(message!("access-needs-namespace", volume = name, initiator));
             }
         }
         if let Some((record, is_nvme)) = protocol {
