@@ -55,6 +55,7 @@ pool-expand-disk-is-spare = disk { $path } is a spare. Remove it first with `gem
 disk-is-not-a-spare = disk { $path } is a member of the pool, not a spare. To take it out of service: gemel disk fail { $path }
 disk-too-small-for-encryption = disk { $path } is too small: it has { $bytes } bytes, but the pool needs { $needed } plus { $header } for encryption. Use a larger disk
 disk-needs-force = { $contents }; to destroy its data, use --force. For a spare, run `wipefs -a` on it and zero its first 2 MiB instead
+disk-holds-plain-data = disk { $path } still holds data of this pool without encryption, which would stay readable: overwrite the whole disk first (blkdiscard, shred)
 disk-is-locked = disk { $path } has encrypted data that this node cannot open, for example because the key has changed since it left the pool
 disk-write-protected = it is write-protected
 disk-may-have-lost-data = disk { $path } was in this pool, and may have data that the other disks cannot read: run `gemel disk add { $path }` to repair from it

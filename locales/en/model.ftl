@@ -70,8 +70,8 @@ action-follow-policy = if that is not intended, run `gemel replication resume { 
 action-choose-policy = a volume has one remote: name the same one in both policies, or detach one of them
 status-machine-split = the disks of machine { $label } ({ $volumes }) are replicated separately or only in part, so they would not arrive at one instant. Machines affected: { $count }
 action-group-machines = replicate them with one policy that has `--group-by { $key }`
-status-single-parity = node { $node }: pool.parity is 2, but the pool has single parity
-action-add-second-parity = convert the pool with `gemel pool expand DISK --parity 2`, or remove the setting
+status-single-parity = node { $node }: the pool has single parity, but its size or pool.parity calls for double
+action-add-second-parity = convert the pool with `gemel pool expand DISK --parity 2`, or set pool.parity to 1
 action-lower-memory = lower `pool.map_memory` and `iscsi.memory`, and restart one node at a time
 
 ## Impact

@@ -55,6 +55,7 @@ pool-expand-disk-is-spare = le disque { $path } est un disque de secours. Le ret
 disk-is-not-a-spare = le disque { $path } est membre du pool, et non un disque de secours. Pour le mettre hors service : gemel disk fail { $path }
 disk-too-small-for-encryption = le disque { $path } est trop petit : il a { $bytes } octets, mais le pool en exige { $needed }, plus { $header } pour le chiffrement. Utiliser un disque plus grand
 disk-needs-force = { $contents } ; pour détruire ses données, utiliser --force. Pour un disque de secours, y lancer plutôt `wipefs -a` et mettre à zéro ses 2 premiers Mio
+disk-holds-plain-data = le disque { $path } contient encore des données non chiffrées de ce pool, qui resteraient lisibles : écraser d’abord tout le disque (blkdiscard, shred)
 disk-is-locked = le disque { $path } contient des données chiffrées que ce nœud ne peut pas ouvrir, par exemple parce que la clé a changé depuis qu’il a quitté le pool
 disk-write-protected = il est protégé en écriture
 disk-may-have-lost-data = le disque { $path } a fait partie de ce pool et contient peut-être des données illisibles sur les autres disques : lancer `gemel disk add { $path }` pour réparer à partir de lui

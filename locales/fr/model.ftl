@@ -69,8 +69,8 @@ action-follow-policy = si ce n’est pas voulu, lancez `gemel replication resume
 action-choose-policy = un volume n’a qu’un site distant : désigner le même dans les deux politiques, ou détacher l’une d’elles
 status-machine-split = les disques de la machine { $label } ({ $volumes }) sont répliqués séparément ou en partie ; ils n’arriveraient donc pas au même instant. Machines concernées : { $count }
 action-group-machines = les répliquer avec une seule politique qui a `--group-by { $key }`
-status-single-parity = nœud { $node } : pool.parity vaut 2, mais le pool a une parité simple
-action-add-second-parity = convertir le pool avec `gemel pool expand DISQUE --parity 2`, ou retirer le réglage
+status-single-parity = nœud { $node } : le pool a une parité simple, mais sa taille ou pool.parity en demande une double
+action-add-second-parity = convertir le pool avec `gemel pool expand DISQUE --parity 2`, ou régler pool.parity à 1
 action-lower-memory = réduire `pool.map_memory` et `iscsi.memory`, puis redémarrer un nœud à la fois
 
 ## Impact

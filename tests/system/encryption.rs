@@ -279,6 +279,11 @@ fn an_unencrypted_pool_is_encrypted_disk_by_disk() {
     for (number, disk) in disks.iter().enumerate() {
         let place = number.to_string();
         site.node.administer(&["disk", "fail", &place]);
+        if number == 1 {
+            let removed = site.node.disk_path(0).display().to_string();
+            let output = site.node.gemel(&["disk", "replace", &place, &removed]);
+            crate::support::site::refused(&output, 65, "overwrite the whole disk first");
+        }
         site.node.administer(&["disk", "replace", &place, &disk.display().to_string()]);
         site.wait_until("it is rebuilt", |site| site.disks().iter().all(|disk| disk["state"] == "ok"));
         assert_eq!(site.encrypted(), number + 1);

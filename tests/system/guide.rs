@@ -154,6 +154,10 @@ impl Reader {
     fn administer(&mut self, machine: &str, arguments: &[&str]) -> Output {
         let password = self.site.folder.path().join("password").display().to_string();
         std::fs::write(&password, mail_server::PASSWORD).unwrap();
+        if let ["remote", "add", name, "--token-file", _] = arguments {
+            std::fs::write(&password, &self.translate("gemel-remote-1-TOKEN")[0]).unwrap();
+            return self.site.gemel(machine, &["remote", "add", name, "--token-file", &password]);
+        }
         let more: &[&str] = match arguments {
             ["alert", "add", ..] => &["--user", "gemel", "--password-file", &password],
             _ => &[],

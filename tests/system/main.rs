@@ -29,7 +29,6 @@ mod deploy_files;
 mod directory;
 mod disaster_recovery;
 mod disk_healing;
-mod disk_names;
 mod double_parity;
 mod drill;
 mod encryption;

@@ -184,10 +184,11 @@ fn a_mirrored_volume_leaves_space_for_a_local_volume_of_the_other_node() {
         write(&data, "a", 0..1);
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
-    write(&local, "b", 0..reserved_mib + 3);
-    let has_event = |kind| cluster.has_event("a", kind, "volume data");
+    let (end, free) =
+        (reserved_mib * 2 / 3, bytes("b", "capacity_bytes").unwrap() - bytes("b", "used_bytes").unwrap());
+    write(&local, "b", end..end + (free >> 20) - 1);
     cluster
-        .wait_until("the window gives way", || has_event("window-shortened") || has_event("window-closed"));
+        .wait_until("the window is shortened", || cluster.has_event("a", "window-shortened", "volume data"));
 }
 
 #[test]

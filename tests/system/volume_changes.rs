@@ -79,13 +79,13 @@ fn a_deleted_volume_is_restored_with_its_snapshots_even_after_its_name_was_reuse
     pair.list("a", &["volume", "delete", "data", "--force"]);
     pair.list("a", &["volume", "create", "data", "--size", "16M"]);
     pair.list("a", &["access", "allow", "data", HOST]);
-    assert_eq!(pair.ask("a", &["volume", "show", "data"])["target"], "iqn.2026-11.io.gemel:demo:data");
+    assert_eq!(pair.ask("a", &["volume", "show", "data"])["target"], "iqn.2026-11.io.gemel:demo:data.3");
     let mut new = Guest::open(&pair, HOST, "data", "a");
     assert_eq!(names(&pair, &["volume", "list", "--deleted"]), json!(["data.deleted-2"]));
     pair.list("a", &["volume", "undelete", "data.deleted-2"]);
     for node in ["a", "b"] {
         let mut old = Guest::open(&pair, HOST, "data.deleted-2", node);
-        assert!(old.read(0) == 2 && old.identification().contains(&hex(":data.deleted-2")));
+        assert!(old.read(0) == 2 && old.identification().contains(&hex(":data,")));
     }
     pair.list("a", &["volume", "delete", "data.deleted-2", "--force", "--purge"]);
     assert_eq!(new.read(0), 0, "the new volume keeps its session");

@@ -11,8 +11,8 @@ use super::selection;
 use super::show::table;
 use gemel_cluster::state::former_chap::FORMER_PREFIX;
 use gemel_rpc::management::{
-    AccessEntry, AllowAccessRequest, AllowAccessResponse, ChangeHostGroupRequest, ChapCredential,
-    ClearChapRequest, DenyAccessRequest, GetStatusRequest, HostGroup, ListAccessRequest,
+    AccessEntry, AllowAccessRequest, AllowAccessResponse, ChangeHostGroupRequest, Chap, ChapCredential,
+    ClearChapRequest, DenyAccessRequest, GetStatusRequest, HostGroup, ListAccessRequest, ListChapRequest,
     ListHostGroupsRequest, ListHostsRequest, RemoveHostGroupRequest, SetChapRequest,
 };
 use gemel_service::terminal;
@@ -33,7 +33,7 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
                     force,
                     ..Default::default()
                 };
-                let AllowAccessResponse { volume, target, wwid, lun } =
+                let AllowAccessResponse { volume, target, wwid, lun, read_only } =
                     client.allow_access(request).await?.into_inner();
                 let mut text = match (is_snapshot, read_only) {
                     (true, _) => format!("allowed {shown}, read-only, as volume {volume}\n"),
@@ -105,19 +105,30 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
             warn_of_outdated_keys(client).await;
             output.done("cleared", &initiator)
         }
-        AccessVerb::Chap(ChapVerb::Set { initiator, user, secret_file, mutual_user, mutual_secret_file }) => {
-            let incoming = ChapCredential {
-                user: user.unwrap_or_else(|| {
-                    initiator.trim_start_matches("host:").trim_start_matches("group:").to_owned()
-                }),
-                secret: read_secret(secret_file.as_deref())?,
-            };
-            let outgoing = match (mutual_user, mutual_secret_file) {
-                (user, Some(file)) => Some(ChapCredential {
-                    user: user.unwrap_or_else(|| "gemel".to_owned()),
+        AccessVerb::Chap(ChapVerb::Set {
+            initiator,
+            user,
+            secret_file,
+            mutual_user,
+            mutual_secret_file,
+            no_mutual,
+        }) => {
+            let secret = read_secret(secret_file.as_deref())?;
+            let all = client.list_chap(ListChapRequest {}).await?.into_inner().credentials;
+            let before = all.into_iter().find(|chap| chap.initiator.eq_ignore_ascii_case(&initiator));
+            let Chap { incoming, outgoing, .. } = before.unwrap_or_default();
+            let user = user.or(incoming.map(|before| before.user)).unwrap_or_else(|| {
+                initiator.trim_start_matches("host:").trim_start_matches("group:").to_owned()
+            });
+            let incoming = ChapCredential { user, secret };
+            let outgoing = match mutual_secret_file {
+                Some(file) => Some(ChapCredential {
+                    user: mutual_user
+                        .or(outgoing.map(|before| before.user))
+                        .unwrap_or_else(|| "gemel".to_owned()),
                     secret: read_secret(Some(&file))?,
                 }),
-                _ => None,
+                None => no_mutual.then(ChapCredential::default),
             };
             let request = SetChapRequest { initiator: initiator.clone(), incoming: Some(incoming), outgoing };
             client.set_chap(request).await?;

@@ -150,7 +150,7 @@ pub async fn run(client: &mut Client, output: Output, verb: RemoteVerb) -> Resul
 
 fn token_text(token: &RemoteToken) -> String {
     format!(
-        "Run this once on the other cluster, before {}:\n\n  gemel remote add NAME {}\n\nIt connects to {}.\n",
+        "Run this once on the other cluster, before {}:\n\n  gemel remote add NAME --token-file FILE\n\nFILE, or standard input for `-`, has this token:\n\n  {}\n\nIt connects to {}.\n",
         show_seconds(token.until_ms),
         token.token,
         token.addresses.join(" or ")

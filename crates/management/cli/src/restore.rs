@@ -238,8 +238,9 @@ fn split_snapshot(words: &[String]) -> Result<(Vec<String>, String), CliError> {
 /// The labels that stand for the group. With any, the user has not said which disks to leave out.
 fn labels_of(typed: &[String], labels: &[(String, String)]) -> Vec<String> {
     let typed = typed.iter().filter_map(|word| word.strip_prefix("label:")?.split_once('='));
-    let all = typed.chain(labels.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-    all.map(|(key, value)| format!("{}={}", key.trim(), value.trim())).collect()
+    let line = |(key, value): (&str, &str)| format!("{}={}\n", key.trim(), value.trim());
+    let all_of = String::from_iter(labels.iter().map(|(key, value)| line((key, value))));
+    typed.map(line).chain((!all_of.is_empty()).then_some(all_of)).collect()
 }
 
 fn is_one_volume(word: &str) -> bool {

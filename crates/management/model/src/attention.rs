@@ -150,7 +150,7 @@ kinds! {
     DiskNoSpace = ("disk-no-space", "space", Other),
     /// Writes wait because the cleaner cannot free space.
     PoolStuck = ("pool-stuck", "redundancy", Other),
-    /// A pool has less parity than its configuration asks for.
+    /// A pool has less parity than its configuration or its size calls for.
     PoolSingleParity = ("pool-single-parity", "redundancy", Other),
     /// No scrub has been completed in time.
     ScrubOverdue = ("scrub-overdue", "scrub", None),

@@ -79,6 +79,8 @@ pub struct PoolOutlook {
     pub cache: CacheUsage,
     /// The parity disks of the capacity tier and of the fast tier.
     pub parity: [u32; 2],
+    /// Whether the capacity tier has so many or such large disks that it should have two.
+    pub is_large: bool,
     /// Whether some data has yet to get its second parity.
     pub is_converting: bool,
     /// The IDs of the disks whose failure would take the pool offline.

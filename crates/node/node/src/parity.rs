@@ -14,7 +14,8 @@ pub fn default_for(disks: &[PathBuf]) -> u8 {
     1 + u8::from(is_double_recommended(disks.len(), disks.iter().map(size).min().unwrap_or(0)))
 }
 
-fn is_double_recommended(count: usize, min_bytes: u64) -> bool {
+/// Whether a tier with `count` disks of at least this size should have double parity.
+pub fn is_double_recommended(count: usize, min_bytes: u64) -> bool {
     count >= 8 || (count >= MIN_DISKS && min_bytes >= LARGE_DISK_BYTES)
 }
 

@@ -101,8 +101,13 @@ fn founding_state(format: u32) -> ControlState {
 
 /// A command of the newest format.
 fn newest_command(number: u8) -> Command {
-    let nothing = Command::SetPace(crate::state::job::JobKind::Scrub.on(1, 0), Default::default());
-    Command::Batch(vec![nothing, Command::SetRebalance { is_on: number.is_multiple_of(2) }])
+    Command::KeepLabels(Box::new(crate::state::former_labels::FormerLabels {
+        volume: gemel_base::units::VolumeId(1),
+        name: "gone".parse().unwrap(),
+        labels: Default::default(),
+        created_unix_ms: 0,
+        until_unix_ms: number.into(),
+    }))
 }
 
 fn create(volume: &str, primary: &str) -> Command {

@@ -162,8 +162,12 @@ impl ControlState {
         volume: &VolumeName,
         initiator: &AllowedInitiator,
     ) -> Result<Outcome, Rejection> {
-        let record = self.volume_mut(volume)?;
-        let (id, removed) = (record.id, record.deny(initiator));
+        let record = self.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
+        let id = record.id;
+        if record.access.contains(initiator) {
+            self.retire_target(id);
+        }
+        let removed = self.volume_mut(volume)?.deny(initiator);
         self.retire_luns(id, Some(initiator));
         Ok(if removed { Outcome::Changed } else { Outcome::Unchanged })
     }

@@ -23,6 +23,13 @@ pub struct AlertTarget {
     pub summary_minute: Option<u32>,
 }
 
+impl AlertTarget {
+    /// The time of the daily summary as HH:MM, or nothing.
+    pub fn summary_at(&self) -> String {
+        self.summary_minute.map(|minute| format!("{:02}:{:02}", minute / 60, minute % 60)).unwrap_or_default()
+    }
+}
+
 /// Severity of an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

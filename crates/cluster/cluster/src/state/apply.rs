@@ -169,6 +169,7 @@ impl ControlState {
             Command::DiscardRemoteIdentity {} => Ok(self.discard_remote_identity()),
             Command::ThirdSite(command) => self.change_third_site(*command),
             Command::AddRoster(roster) => Ok(self.add_roster(roster)),
+            Command::KeepLabels(former) => Ok(self.keep_labels(*former)),
             Command::Policies(command) => self.change_policies(command),
             Command::Scopes(command) => self.change_scopes(command),
             Command::SetSecondFactor { user, secret } => self.set_second_factor(user, secret),

@@ -519,6 +519,8 @@ pub enum Command {
     ThirdSite(Box<super::third_site::ThirdSiteCommand>),
     /// Records the volumes of a group snapshot.
     AddRoster(super::roster::Roster),
+    /// Records the labels of a volume before they change.
+    KeepLabels(Box<super::former_labels::FormerLabels>),
     /// Changes protection policies.
     Policies(PolicyCommand),
     /// Changes the scopes of tokens.

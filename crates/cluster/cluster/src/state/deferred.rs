@@ -132,7 +132,7 @@ impl ControlState {
         deleted_unix_ms: u64,
     ) -> Result<Outcome, Rejection> {
         let id = self.check_unreserved(name, force)?;
-        self.retire_target(id, force);
+        self.retire_target(id);
         let record = self.mark_deleted(id, deleted_unix_ms)?;
         if purge {
             record.access.clear();

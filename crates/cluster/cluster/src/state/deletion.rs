@@ -80,7 +80,7 @@ impl ControlState {
         deleted_unix_ms: u64,
     ) -> Result<Outcome, Rejection> {
         let id = self.check_deletable(name, force)?;
-        self.retire_target(id, force);
+        self.retire_target(id);
         self.purge(id, deleted_unix_ms);
         Ok(Outcome::VolumeDeleted { id })
     }
@@ -92,7 +92,7 @@ impl ControlState {
         deleted_unix_ms: u64,
     ) -> Result<Outcome, Rejection> {
         let id = self.check_deletable(name, force)?;
-        self.retire_target(id, force);
+        self.retire_target(id);
         self.mark_deleted(id, deleted_unix_ms)?;
         Ok(Outcome::Changed)
     }
@@ -179,9 +179,13 @@ impl ControlState {
         self.work.snapshots.remove(&id);
         self.work.migrations.remove(&id);
         self.work.former_replicas.remove(&id);
+        let deleted_unix_ms = record.deleted_unix_ms.unwrap_or(now_unix_ms);
+        if let Some(former) = self.former_labels_of(&record, deleted_unix_ms) {
+            self.keep_labels(former);
+        }
         let tombstone = Tombstone {
             name: record.name.clone(),
-            deleted_unix_ms: record.deleted_unix_ms.unwrap_or(now_unix_ms),
+            deleted_unix_ms,
             awaiting: self.nodes.keys().cloned().collect(),
             origin: record.origin.clone(),
         };

@@ -75,6 +75,7 @@ impl Command {
         legacy::format_of_essential(self).unwrap_or_else(|| match self {
             Self::RaiseFormat { format } => *format,
             Self::Batch(commands) => commands.iter().map(Self::format).fold(BASE_FORMAT, u32::max),
+            Self::KeepLabels(_) => 24,
             Self::Replicate(ReplicationCommand::Swap(changes))
                 if changes.values().flat_map(|(_, new)| new).any(|new| !new.standing().is_current()) =>
             {

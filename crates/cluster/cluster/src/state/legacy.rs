@@ -41,8 +41,10 @@ pub(super) enum Rule {
     ForcedRevision,
     /// A volume's catalogue entry follows it to another remote.
     MovedEntries,
-    /// No new volume gets the target name of one that was deleted by force.
+    /// No new volume gets the target name of a deleted one that hosts had access to.
     RetiredTargets,
+    /// The labels of a relabelled or purged volume are remembered.
+    FormerLabels,
 }
 
 impl Rule {
@@ -53,7 +55,7 @@ impl Rule {
             Self::DeferredDeletion | Self::OriginOfEmptyClone => 21,
             Self::RedoneMirroring | Self::CompressedClones | Self::IdleVolumesCountByData => 22,
             Self::MigrationOnNewPool | Self::ForcedRevision | Self::MovedEntries => 23,
-            Self::RetiredTargets => 24,
+            Self::RetiredTargets | Self::FormerLabels => 24,
         }
     }
 }

@@ -22,6 +22,7 @@ pub mod detach;
 mod encoding;
 pub mod format;
 pub mod former_chap;
+pub mod former_labels;
 pub mod former_policy;
 pub mod group;
 mod hexadecimal;
@@ -153,9 +154,12 @@ pub struct ControlState {
     formatting: BTreeSet<VolumeId>,
     #[serde(default, skip_serializing_if = "is_zero")]
     compression: compression::Compression,
-    /// The target names of volumes that were deleted by force, oldest first. Their hosts may still try to log in.
+    /// The target names that hosts have had access to and lost, oldest first. Those hosts may still try to log in.
     #[serde(default, skip_serializing_if = "is_zero")]
     retired_targets: Vec<crate::name::VolumeName>,
+    /// By a rising number.
+    #[serde(default, skip_serializing_if = "is_zero", with = "shared_records")]
+    former_labels: BTreeMap<u64, std::sync::Arc<former_labels::FormerLabels>>,
 }
 
 impl ControlState {

@@ -44,9 +44,9 @@ impl ControlState {
         }
     }
 
-    /// Keeps new volumes from getting the target name of one that is deleted by force.
-    pub(super) fn retire_target(&mut self, id: VolumeId, is_forced: bool) {
-        let is_needed = is_forced && !self.predates(Rule::RetiredTargets);
+    /// Keeps new volumes from getting the target name of one that hosts have access to. Those may try to log in for ever.
+    pub(super) fn retire_target(&mut self, id: VolumeId) {
+        let is_needed = !self.predates(Rule::RetiredTargets);
         let record = self.volume_by_id(id).filter(|record| is_needed && !record.access.is_empty());
         let Some(suffix) = record.map(|record| record.target_suffix().clone()) else { return };
         self.retired_targets.retain(|other| *other != suffix);

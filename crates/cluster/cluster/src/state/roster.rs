@@ -22,13 +22,6 @@ pub struct Roster {
     pub members: BTreeMap<VolumeId, VolumeName>,
 }
 
-impl Roster {
-    /// The series of volumes that have lost a label, each at the roster's time. No snapshot's name begins like it.
-    pub fn series_of_departures(label: &str) -> String {
-        format!("left {label}")
-    }
-}
-
 impl ControlState {
     /// The rosters that have a volume, newest first.
     pub fn rosters_of(&self, volume: VolumeId) -> impl Iterator<Item = &Roster> {
@@ -38,21 +31,6 @@ impl ControlState {
             .map(Arc::as_ref)
             .rev()
             .filter(move |roster| roster.members.contains_key(&volume))
-    }
-
-    /// The volumes that have lost a label (KEY=VALUE) after this time, of those whose loss was recorded.
-    pub fn left_label_after<'a>(
-        &'a self,
-        label: &str,
-        unix_ms: u64,
-    ) -> impl Iterator<Item = (&'a VolumeId, &'a VolumeName)> + use<'a> {
-        let series = Roster::series_of_departures(label);
-        let later = self
-            .work
-            .rosters
-            .values()
-            .filter(move |roster| roster.series == series && roster.since_unix_ms > unix_ms);
-        later.flat_map(|roster| &roster.members)
     }
 
     /// Whether a roster differs from the last of its series.

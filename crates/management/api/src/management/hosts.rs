@@ -253,10 +253,10 @@ impl Call for messages::AllowAccessRequest {
                 let _ = service.remove_unused_export(message.volume).await;
                 return Err(refusal);
             }
-            let messages::AccessEntry { volume, target, lun, .. } =
+            let messages::AccessEntry { volume, target, lun, read_only, .. } =
                 service.control.hosts.access_entry(&message.volume, &message.initiator)?;
             let wwid = service.control.volumes.volume_identity(&volume)?.wwid;
-            Ok(messages::AllowAccessResponse { volume, target, wwid, lun })
+            Ok(messages::AllowAccessResponse { volume, target, wwid, lun, read_only })
         };
         // Only a volume's primary can clone its snapshots.
         let node = |message: &Self| service.control.core.primary_of(message.volume.split_once('@')?.0);

@@ -10,10 +10,21 @@ impl Call for messages::SetAlertRequest {
     const ROLE: Role = Role::Administrator;
     const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
 
-    // Only a recipient that was read has this field, whose 0 the message cannot tell from its absence.
-    fn complete(request: &mut serde_json::Value, _: &gemel_cluster::state::ControlState) {
-        if let Some(delivered_ms) = request.pointer_mut("/alert/delivered_ms").filter(|time| **time == 0) {
+    // The message cannot tell an omitted setting, which stays, from a zero.
+    fn complete(request: &mut serde_json::Value, state: &gemel_cluster::state::ControlState) {
+        if request.pointer("/alert/webhook").is_some_and(|webhook| webhook.get("token").is_none()) {
+            request["keep_token"] = true.into();
+        }
+        let Some(alert) = request.get_mut("alert").and_then(serde_json::Value::as_object_mut) else { return };
+        // Only a recipient that was read has this field.
+        if let Some(delivered_ms) = alert.get_mut("delivered_ms").filter(|time| **time == 0) {
             *delivered_ms = 1.into();
+        }
+        let name = alert.get("name").and_then(serde_json::Value::as_str);
+        if let Some((_, stored)) = state.alerts().find(|(known, _)| Some(known.as_str()) == name) {
+            alert.entry("severity").or_insert(serde_json::json!(stored.least));
+            alert.entry("repeat_hours").or_insert(stored.repeat_hours.into());
+            alert.entry("summary_at").or_insert(stored.summary_at().into());
         }
     }
 
@@ -249,6 +260,14 @@ fn own(user: &str, actor: &Actor) -> Role {
     if user == actor.name && actor.way == CallSource::Console { Role::Viewer } else { Role::Administrator }
 }
 
+/// Whether the caller's interface is of no use without an administrator among the users. The command line needs none.
+fn needs_user<T>(request: &Request<T>) -> bool {
+    request
+        .extensions()
+        .get::<Actor>()
+        .is_some_and(|actor| matches!(actor.way, CallSource::Console | CallSource::Script))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -259,13 +278,4 @@ mod tests {
         let request = messages::CreateApiTokenRequest { user, name, role, ..Default::default() };
         assert_eq!(request.audit().as_deref(), Some("user token create anne backup --role viewer"));
     }
-}
-
-/// Whether the caller's interface is of no use without an administrator among the users. The command line needs none.
-fn needs_user<T>(request: &Request<T>) -> bool {
-    use gemel_control::actor::{Actor, CallSource};
-    request
-        .extensions()
-        .get::<Actor>()
-        .is_some_and(|actor| matches!(actor.way, CallSource::Console | CallSource::Script))
 }

@@ -88,18 +88,21 @@ pub enum ChapVerb {
         /// iSCSI name of the initiator, 'host:NAME' or 'group:NAME'.
         #[arg(value_name = "IQN")]
         initiator: String,
-        /// CHAP user name of the initiator (default: its iSCSI name, or the name of the host or group).
+        /// CHAP user name of the initiator (default: the present one, else its iSCSI name, or the name of the host or group).
         #[arg(long)]
         user: Option<String>,
         /// File whose first line is the secret, 12 to 255 bytes (default: standard input).
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
-        /// User name with which the target authenticates to the initiator (mutual CHAP; default: gemel).
+        /// User name with which the target authenticates to the initiator (mutual CHAP; default: the present one, else gemel).
         #[arg(long, requires = "mutual_secret_file")]
         mutual_user: Option<String>,
         /// File whose first line is the target's secret for mutual CHAP; it must differ from the initiator's.
         #[arg(long, value_name = "FILE")]
         mutual_secret_file: Option<PathBuf>,
+        /// End mutual CHAP. Otherwise its secret stays until you give another.
+        #[arg(long, conflicts_with = "mutual_secret_file")]
+        no_mutual: bool,
     },
     /// Remove CHAP secrets.
     Clear {

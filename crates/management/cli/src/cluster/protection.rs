@@ -43,6 +43,11 @@ pub(super) fn adopt(
         });
         own.key_file = Some(key_file);
     }
+    // With a second parity, the pool might not hold what the other's does.
+    if !other.has_double_parity && local.parity.is_none() && own.parity == Some(2) {
+        own.parity = Some(1);
+        own.notes.push("This node will have single parity like the other.".to_owned());
+    }
     if other.has_double_parity && !has_pool && own.parity != Some(2) {
         if own.parity.is_none() && parity::double_refusal(local.disk.len(), local.fast_disk.len()).is_none() {
             own.parity = Some(2);
@@ -76,6 +81,8 @@ mod tests {
         let with = |count| LocalArguments { disk: vec![disk.clone(); count], ..LocalArguments::default() };
         let own = adopt(PoolProtection::default(), &with(6), file.clone()).unwrap();
         assert_eq!((own.key_file, own.parity, own.notes.len()), (None, None, 0));
+
+        assert_eq!(adopt(PoolProtection::default(), &with(8), file.clone()).unwrap().parity, Some(1));
 
         let other = PoolProtection { is_encrypted: true, has_double_parity: true };
         let own = adopt(other, &with(6), file.clone()).unwrap();

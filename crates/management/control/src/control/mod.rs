@@ -227,7 +227,7 @@ impl Control {
             retention: retention.clone(),
             secrets: secrets.clone(),
             scrub_interval_days: config.pool.scrub_interval_days.get(),
-            wants_double_parity: config.pool.has_double_parity(),
+            wants_double_parity: config.pool.parity.map(|_| config.pool.has_double_parity()),
             log: log.into(),
             started: Instant::now(),
             observed: monitor::Observed::load(&core),

@@ -218,14 +218,13 @@ fn message(name: &AlertName, target: &AlertTarget) -> messages::Alert {
             (None, Some(messages::WebhookAlert { url: target.channel.to_string(), token: String::new() }))
         }
     };
-    let summary_at = target.summary_minute.map(|minute| format!("{:02}:{:02}", minute / 60, minute % 60));
     messages::Alert {
         name: name.to_string(),
         mail,
         webhook,
         severity: severity(target.least).into(),
         repeat_hours: target.repeat_hours,
-        summary_at: summary_at.unwrap_or_default(),
+        summary_at: target.summary_at(),
         ..Default::default()
     }
 }

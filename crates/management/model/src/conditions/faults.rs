@@ -41,7 +41,7 @@ impl NodeView<'_> {
     }
 }
 
-/// The notices of a node with these faults. It `lacks_parity` if its pool has less than its configuration asks for.
+/// The notices of a node with these faults. It `lacks_parity` if its pool has less than its configuration or its size calls for.
 pub fn notices_of_node(node: &NodeName, lacks_parity: bool, faults: &FaultsBySubject) -> Vec<Attention> {
     let notice = |kind: Kind, message, action| Attention {
         node: node.to_string(),

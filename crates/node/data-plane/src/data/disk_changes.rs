@@ -476,7 +476,7 @@ impl DiskPool {
     }
 
     /// The disk as the pool is to use it, with a new key if there is a pool key. A disk that returns to its own empty slot keeps its
-    /// key, and so its data. An unencrypted one stays so if the pool may need that data.
+    /// key, and so its data. An unencrypted one stays so, because a rebuild does not overwrite all of its data.
     pub(super) async fn ready_to_join(
         &self,
         Offered { plain, former, .. }: Offered,
@@ -486,13 +486,13 @@ impl DiskPool {
         let array = self.store.array();
         let own = former.as_ref().map(|(former_slot, _)| *former_slot).filter(|_| !force);
         self.refuse_needed(Path::new(&plain.properties().path), own, slot)?;
-        let returns = |(former_slot, disk): &(Slot, Rc<dyn Disk>)| {
-            slot == Some(*former_slot)
-                && !array.live().contains(*former_slot)
-                && (disk.properties().is_encrypted || self.has_damage())
-        };
-        if let Some((_, disk)) = former.filter(returns) {
-            return Ok(disk);
+        if let Some((former_slot, disk)) = former {
+            if slot == Some(former_slot) && !array.live().contains(former_slot) {
+                return Ok(disk);
+            }
+            if self.encryption.is_wanted() && !disk.properties().is_encrypted && !force {
+                return Err(message!("disk-holds-plain-data", path = disk.properties().path).into());
+            }
         }
         let opened = self.encryption.open_new(plain, Some(array.pool()), force).await;
         Ok(opened.map_err(|refusal| refusal.to_message())?)

@@ -109,9 +109,12 @@ impl DataThread {
 
     /// A small volume's window must leave room for the writes to other volumes too. A large pool takes long to count what is freed.
     fn room_for_point(&self, id: VolumeId) -> u64 {
+        /// A few large writes.
+        const MIN_BYTES: u64 = 4 << 20;
         let rooms = self.pool.store().rooms(id);
         let for_others = nearly_full_bytes(rooms.pool)
             .max(rooms.pool.capacity_bytes / 100)
+            .max(MIN_BYTES)
             .min(rooms.quota.map_or(u64::MAX, |quota| quota.free_bytes));
         self.room_for_overwrites(id).max(for_others)
     }

@@ -189,6 +189,8 @@ impl Attribute {
         let left = match name {
             // Some makes have the remainder in the raw value instead.
             _ if name.starts_with("SSD_Life_Left") && self.raw.value <= 100 => value.max(self.raw.value),
+            // Makes that smartctl does not know may have 0 for good.
+            "Wear_Leveling_Count" if value == 0 => return None,
             _ if id >= 100 && LIFE_LEFT.iter().any(|start| name.starts_with(start)) => value,
             // Under another number, this one may count up. smartctl also gives the name to attribute 233 of unknown makes.
             "Media_Wearout_Indicator" if id == 233 && value > 0 => value,
@@ -385,6 +387,7 @@ mod tests {
         ] {
             assert_eq!(verdict(&fields), format!("{state}: {percent} % of write endurance used"), "{fields}");
         }
+        assert_eq!(verdict(&attribute(177, "Wear_Leveling_Count", 0, 0)), "good: ");
         assert_eq!(verdict(&attribute(230, "Media_Wearout_Indicator", 1, 0)), "good: ");
         assert_eq!(verdict(&attribute(233, "Media_Wearout_Indicator", 0, 5120)), "good: ");
     }

@@ -1,8 +1,9 @@
-//! What the programs do, as real processes, when a command leaves something to the defaults.
+//! What the programs do, as real processes, when something is left to the defaults.
 
 #![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
 
 mod access;
+mod disk_names;
 mod redundancy;
 mod restores;
 

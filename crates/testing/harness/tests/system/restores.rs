@@ -70,6 +70,29 @@ fn a_restore_by_label_and_time_stops_for_a_disk_that_had_the_label_then() {
         );
     }
     run(&node, &format!("clone create --suffix -copy --label app=epr --at {}", now()));
+    run(&node, "volume delete log --purge --confirm log");
+    let said = refused(&node, &format!("clone create --suffix -2 label:app=epr --at {before}"));
+    assert!(said.contains("also had volume log"), "{said}");
+}
+
+#[test]
+fn a_restore_by_label_from_snapshots_stops_only_for_a_disk_of_that_label() {
+    let node = Service::serving();
+    for (volume, machine) in [("db", 1), ("log", 1), ("web", 2), ("cache", 2)] {
+        run(&node, &format!("volume create {volume} --size 4M --label site=x --label vm={machine}"));
+    }
+    for volume in ["db", "log", "web", "cache"] {
+        run(&node, &format!("snapshot create {volume}@alone"));
+    }
+    run(&node, "snapshot create label:site=x@all");
+    run(&node, "volume set log --label vm=3");
+    for snapshot in ["alone", "all"] {
+        for selection in ["--label vm=1 --label site=x", "label:vm=1 label:vm=2"] {
+            let said = refused(&node, &format!("clone create --suffix -copy {selection} @{snapshot}"));
+            assert!(said.contains("also had volume log"), "{said}");
+        }
+        run(&node, &format!("clone create --suffix -{snapshot} --label vm=2 @{snapshot}"));
+    }
 }
 
 #[test]

@@ -246,6 +246,8 @@ class Run:
         is_complete = bool(fields.keys() & {"mail", "webhook", "incoming"})
         kept = without(current, "mail", "webhook", "outgoing", "delivered_ms") if is_complete else current
         kept = without(kept, "initiator") or ({"repeat_hours": 24} if path.startswith("alerts") else {})
+        if "incoming" in fields and current.get("outgoing"):
+            kept["outgoing"] = {}
         if isinstance(mail := fields.get("mail"), dict):
             mail.setdefault("port", {"tls": 465, "none": 25}.get(mail.get("security", ""), 587))
         if self.would_change(path, {**kept, **fields}):

@@ -75,7 +75,7 @@ fn a_deleted_volume_blocks_nothing() {
     // A refused command renames nothing.
     assert!(machine.apply(create("one", 5, Redundancy::Local, "a")).is_err());
     machine.must(create("one", 1 << 30, Redundancy::Local, "a"));
-    assert_eq!(machine.state.target_of(machine.record("one")), "iqn.2026-11.io.gemel:demo:one");
+    assert_eq!(machine.state.target_of(machine.record("one")), "iqn.2026-11.io.gemel:demo:one.4");
     machine.must(rename("one", "two"));
     assert_eq!(machine.state.deleted_volumes().count(), 3);
     machine.must(Command::RemoveHostGroup { name: group() });

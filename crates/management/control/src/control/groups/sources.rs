@@ -9,11 +9,11 @@ use super::Groups;
 use crate::control::snapshots::refusal;
 use crate::control::{Refusal, gate};
 use gemel_base::units::{Version, VolumeId};
-use gemel_cluster::name::NodeName;
+use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::policy::is_scratch;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ControlState, Rejection};
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::GroupRequest;
 use gemel_node::peer_clients::{PeerClients, forwarded};
@@ -63,15 +63,15 @@ impl Groups {
         Ok(sources.collect())
     }
 
-    /// Names the volumes that took part in these group snapshots, and are not restored with them: in a refusal if they were
-    /// `selected_by` labels, and otherwise in a warning.
+    /// Refuses a restore that lacks a volume which had the labels of one of `selected_by` at that time. Warns of other volumes that
+    /// took part in these group snapshots.
     pub(super) fn check_absent(
         &self,
         wanted: &GetGroupSourcesRequest,
         sources: &[Source],
         selected_by: &[String],
     ) -> Result<(), Refusal> {
-        let (state, mut absent) = (self.core.state(), BTreeMap::new());
+        let (state, mut absent, mut taken_ms) = (self.core.state(), BTreeMap::new(), None);
         let lacks = |id: &VolumeId| {
             !wanted.volume_ids.contains(&id.0)
                 && !state.volume_by_id(*id).is_some_and(|now| is_scratch(&now.labels))
@@ -89,36 +89,22 @@ impl Groups {
                 earlier().find(|roster| roster.series.is_empty() && !is_automatic(&state, &own.name))
             });
             absent.extend(roster.into_iter().flat_map(|roster| &roster.members));
-        }
-        if let Some(at_ms) = wanted.at_ms {
-            let left = |label: &str| state.left_label_after(label, at_ms);
-            let had = |record: &VolumeRecord, label: &str| {
-                record.labels.iter().any(|(key, value)| format!("{key}={value}") == label)
-                    || left(label).any(|(id, _)| *id == record.id)
-            };
-            let was_member = |record: &VolumeRecord| {
-                record.created_unix_ms <= at_ms && selected_by.iter().all(|label| had(record, label))
-            };
-            let departed = selected_by.iter().flat_map(|label| left(label));
-            absent.extend(departed.filter(|(id, _)| state.volume_by_id(**id).is_some_and(was_member)));
+            taken_ms = taken_ms.max(Some(own.point.taken_unix_ms));
         }
         absent.retain(|id, _| lacks(id));
-        let scope = gate::scope();
-        let named = absent.iter().map(|(id, then)| match state.volume_by_id(**id) {
-            now if scope
-                .as_ref()
-                .is_some_and(|scope| !now.is_some_and(|record| state.is_in_scope(scope, record))) =>
-            {
-                "?".to_owned()
-            }
-            Some(now) if now.name != **then => format!("{then} ({})", now.name),
-            _ => then.to_string(),
-        });
-        let volumes = gemel_node::volume_names::list(&Vec::from_iter(named));
-        match (absent.is_empty(), !selected_by.is_empty()) {
-            (true, _) => {}
-            (false, true) => return Err(Refusal::Impossible(message!("group-restore-incomplete", volumes))),
-            (false, false) => gate::warn(message!("group-restore-lacks", volumes)),
+        let mut departed = BTreeMap::new();
+        if let Some(unix_ms) = wanted.at_ms.or(taken_ms) {
+            let members = |labels: &String| state.former_members(&Vec::from_iter(labels.lines()), unix_ms);
+            departed
+                .extend(selected_by.iter().flat_map(members).map(|former| (&former.volume, &former.name)));
+        }
+        departed.retain(|id, _| lacks(id));
+        if !departed.is_empty() {
+            let volumes = shown_names(&state, &departed);
+            return Err(Refusal::Impossible(message!("group-restore-incomplete", volumes)));
+        }
+        if !absent.is_empty() {
+            gate::warn(message!("group-restore-lacks", volumes = shown_names(&state, &absent)));
         }
         Ok(())
     }
@@ -207,6 +193,22 @@ impl Groups {
             Err(no_line(at_ms))
         }
     }
+}
+
+/// The names that volumes had, with their present ones. Those outside the caller's scope are hidden.
+fn shown_names(state: &ControlState, volumes: &BTreeMap<&VolumeId, &VolumeName>) -> Message {
+    let scope = gate::scope();
+    let named = volumes.iter().map(|(id, then)| match state.volume_by_id(**id) {
+        now if scope
+            .as_ref()
+            .is_some_and(|scope| !now.is_some_and(|record| state.is_in_scope(scope, record))) =>
+        {
+            "?".to_owned()
+        }
+        Some(now) if now.name != **then => format!("{then} ({})", now.name),
+        _ => then.to_string(),
+    });
+    gemel_node::volume_names::list(&Vec::from_iter(named))
 }
 
 /// Whether the cluster has named this snapshot or recovery point. The rosters of manual snapshots say nothing about it.

@@ -147,19 +147,23 @@ impl Hosts {
     pub async fn set_chap(&self, request: messages::SetChapRequest) -> Result<(), Refusal> {
         let initiator = chap_owner(&request.initiator)?;
         let incoming = request.incoming.ok_or_else(|| Refusal::Invalid(message!("chap-secret-required")))?;
+        let _change_lock = self.core.change_lock().await;
+        let outgoing = match request.outgoing {
+            Some(given) => Some(given).filter(|given| *given != messages::ChapCredential::default()),
+            None => self.mutual_credential(&initiator)?,
+        };
         let has_only_nvme = self.core.state().has_only_nvme(&initiator);
         let is_key = |given: &messages::ChapCredential| {
             gemel_base::dhchap_key::DhchapKey::parse(given.secret.as_bytes()).is_some()
         };
-        if has_only_nvme && !(is_key(&incoming) && request.outgoing.iter().all(is_key)) {
+        if has_only_nvme && !(is_key(&incoming) && outgoing.iter().all(is_key)) {
             return Err(Refusal::Invalid(message!("chap-key-invalid", initiator)));
         }
         let credentials = |given: messages::ChapCredential| ChapCredentials {
             user: given.user,
             secret: Secret::new(given.secret),
         };
-        let (incoming, mutual) = (credentials(incoming), request.outgoing.map(credentials));
-        let _change_lock = self.core.change_lock().await;
+        let (incoming, mutual) = (credentials(incoming), outgoing.map(credentials));
         let command = match initiator.clone() {
             AllowedInitiator::Named(initiator) => Command::SetChap { initiator, incoming, mutual },
             owner => {
@@ -173,6 +177,24 @@ impl Hosts {
             self.core.events.log_info("chap-set", message!("chap-secrets-set", initiator), &[]);
         }
         Ok(())
+    }
+
+    /// The stored credential with which the target authenticates to `owner`.
+    fn mutual_credential(
+        &self,
+        owner: &AllowedInitiator,
+    ) -> Result<Option<messages::ChapCredential>, Refusal> {
+        let state = self.core.state();
+        let chap = match owner {
+            AllowedInitiator::Named(initiator) => state.chap(initiator),
+            _ => state.shared_chap().find(|(other, _)| *other == owner).map(|(_, chap)| chap),
+        };
+        let Some(chap) = chap.filter(|chap| chap.mutual.is_some()) else { return Ok(None) };
+        let opened = self.secrets.open_chap(owner, chap).and_then(|opened| opened.outgoing);
+        let mutual =
+            opened.ok_or_else(|| Refusal::Impossible(message!("chap-mutual-secret-needed", owner)))?;
+        let secret = String::from_utf8_lossy(&mutual.secret).into_owned();
+        Ok(Some(messages::ChapCredential { user: mutual.name, secret }))
     }
 
     /// The initiators, hosts and groups that have CHAP credentials.
@@ -216,7 +238,7 @@ impl Hosts {
             return Err(Refusal::Impossible(message!("chap-would-end", initiator, volume)));
         }
         duplicates::check(&before, &after)?;
-        super::widening::check(&before, &after)?;
+        super::widening::check(&self.core, &after)?;
         warn_of_other_protocol(&before, &after);
         warn_of_missing_chap(&before, &after);
         let is_changed = self.apply_keeping_credentials(command).await?;

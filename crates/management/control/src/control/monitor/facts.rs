@@ -117,7 +117,8 @@ impl Monitor {
 
     /// The notices of the cluster and of this node.
     pub fn notices(&self) -> Vec<Attention> {
-        let lacks_parity = self.wants_double_parity && self.data_plane.outlook().parity[0] == 1;
+        let pool = self.data_plane.outlook();
+        let lacks_parity = self.wants_double_parity.unwrap_or(pool.is_large) && pool.parity[0] == 1;
         let own = notices_of_node(&self.core.node, lacks_parity, &self.core.events.faults().all());
         let windows =
             Vec::from_iter(shortened_windows(self.core.node.as_str(), &self.retention.shortened_windows()));

@@ -65,7 +65,8 @@ pub struct Monitor {
     pub(super) retention: Arc<Retention>,
     pub(super) secrets: Arc<Secrets>,
     pub(super) scrub_interval_days: u64,
-    pub(super) wants_double_parity: bool,
+    /// `None` if the configuration does not say.
+    pub(super) wants_double_parity: Option<bool>,
     /// Explains active alerts.
     pub(super) log: Opaque<EventLog>,
     pub(super) started: Instant,

@@ -10,10 +10,10 @@ use crate::control::Refusal;
 use crate::control::quotas::WARNING_PERCENT;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{RemoteName, VolumeName};
-use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::replication::{ReplicationCommand, Standing};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{ToMessage, message};
-use gemel_node::engine::{EngineError, FillData, RangeQuery, Reply, Request, VolumeSnapshot};
+use gemel_node::engine::{EngineError, FillData, RangeQuery, Reply, Request, VolumeReport, VolumeSnapshot};
 use gemel_replication::{Activities, Event, Failure, FailureKind, Pressure, SiteVolume, Snapshot};
 use gemel_rpc::management as messages;
 use gemel_store_api::BlockRun;
@@ -33,9 +33,10 @@ impl Remotes {
         }
         let affects_hosts = matches!(&command, ReplicationCommand::Swap(changes) if self.core.look(|state| {
             changes.iter().any(|(id, (_, new))| {
+                let is_outdated = new.as_ref().is_some_and(|new| new.standing() == Standing::Outdated);
                 let [old, new] = [state.replication(*id), new.as_ref()]
                     .map(|replication| replication.filter(|replication| replication.is_read_only()).map(|replication| replication.shown()));
-                old != new
+                old != new || state.is_outdated(*id) != is_outdated
             })
         }));
         let changed: Vec<VolumeId> = match &command {
@@ -114,14 +115,28 @@ impl Remotes {
 
     /// The pressure if `bytes` of the used space were free.
     async fn pressure_without(&self, id: VolumeId, bytes: u64) -> Pressure {
-        let in_pool = match self.data_plane.ask(Request::FreeSpace).await {
-            Ok(Some(room)) if self.data_plane.shortage_bytes(room.margin_bytes() * 3 + 1).await > bytes => {
-                Pressure::Critical
-            }
-            _ if self.data_plane.excess_bytes().await > bytes => Pressure::Short,
-            _ => Pressure::None,
+        let state = self.core.state();
+        // A window gives way by itself before writes fail, so replication need not stop for the space that it holds.
+        let in_window = |volume: &VolumeReport| {
+            let record = state.volume_by_id(volume.id).filter(|_| volume.moments > 0);
+            record.and_then(|record| state.window_in_effect(record)).map_or(0, |_| volume.snapshot_bytes)
         };
-        if self.core.state().volume_by_id(id).is_none_or(|record| record.limits.quota_bytes == 0) {
+        let shortage = match self.data_plane.ask(Request::FreeSpace).await {
+            Ok(Some(room)) => self.data_plane.shortage_bytes(room.margin_bytes() * 3 + 1).await,
+            _ => 0,
+        };
+        let in_windows = async || {
+            let report = self.data_plane.report().await;
+            report.map_or(0, |report| report.volumes.iter().map(in_window).sum())
+        };
+        let in_pool = if shortage > bytes && shortage > bytes + in_windows().await {
+            Pressure::Critical
+        } else if self.data_plane.excess_bytes().await > bytes {
+            Pressure::Short
+        } else {
+            Pressure::None
+        };
+        if state.volume_by_id(id).is_none_or(|record| record.limits.quota_bytes == 0) {
             return in_pool;
         }
         let Ok(mut report) = self.data_plane.report().await else { return in_pool };
@@ -134,7 +149,7 @@ impl Remotes {
         let quota =
             self.volumes.quotas(&report).into_iter().find(|quota| quota.volume == id && has_snapshots);
         in_pool.max(match quota.map_or(0, |quota| quota.percent()) {
-            CRITICAL_QUOTA_PERCENT.. => Pressure::Critical,
+            CRITICAL_QUOTA_PERCENT.. if report.volume(id).map_or(0, in_window) == 0 => Pressure::Critical,
             WARNING_PERCENT.. => Pressure::Short,
             _ => Pressure::None,
         })

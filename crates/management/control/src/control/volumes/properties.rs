@@ -7,14 +7,13 @@ use super::Volumes;
 use crate::control::core::has_copy;
 use crate::control::hosts::access::{set_protocol, warn_of_missing_initiators};
 use crate::control::hosts::duplicates;
-use crate::control::{Refusal, gate};
+use crate::control::{Refusal, gate, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::retention::RetentionSeconds;
-use gemel_cluster::state::roster::Roster;
 use gemel_cluster::state::tier::{self, Tier};
 use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
@@ -48,9 +47,12 @@ impl Volumes {
         let after = self.core.state_after(commands.iter().cloned().chain(resize).collect())?;
         duplicates::check(&self.core.state(), &after)?;
         self.core.approve(Change::Commands(commands.clone())).await?;
-        self.record_departures(&record, &after).await?;
+        let is_relabelled = after.volume_by_id(record.id).is_some_and(|after| after.labels != record.labels);
+        let mut former = after.former_labels_of(&record, now_ms()).filter(|_| is_relabelled).map(Box::new);
         for command in commands {
-            if self.core.change(command.clone()).await?
+            let keep = former.take_if(|_| matches!(command, Command::DescribeVolume { .. }));
+            let together = keep.map(Command::KeepLabels).into_iter().chain([command.clone()]);
+            if self.core.apply_together(together.collect()).await?
                 && let Some((kind, message)) = describe(&name, &command)
             {
                 self.core.events.log_info(kind, message, &[("volume", name.to_string())]);
@@ -69,23 +71,6 @@ impl Volumes {
             }
             None => self.volume(name.as_str()).await,
         }
-    }
-
-    /// Records the labels that a volume with a window is about to lose, so that a restore by one of them misses it.
-    async fn record_departures(&self, record: &VolumeRecord, after: &ControlState) -> Result<(), Refusal> {
-        let has_window = self.core.state().window_in_effect(record).is_some();
-        let Some(after) = after.volume_by_id(record.id).filter(|_| has_window) else { return Ok(()) };
-        for (key, value) in record.labels.iter().filter(|(key, value)| after.labels.get(*key) != Some(value))
-        {
-            let series = Roster::series_of_departures(&format!("{key}={value}"));
-            let roster = Roster {
-                series,
-                since_unix_ms: crate::control::now_ms(),
-                members: [(record.id, record.name.clone())].into(),
-            };
-            gate::aside(self.core.change(Command::AddRoster(roster))).await?;
-        }
-        Ok(())
     }
 
     /// The commands for the settings in `request`. `record` is `None` for a volume that is about to be created.

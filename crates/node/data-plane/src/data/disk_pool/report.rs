@@ -47,7 +47,11 @@ impl DiskPool {
         // A spare may have outlived the fast tier.
         listed.retain(|disk| !disk.is_fast || array.slots(Tier::Fast).width() > 0);
         let spares = self.registry.pages().spares.into_iter().map(|path| path.display().to_string());
+        let tier = array.slots(Tier::Capacity);
+        let sizes = disks.iter().filter(|disk| tier.contains(disk.slot)).map(|disk| disk.size_bytes);
+        let min_bytes = sizes.filter(|bytes| *bytes > 0).min().unwrap_or(0);
         PoolOutlook {
+            is_large: gemel_node::parity::is_double_recommended(tier.width(), min_bytes),
             lost_spares: spares.filter(|path| listed.iter().all(|disk| disk.path != *path)).collect(),
             space: self.store.space_outlook(),
             cache: self.store.cache_usage(),

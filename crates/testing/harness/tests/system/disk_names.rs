@@ -1,7 +1,7 @@
 //! One disk under two names, as on dual-path SAS, and names that change.
 
-use crate::support::cluster::{Cluster, ClusterSettings};
-use crate::support::service::{Service, create_disk, errors, wait_until};
+use gemel_harness::cluster::{Cluster, ClusterSettings};
+use gemel_harness::service::{Service, create_disk, errors, wait_until};
 
 fn is_whole(service: &Service) -> bool {
     let pool = service.json(&["pool", "show"]).remove(0);
