@@ -80,7 +80,7 @@ impl Effect {
 pub struct Consequence {
     pub(super) case: Case,
     pub(super) volumes: Vec<Arc<VolumeRecord>>,
-    /// The message of [`Case::Discarded`], or the age of [`Case::RemoteLacks`].
+    /// The message of [`Case::Discarded`] or [`Case::Widened`], or the age of [`Case::RemoteLacks`].
     pub(super) detail: Message,
 }
 
@@ -88,6 +88,8 @@ pub struct Consequence {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Case {
     Discarded,
+    /// A host that may only read could write.
+    Widened,
     Destroyed,
     Deleted,
     Truncated,
@@ -136,12 +138,20 @@ impl Consequence {
         Self { case: Case::Discarded, volumes, detail }
     }
 
+    /// A host that may only read these volumes could write to them, as `detail` says. No call intends that.
+    pub fn widening(volumes: Vec<Arc<VolumeRecord>>, detail: Message) -> Self {
+        Self { case: Case::Widened, volumes, detail }
+    }
+
     /// What it takes away.
     pub fn effect(&self) -> Effect {
         match self.case {
-            Case::Discarded | Case::Destroyed | Case::Deleted | Case::Truncated | Case::FurthestCopy(_) => {
-                Effect::Data
-            }
+            Case::Discarded
+            | Case::Widened
+            | Case::Destroyed
+            | Case::Deleted
+            | Case::Truncated
+            | Case::FurthestCopy(_) => Effect::Data,
             Case::Purged | Case::PurgedForSpace(_) => Effect::DeletedVolume,
             Case::PointsExpire
             | Case::ReplicaPointsExpire
@@ -174,7 +184,7 @@ impl Consequence {
         }
         let volumes = list(&names);
         match &self.case {
-            Case::Discarded => self.detail.clone(),
+            Case::Discarded | Case::Widened => self.detail.clone(),
             Case::Destroyed => message!("impact-destroyed", volumes),
             Case::Deleted => message!("impact-deleted", volumes),
             Case::Truncated => message!("impact-truncated", volumes),

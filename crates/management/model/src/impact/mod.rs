@@ -276,7 +276,8 @@ impl Purpose {
             consequence.case,
             Case::PurgedForSpace(_) | Case::PointsShed(_) | Case::Overfull(..) | Case::LeftSnapshotsExpire
         );
-        match is_incidental && !self.intends_all() && self.accepts != Effect::ALL {
+        let is_unasked = is_incidental && !self.intends_all() && self.accepts != Effect::ALL;
+        match is_unasked || consequence.case == Case::Widened {
             true => Verdict::Stops,
             false => self.verdict_on(consequence.effect()),
         }

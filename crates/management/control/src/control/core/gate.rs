@@ -188,10 +188,8 @@ impl Core {
 
     /// Tells the plan of a dry run about data that the call is meant to discard.
     pub(crate) fn announce_discard(&self, volume: VolumeId, what: Message) {
-        if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten().filter(|_| intent::is_dry_run()) {
-            let records = self.state().shared_volume(volume).into_iter().cloned().collect();
-            gate.consequences.lock().push(Consequence::discarding(records, what));
-        }
+        let records = self.state().shared_volume(volume).into_iter().cloned().collect();
+        announce(Consequence::discarding(records, what));
     }
 
     /// Like [`Self::approve`], for a change of a volume whose only loss is data that the facts do not list.
@@ -289,6 +287,13 @@ impl Core {
         // Only now: a call may try something else after a refusal.
         gate.has_asked.store(true, Ordering::Relaxed);
         Ok(())
+    }
+}
+
+/// Adds a consequence to the plan of a dry run.
+pub(crate) fn announce(consequence: Consequence) {
+    if let Some(gate) = CURRENT.try_with(Clone::clone).ok().flatten().filter(|_| intent::is_dry_run()) {
+        gate.consequences.lock().push(consequence);
     }
 }
 

@@ -61,7 +61,7 @@ impl Hosts {
             duplicates::check(&self.core.state(), &after)?;
         }
         if request.read_only.is_none() {
-            widening::check(&self.core, &after)?;
+            widening::check(&self.core.state(), &after)?;
         }
         if is_read_only && has_writer(&after, &volume, &initiator) {
             gate::warn(message!("access-still-writable", initiator, volume));
@@ -105,7 +105,7 @@ impl Hosts {
             false => Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() },
         };
         if let Ok(after) = self.core.state_after(vec![command.clone()]) {
-            widening::check(&self.core, &after)?;
+            widening::check(&self.core.state(), &after)?;
         }
         let is_changed = self.core.remove(command).await?;
         // Also if there was no entry: this may repeat a request that was interrupted.

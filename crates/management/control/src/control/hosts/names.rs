@@ -238,7 +238,7 @@ impl Hosts {
             return Err(Refusal::Impossible(message!("chap-would-end", initiator, volume)));
         }
         duplicates::check(&before, &after)?;
-        super::widening::check(&self.core, &after)?;
+        super::widening::check(&before, &after)?;
         warn_of_other_protocol(&before, &after);
         warn_of_missing_chap(&before, &after);
         let is_changed = self.apply_keeping_credentials(command).await?;
