@@ -72,7 +72,8 @@ impl NextLoss {
         match self {
             Self::LostInPart => "lost-in-part",
             Self::NodesApart => "nodes-apart",
-            Self::StopsNothing | Self::StopsLocalVolumes => "stops-nothing",
+            Self::StopsNothing => "stops-nothing",
+            Self::StopsLocalVolumes => "stops-local-volumes",
             Self::NodeStopsHosts(_) => "node-stops-hosts",
             Self::NodeStopsService | Self::VoteMissing => "node-stops-service",
             Self::OneHasAll => "one-has-all",

@@ -23,7 +23,7 @@ fn a_pair_names_its_local_volumes_and_the_differences_of_its_pools() {
         let status = status();
         status.contains("volume records: not mirrored") && status.contains("the pool of node b is smaller")
     });
-    assert!(!status().contains("Service continues if either node"));
+    assert!(!status().contains("Service continues if either node") && !status().contains("stops-nothing"));
     cluster.administer("a", &words("volume set records --mirror on"));
     cluster.wait_until("the notice has ended", || !status().contains("not mirrored"));
 }

@@ -7,6 +7,20 @@ use gemel_harness::service::{create_disk, errors, finish, wait_until};
 
 use super::*;
 
+/// Starts a node that `campus` knows as the remote dr.
+fn third_site(campus: &Service) -> Service {
+    let mut third = Service::new(4);
+    third.extra = format!("[replication]\nlisten = [\"127.0.0.1:{}\"]\n", free_port());
+    third.configure();
+    third.format();
+    third.start();
+    let file = campus.folder.path().join("token");
+    std::fs::write(&file, run(&third, "remote token --address localhost")[0]["token"].as_str().unwrap())
+        .unwrap();
+    run(campus, &format!("remote add dr --token-file {}", file.display()));
+    third
+}
+
 #[test]
 fn a_local_time_is_refused_with_both_readings() {
     let node = Service::serving();
@@ -24,7 +38,10 @@ fn a_window_survives_the_overwrite_of_a_whole_volume_in_a_pool_that_it_nearly_fi
     node.start();
     let mebibytes = (run(&node, "pool show")[0]["capacity_bytes"].as_u64().unwrap() * 97 / 200) >> 20;
     run(&node, &format!("volume create files --size {mebibytes}M"));
-    run(&node, "access allow files *");
+    let _third = third_site(&node);
+    for line in ["volume create db --size 4M", "replication add db --to dr", "access allow files *"] {
+        run(&node, line);
+    }
     let mut host = login(&node, &target_of(&node, "files"));
     assert!((0..mebibytes).all(|at| write(&mut host, at, 1)));
     run(&node, "snapshot window files 8h");
@@ -42,6 +59,8 @@ fn a_window_survives_the_overwrite_of_a_whole_volume_in_a_pool_that_it_nearly_fi
     });
     // The node looks at its windows every five seconds.
     std::thread::sleep(Duration::from_secs(11));
+    // The window's space does not stop the replication of other volumes.
+    run(&node, "replication run db --wait");
     drop(host);
     run(
         &node,
@@ -97,15 +116,8 @@ fn a_restore_by_label_from_snapshots_stops_only_for_a_disk_of_that_label() {
 
 #[test]
 fn only_a_site_that_was_down_stops_writing_to_a_promoted_volume() {
-    let (mut campus, mut third) = (Service::serving(), Service::new(4));
-    third.extra = format!("[replication]\nlisten = [\"127.0.0.1:{}\"]\n", free_port());
-    third.configure();
-    third.format();
-    third.start();
-    let file = campus.folder.path().join("token");
-    std::fs::write(&file, run(&third, "remote token --address localhost")[0]["token"].as_str().unwrap())
-        .unwrap();
-    run(&campus, &format!("remote add dr --token-file {}", file.display()));
+    let mut campus = Service::serving();
+    let mut third = third_site(&campus);
     for volume in ["db", "log", "web"] {
         for line in [
             "volume create _ --size 4M",
