@@ -172,6 +172,7 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
             began,
             copies: VecDeque::new(),
             reported_cursor: BlockAddress(0),
+            unreported_blocks: 0,
         };
         if self.is_unfinished.replace(true) {
             run.send_holes_first(&parts).await?;
@@ -306,6 +307,8 @@ struct Run<'a, S: BlockStore + 'static, V: BlockStore + 'static> {
     copies: VecDeque<CopyInFlight>,
     /// The cursor last sent to the replica.
     reported_cursor: BlockAddress,
+    /// The blocks that were copied since. With many snapshots, they are far more than the cursor has passed.
+    unreported_blocks: u64,
 }
 
 /// A copy in flight: the first block of its chunk, its block count, and the replica's acknowledgement.
@@ -501,6 +504,7 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
             let blocks = self.copies.front().map_or(0, |(_, blocks, _)| *blocks);
             self.copies.pop_front();
             self.count(blocks);
+            self.unreported_blocks += blocks;
         }
         let waiting = self.copies.front().map(|(first, ..)| *first);
         let mut cursor = waiting.map_or(at, |first| first.min(at));
@@ -508,10 +512,12 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
             cursor = at;
         }
         self.resync.note(|progress| progress.cursor = cursor);
-        let is_report_due = cursor.0.saturating_sub(self.reported_cursor.0) >= CURSOR_REPORT_INTERVAL_BLOCKS
+        let advance = cursor.0.saturating_sub(self.reported_cursor.0);
+        let is_report_due = advance > 0
+            && advance.max(self.unreported_blocks) >= CURSOR_REPORT_INTERVAL_BLOCKS
             && cursor < VOLUME_END;
         if is_report_due {
-            self.reported_cursor = cursor;
+            (self.reported_cursor, self.unreported_blocks) = (cursor, 0);
             self.joiner.passed(cursor);
             // After a crash a store cannot vouch for its newest version. The marker ensures that this is not the
             // version under which blocks were copied. `None` means that the volume was closed, which is detected
@@ -534,7 +540,7 @@ impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
 
 /// Maximum number of copies in flight. The window limits their size in bytes.
 const MAX_COPIES: usize = 256;
-/// The cursor is sent to the replica each time it has advanced this far. An interrupted stream loses this much
-/// progress, plus the content of the window.
+/// The cursor is sent to the replica each time it has advanced this far, or this much was copied. An interrupted stream loses
+/// this much progress, plus the content of the window.
 const CURSOR_REPORT_INTERVAL_BLOCKS: u64 = 256;
 const COUNTED_RUNS: usize = 4096;

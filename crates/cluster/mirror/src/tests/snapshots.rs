@@ -668,3 +668,35 @@ fn a_group_snapshot_is_atomic() {
     pair.executor.run_for(Duration::from_millis(10)).unwrap();
     assert_eq!((pair.list(&pair.here), pair.list(&pair.there)), (vec![], vec![]));
 }
+
+#[test]
+fn an_interrupted_resync_of_few_blocks_with_many_snapshots_keeps_its_progress() {
+    const USED: usize = 250;
+    const SNAPSHOTS: u8 = 8;
+    let pair = Pair::new(31, Requirement::Local);
+    let volume = pair.volume();
+    for fill in 1..=SNAPSHOTS {
+        pair.run(volume.write(0, data(fill, USED))).unwrap();
+        pair.snapshot(&volume, &format!("s{fill}"));
+    }
+    let is_broken = pair.connect();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    let joiner = pair.mirror.join().unwrap();
+    let resync = Resync::new(pair.here.clone(), volume.clone(), pair.world.clone());
+    resync.limit(Some(10_000_000));
+    let breaks = async {
+        while resync.progress().cursor.0 < 192 {
+            pair.world.sleep(Duration::from_millis(1)).await;
+        }
+        pair.world.sleep(Duration::from_millis(20)).await;
+    };
+    let outcome = pair.run(select(Box::pin(resync.run(&joiner, |version| version)), Box::pin(breaks)));
+    assert!(matches!(outcome, Either::Right(_)));
+    drop(outcome);
+    is_broken.set(true);
+    pair.mirror.disconnected();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    let copied = pair.resync(&volume, |version| version).copied_blocks;
+    assert!(copied < USED as u64 * u64::from(SNAPSHOTS) / 2, "{copied} blocks were copied again");
+    pair.assert_equal();
+}
