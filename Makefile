@@ -58,7 +58,7 @@ model:
 	$(CARGO_TEST) -p gemel-protocol-model -- large_scopes does_harm --ignored --nocapture --test-threads 1
 
 # Random simulator runs of the store, the cluster and replication, with crashes and faults. SEED=n replays one seed.
-# WORLD=store, cluster or replication selects one simulator. COVERAGE=1 goes on until every rare path and every pair of
+# WORLD=store, cluster, replication or site selects one simulator. COVERAGE=1 goes on until every rare path and every pair of
 # features was exercised. Builds with scripts/sim-profile.toml, and ends with a summary.
 sim:
 	SEEDS=$(SEEDS) scripts/sim.sh

@@ -4,8 +4,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-# With this feature rustix reads clocks through libc, where the program replaces them.
-cargo build --locked --config scripts/cost-profile.toml --profile cost -p gemel-cost --features rustix/use-libc
+cargo build --locked --config scripts/cost-profile.toml --profile cost -p gemel-cost
 [ "${1:-}" != --build ] || exit 0
 
 # The test harness looks for the programs in the folders above its own.

@@ -10,6 +10,7 @@ prepare_python() { scripts/prerequisites.sh python; }
 prepare_tools() { scripts/prerequisites.sh full && scripts/prerequisites.sh api && scripts/platform-tools.sh; }
 prepare_tests() { scripts/prerequisites.sh test && cargo test --locked --config .ci/cargo.toml --workspace --no-run; }
 prepare_simulators() { scripts/sim.sh --build; }
+prepare_site_simulator() { scripts/sim.sh --build-site; }
 prepare_cost() { scripts/prerequisites.sh cost && scripts/cost.sh --build; }
 prepare_programs() { scripts/build-release.sh; }
 prepare_packages() { scripts/prerequisites.sh deb && scripts/deb.sh; }
@@ -78,6 +79,9 @@ steps() {
     for world in cluster replication; do
         check sim-$world simulators "$cluster_sim $search" "COVERAGE=1 $make sim WORLD=$world SEEDS=$((seeds * 3 / 10))"
     done
+    site_sim="$programs $(crates site-sim)"
+    check sim-site site_simulator "$site_sim $search scripts/site-profile.toml" "$make sim WORLD=site SEEDS=$((seeds / 4))"
+    check sim-site-saved tests "$site_sim" "$ignored 'binary(simulated)'"
     check sim-parts tests "$parts" \
         "SEEDS=$((seeds / 4)) $nextest -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'"
     mutants='test(/every_.*_is_(found|caught)/)'
@@ -87,7 +91,7 @@ steps() {
     check model tests "$model" "$ignored 'package(gemel-protocol-model) - $mutants'"
     # The last exclusion is the child process of another test.
     check long-tests tests "$parts $store_sim $cluster_sim" \
-        "$ignored 'not (binary(system) | binary(walks) | package(gemel-protocol-model) | $mutants | test(holds_a_disk_for_another_test))'"
+        "$ignored 'not (binary(system) | binary(walks) | binary(simulated) | package(gemel-protocol-model) | $mutants | test(holds_a_disk_for_another_test))'"
     check cost cost "$programs scripts/cost.sh scripts/cost-profile.toml $(crates cost)" "$make cost"
 
     # The steps `soak` and `upgrade` run these. Each group adds its own, and the last one takes the rest.

@@ -204,14 +204,23 @@ fn scenario_30_an_incompatible_mirror_protocol_is_reported() {
     site.end();
 }
 
-/// Both releases have the same newest format, so the members can also be downgraded after the last one was upgraded.
+/// Members can be downgraded until the last one is upgraded, which raises the format.
 #[test]
 #[ignore = "`make upgrade` builds that release first"]
 fn scenario_30_a_pair_of_the_previous_release_is_upgraded_and_downgraded_under_load() {
     let previous = Release::Programs(programs::of_release("PREVIOUS_PROGRAMS"));
     let site = Site::start_with(ClusterSettings { release: previous.clone(), ..ClusterSettings::default() });
-    for (name, release) in [("the present", Release::Present), ("the previous", previous)] {
-        for member in ["w", "b", "a"] {
+    let is_raised = || {
+        site.cluster.has_event("a", "format-raised", "") || site.cluster.has_event("b", "format-raised", "")
+    };
+    let rounds = [
+        ("the present", Release::Present, &["w", "b"][..]),
+        ("the previous", previous, &["w", "b"]),
+        ("the final", Release::Present, &["w", "b", "a"]),
+    ];
+    for (name, release, members) in rounds {
+        for member in members {
+            assert!(!is_raised(), "the format is raised too early");
             site.replace_release(member, release.clone(), name);
             // Each release serves, mirrors to the other, and takes changes.
             for node in NODES {
@@ -222,5 +231,7 @@ fn scenario_30_a_pair_of_the_previous_release_is_upgraded_and_downgraded_under_l
             }
         }
     }
+    site.cluster.wait_until("the format is raised", is_raised);
+    site.assert_io_continues("the format is raised");
     site.end();
 }

@@ -509,9 +509,7 @@ pub fn start(setup: QuorumSetup) -> Result<(QuorumHandle, std::thread::JoinHandl
 
 /// The lease clock, in milliseconds. It keeps running during suspend.
 pub fn clock_ms() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let milliseconds = time.tv_sec.saturating_mul(1000).saturating_add(time.tv_nsec / 1_000_000);
-    u64::try_from(milliseconds).unwrap_or(0)
+    gemel_service::clock::read_ns(libc::CLOCK_BOOTTIME) / 1_000_000
 }
 
 /// Set in the reported space of local volumes. That figure is whole blocks, and 1.1.0 expects the flag there.

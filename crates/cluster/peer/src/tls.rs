@@ -296,10 +296,12 @@ pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {
     Some(KeyFingerprint(Sha256::digest(certificate.subject_public_key_info().as_ref()).to_vec()))
 }
 
-/// Prefers AES-128-GCM, which has 10 rounds per block where AES-256 has 14. It matches the strength of the P-256 keys.
+/// Prefers what matches the strength of the P-256 keys. AES-128-GCM has 10 rounds per block where AES-256 has 14. A server that has
+/// P-384 always chooses it, although it is many times slower than X25519, and every call to the other node makes a handshake.
 pub(crate) fn provider() -> CryptoProvider {
     let mut provider = gemel_service::crypto_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
     provider
 }
 

@@ -1,6 +1,7 @@
 //! Shared by the programs: reading configuration and other small files, listening sockets, logging, escaping for terminals,
 //! and systemd notifications.
 
+pub mod clock;
 pub mod config;
 pub mod files;
 pub mod listen;

@@ -39,7 +39,5 @@ pub fn advance() {
 }
 
 fn read() -> Instant {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    // 2^64 ns are 584 years.
-    Instant(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+    Instant(gemel_service::clock::read_ns(libc::CLOCK_MONOTONIC))
 }

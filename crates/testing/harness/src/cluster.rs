@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use gemel_cluster::state::format::BASE_FORMAT;
 use gemel_cluster::state::{ClusterUuid, Command as Change, ControlState};
 use gemel_disk::file::{Allocation, create};
 use gemel_peer::authority::Authority;
@@ -234,7 +235,9 @@ impl Cluster {
         let (name, uuid) = ("a".parse().expect("a name"), self.uuid);
         let create =
             Change::CreateCluster { name: "test".parse().expect("a name"), uuid, created_unix_ms: 1 };
-        let state = ControlState::new().beginning_with([create]).expect("a cluster begins like this");
+        let is_previous = matches!(self.settings.release, Release::Programs(_));
+        let empty = if is_previous { ControlState::in_format(BASE_FORMAT) } else { ControlState::new() };
+        let state = empty.beginning_with([create]).expect("a cluster begins like this");
         quorum::found(&log, &name, uuid, &state).expect("the first log can be made");
     }
 

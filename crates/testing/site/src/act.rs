@@ -4,11 +4,13 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::requests;
 use crate::view::Cluster;
 
 /// One step of a walk, such as `operator: gemel volume resize db +1M` or `kill a`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Act {
     /// A token's name, or the node at which the act takes place. Empty for root at either node of the pair.
     pub(crate) caller: String,

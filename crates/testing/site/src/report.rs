@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::act::Act;
 use crate::model::Outcome;
 
 /// The result of one walk.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Report {
     /// The first violation of each signature.
     pub findings: Vec<Finding>,
@@ -16,11 +18,13 @@ pub struct Report {
     pub counts: Counts,
     /// Each act with its answer, and then the logs of the services.
     pub log: String,
+    /// In the simulator, a number that is the same only if two runs were.
+    pub trace: u64,
     pub(crate) outcomes: Vec<Outcome>,
 }
 
 /// A violation in a walk.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Finding {
     /// The rule and the way in which it was broken, such as `data/wrong-page`.
     pub signature: String,
@@ -31,13 +35,15 @@ pub struct Finding {
 }
 
 /// The totals of any number of walks.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Counts {
     walks: usize,
     time: Duration,
     /// By verb and [`Outcome`].
     acts: BTreeMap<String, [usize; 4]>,
-    checks: BTreeMap<&'static str, usize>,
+    checks: BTreeMap<String, usize>,
+    /// The number of walks with each signature.
+    violations: BTreeMap<String, usize>,
 }
 
 impl Report {
@@ -49,9 +55,9 @@ impl Report {
 
 impl Finding {
     /// The text of a saved walk that leads to it.
-    pub fn saved_walk(&self, origin: &str, acts: &[Act]) -> String {
-        acts.iter()
-            .fold(format!("# {origin}\n# {}\n", self.signature), |text, act| text + &act.to_string() + "\n")
+    pub fn saved_walk(&self, seed: u64, acts: &[Act]) -> String {
+        let head = format!("# seed-{seed}\n# {}\n", self.signature);
+        acts.iter().fold(head, |text, act| text + &act.to_string() + "\n")
     }
 
     /// The same as commands for a shell, followed by what was seen.
@@ -74,7 +80,14 @@ impl Counts {
                 .zip(counts)
                 .for_each(|(sum, count)| *sum += count);
         }
-        other.checks.iter().for_each(|(kind, count)| *self.checks.entry(kind).or_default() += count);
+        for (sums, counts) in [(&mut self.checks, &other.checks), (&mut self.violations, &other.violations)] {
+            counts.iter().for_each(|(kind, count)| *sums.entry(kind.clone()).or_default() += count);
+        }
+    }
+
+    /// The number of walks.
+    pub fn walks(&self) -> usize {
+        self.walks
     }
 
     /// Whether most acts were accepted. A product that refuses everything breaks no rule.
@@ -87,11 +100,12 @@ impl Counts {
         self.acts.entry(verb).or_default()[outcome as usize] += 1;
     }
 
-    pub(crate) fn add_check(&mut self, kind: &'static str) {
-        *self.checks.entry(kind).or_default() += 1;
+    pub(crate) fn add_check(&mut self, kind: &str) {
+        *self.checks.entry(kind.to_owned()).or_default() += 1;
     }
 
-    pub(crate) fn add_walk(&mut self, time: Duration) {
+    pub(crate) fn add_walk(&mut self, time: Duration, findings: &[Finding]) {
+        self.violations.extend(findings.iter().map(|finding| (finding.signature.clone(), 1)));
         self.walks += 1;
         self.time += time;
     }
@@ -104,7 +118,7 @@ impl Counts {
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [accepted, refused, unknown, inapplicable] = self.totals();
-        writeln!(f, "walks: {} in {} s", self.walks, self.time.as_secs())?;
+        writeln!(f, "walks: {}, with {} s on their clocks", self.walks, self.time.as_secs())?;
         writeln!(
             f,
             "acts: {accepted} accepted, {refused} refused, {unknown} failed during a fault, {inapplicable} left out"
@@ -115,6 +129,9 @@ impl fmt::Display for Counts {
             .map(|(verb, counts)| format!("{verb} {}/{}", counts[0], counts.iter().sum::<usize>()));
         writeln!(f, "accepted: {}", Vec::from_iter(acts).join(", "))?;
         let checks = self.checks.iter().map(|(kind, count)| format!("{count} {kind}"));
-        writeln!(f, "checks: {}", Vec::from_iter(checks).join(", "))
+        writeln!(f, "checks: {}", Vec::from_iter(checks).join(", "))?;
+        self.violations
+            .iter()
+            .try_for_each(|(signature, count)| writeln!(f, "{count:6} walks with {signature}"))
     }
 }

@@ -85,7 +85,7 @@ mod tests {
         };
         let report = replay(&acts);
         let (shrunk, finding) = shrink(&acts, &report, &report.findings[0], 40, replay);
-        assert_eq!(Act::parse_list(&finding.saved_walk("seed 1", &shrunk)), needed);
+        assert_eq!(Act::parse_list(&finding.saved_walk(7, &shrunk)), needed);
         assert!(
             finding
                 .script(&shrunk)

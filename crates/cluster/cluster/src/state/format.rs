@@ -15,7 +15,7 @@ pub const NEWEST_FORMAT: u32 = 24;
 
 /// The format of 1.1.0, which every member supports. A state in an older one takes only the commands that keep its volumes
 /// served and its members complete.
-pub(crate) const BASE_FORMAT: u32 = 23;
+pub const BASE_FORMAT: u32 = 23;
 
 /// The newest format supported by a release with this control protocol version.
 pub const fn of_version(control_version: u32) -> u32 {

@@ -51,10 +51,7 @@ impl Clock {
 
     /// Zero if the thread has ended.
     fn read(&self) -> Duration {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: `time` is valid for writes. With an invalid clock, the call fails and leaves it unchanged.
-        unsafe { libc::clock_gettime(self.id, &raw mut time) };
-        Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
+        Duration::from_nanos(gemel_service::clock::read_ns(self.id))
     }
 }
 

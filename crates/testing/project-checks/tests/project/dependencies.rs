@@ -33,7 +33,7 @@ const LAYERS: &[&[&str]] = &[
     &["api"],
     &["console", "rescue"],
     &["daemon", "setup", "rescue-sim", "project-checks"],
-    &["gemel", "benchmarks", "e2e-bench", "cost"],
+    &["gemel", "benchmarks", "e2e-bench", "cost", "site-sim"],
 ];
 
 /// Crates, and what each must not depend on, directly or through others.

@@ -72,6 +72,7 @@ const FOR_TESTS: &[&str] = &[
     "counterparts",
     "harness",
     "site",
+    "site-sim",
     "e2e-bench",
     "cost",
 ];

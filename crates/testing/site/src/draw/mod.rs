@@ -31,15 +31,9 @@ pub fn draw(seed: u64, count: usize) -> Vec<Act> {
             drawing.add(template, false);
         }
     }
-    // The recipient, the last subject and the slips go by the seed's number, which leaves the draws of the fixed seeds as they are.
-    if matches!(seed % 11, 0 | 2 | 3) {
-        drawing.add("with recipient", false);
-    }
-    let (last, drawn) = SUBJECTS.split_last().unwrap();
-    let drawn = drawn.iter().filter(|subject| drawing.random.random_ratio(subject.percent, 100));
     let mut subjects =
-        Vec::from_iter(drawn.chain((seed % u64::from(100 / last.percent) == 2).then_some(last)));
-    let slips = (2..5).contains(&(seed % 7));
+        Vec::from_iter(SUBJECTS.iter().filter(|subject| drawing.random.random_ratio(subject.percent, 100)));
+    let slips = drawing.random.random_ratio(SLIPS.percent, 100);
     subjects.extend(slips.then_some(&SLIPS));
     subjects.iter().for_each(|subject| drawing.add(subject.opening, false));
     drawing.slips = slips;
@@ -53,7 +47,7 @@ pub fn draw(seed: u64, count: usize) -> Vec<Act> {
 }
 
 pub fn volume_names() -> impl Iterator<Item = &'static str> {
-    [NAMES, DISKS, CLAIMS, &["bulk"]].concat().into_iter()
+    [NAMES, DISKS, CLAIMS, &["bulk", "journal", "table"]].concat().into_iter()
 }
 
 struct Drawing {
@@ -165,13 +159,15 @@ impl Drawing {
             _ => {}
         }
         let added = match verb.as_str() {
+            // Only the database uses its volumes.
+            "volume create" if act.has("app=ward") => vec![],
             "volume create" | "volume undelete" => vec![("$volume", first)],
             "volume clone" => vec![("$volume", second), ("$clone", second)],
             "volume import" | "volume migrate" | "volume rename" => vec![("$volume", second)],
             "volume delete" if !act.has("--purge") => vec![("$deleted", first)],
             "snapshot create" => Vec::from_iter(act.arguments().last().map(|last| ("$snapshot", last))),
             "policy add" => vec![("$policy", first)],
-            "replication add" => vec![("$sent", first)],
+            "replication add" if first != "journal" => vec![("$sent", first)],
             "host add" => vec![("$host", first)],
             "note-point" => vec![("$noted", first)],
             _ => vec![],

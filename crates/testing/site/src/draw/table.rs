@@ -19,6 +19,7 @@ pub const LAYOUTS: &[(u32, &str)] = &[
     (35, "with small-map-cache"),
     (20, "with io-threads"),
     (30, "with read-cache"),
+    (27, "with recipient"),
 ];
 
 pub const SUBJECTS: &[Subject] = &[
@@ -34,6 +35,7 @@ pub const SUBJECTS: &[Subject] = &[
     MACHINES,
     DISKS,
     ADMINISTRATION,
+    DATABASE,
     MOVING_IN,
 ];
 
@@ -157,6 +159,21 @@ const SNAPSHOTS: Subject = Subject {
     ],
 };
 
+/// A database whose two volumes get points while it writes.
+const DATABASE: Subject = Subject {
+    percent: 15,
+    opening: "gemel volume create journal --size 1M --label app=ward --primary a; \
+              gemel volume create table --size 1M --label app=ward --primary $node",
+    generators: &[(
+        3,
+        "",
+        "start-database; \
+         (gemel snapshot create label:app=ward@$day|\
+         gemel policy add ward --every 1h --keep 9 (|--consistent on); gemel policy attach ward --label app=ward; \
+         wait 3s|gemel replication add journal table --to dr; gemel replication run journal; wait 2s); stop-database",
+    )],
+};
+
 /// Foreign disks that are taken over, mirrors that are turned on and off, disks that leave a pool, and a new CA.
 const MOVING_IN: Subject = Subject {
     percent: 25,
@@ -220,8 +237,9 @@ const BACKUPS: Subject = Subject {
 const THIRD_SITE: Subject = Subject {
     percent: 40,
     opening: "far: gemel remote token --name campus --address FAR-ADDRESS; gemel remote add dr TOKEN; \
-              (gemel replication add db --to dr|gemel policy add away --replicate-to dr --objective 15m; \
-              gemel policy attach away --label (app=epr|platform=pve))",
+              (gemel replication add db --to dr|gemel volume set db (|log) --label app=epr; \
+              gemel policy add away --replicate-to dr --objective 15m (|--consistent on|--group-by app); \
+              gemel policy attach away --label (app=epr|app=epr|platform=pve))",
     generators: &[
         (
             1,
@@ -237,6 +255,22 @@ const THIRD_SITE: Subject = Subject {
         (3, "AddReplication", "gemel replication add $volume (||$other) --to dr (|--every 1h)"),
         (4, "RunReplication", "write $sent $range $pattern; gemel replication run $sent (||--verify)"),
         (2, "SetReplication", "gemel replication (pause $sent|resume $sent|set $sent --every 30m)"),
+        (
+            2,
+            "",
+            "gemel remote set dr --bandwidth (2M|16K|16K); write $sent 0 1M random; gemel replication run $sent; \
+             wait 100ms; write $sent 0 1M $pattern; gemel replication run $sent; gemel job wait replication:$sent; \
+             gemel remote set dr --bandwidth 50M",
+        ),
+        (1, "", "write $sent $range $pattern; gemel replication run $sent --wait"),
+        (2, "", "settle; note-time"),
+        (
+            3,
+            "",
+            "settle; (|gemel volume delete $volume --force; wait 5s); (|kill a); \
+             far: gemel replication promote --label $label --confirm $label (||--at NOTED-TIME); far: read db; \
+             far: gemel replication accept --label $label --from campus",
+        ),
         (
             1,
             "RemoveReplication PruneReplicas",
@@ -267,8 +301,8 @@ const THIRD_SITE: Subject = Subject {
             "settle; far: gemel replication promote $sent --confirm $sent; far: read $sent; \
              far: write $sent $range $pattern; \
              (far: gemel replication accept $sent --from campus --confirm $sent|gemel replication accept $sent \
-             --from dr --confirm $sent; far: gemel replication reverse $sent --confirm $sent; settle; \
-             far: gemel replication run $sent; settle; gemel replication promote $sent --confirm $sent; \
+             --from dr --confirm $sent; (|far: gemel replication reverse $sent --confirm $sent; settle; \
+             far: gemel replication run $sent; settle); gemel replication promote $sent --confirm $sent; \
              gemel replication reverse $sent --confirm $sent; read $sent)",
         ),
         (
@@ -284,9 +318,12 @@ const THIRD_SITE: Subject = Subject {
         (
             3,
             "SwitchSite",
-            "settle; gemel replication switch --label app=epr --to dr --force; write db $range $pattern; \
+            "(||gemel snapshot schedule db --every 1h --keep 30; wait 2s; pass 2h); \
+             settle; gemel replication switch --label app=epr --to dr --force; write db $range $pattern; \
              far: gemel replication switch --label app=epr --from campus; (|kill far 30ms|cut far); settle; \
-             far: read db; far: write db $range $pattern; gemel replication switch --label app=epr --from dr; \
+             far: read db; far: write db $range $pattern; \
+             (|note-time|far: gemel snapshot schedule db --every 1h --keep 1; far: gemel replication run db --wait); \
+             gemel replication switch --label app=epr --from dr; \
              far: gemel replication switch --label app=epr --to campus --force; settle; read db",
         ),
     ],
@@ -414,6 +451,13 @@ const HOSTS: Subject = Subject {
             "SetChap ClearChap",
             "gemel access chap set host:$host --secret-file secret; (|gemel access chap clear host:$host)",
         ),
+        (
+            1,
+            "",
+            "gemel host add late iqn.2026-01.org.example:late; gemel access allow $volume host:late --lun auto; \
+             (|gemel access chap set host:late --secret-file secret); knock $volume; \
+             gemel access deny $volume host:late; gemel host remove late",
+        ),
         (1, "AcknowledgeHost", "gemel host acknowledge host:$host (||--undo)"),
         (1, "ClearReservations", "gemel reservation clear $volume --confirm $volume"),
     ],
@@ -425,6 +469,12 @@ const SPACE: Subject = Subject {
     opening: "gemel volume create bulk --size 36M --compress (on|off); write bulk 0 12M text",
     generators: &[
         (6, "", "write bulk (0|12M|24M) 12M (text|text|text|random|zeros)"),
+        (
+            1,
+            "",
+            "gemel pool expand NEW-DISK NEW-DISK --fast --node $node --yes; gemel volume move bulk --to $node; \
+             gemel volume set bulk --tier fast; write bulk 0 (4M|24M|24M) random",
+        ),
         (3, "CompressPool", "gemel pool compress"),
         (
             2,
@@ -466,6 +516,7 @@ const MACHINES: Subject = Subject {
         (2, "", "cut (a|b|a b|$node w)"),
         (3, "", "end-faults"),
         (1, "", "power-failure"),
+        (1, "", "fail-system-disk $node; write $volume $range $pattern; end-faults"),
         (1, "ShutdownNode ShutdownCluster", "gemel (node shutdown $node --yes|cluster shutdown)"),
         (1, "SetMaintenance", "gemel node maintenance on $node --yes"),
         (1, "CreateJoinToken ReplaceMember RemoveMember", "replace (a|b|a|b|w) (|after-removal)"),

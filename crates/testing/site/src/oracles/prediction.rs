@@ -24,21 +24,9 @@ pub struct Prediction {
 }
 
 impl Prediction {
-    /// `is_partial` says that a promotion may leave out missing disks.
-    pub fn of(plans: &[Value], is_partial: bool) -> Self {
-        let lacks_disks = |plan: &Value| {
-            let mut disks = plan.list("machines").iter().flat_map(|machine| machine.list("disks"));
-            plan["act"].is_null()
-                && plan["missing_disks"].as_u64().is_some_and(|missing| {
-                    missing > 0 && !is_partial
-                        || disks.all(|disk| {
-                            disk["missing"] == true && disk.text("state") != "not-sent"
-                                || matches!(disk.text("state"), "deleted" | "stopped" | "replaced")
-                        })
-                })
-        };
+    pub fn of(plans: &[Value]) -> Self {
         let mut prediction = Self {
-            is_refused: plans.iter().any(|plan| plan["verdict"] == "stops" || lacks_disks(plan)),
+            is_refused: plans.iter().any(|plan| plan["verdict"] == "stops"),
             may_not_fit: plans.iter().any(|plan| plan.text("act").starts_with("storing ")),
             has_consequences: plans.iter().any(|plan| plan["consequences"].is_array()),
             ..Self::default()
@@ -156,7 +144,7 @@ mod tests {
     use crate::oracles::synthetic::{judge, signatures, view};
 
     fn announcing(message: &str) -> Prediction {
-        Prediction::of(&[json!({ "consequences": [{ "message": message, "volumes": ["db"] }] })], false)
+        Prediction::of(&[json!({ "consequences": [{ "message": message, "volumes": ["db"] }] })])
     }
 
     #[test]

@@ -55,7 +55,12 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
     volumes
         .flat_map(|volume| {
             let replication = &volume.facts["replication"];
-            let is_sending = volume.role() == "source" && replication["problem"] == "";
+            // A group is sent whole, or not at all.
+            let mut group = view
+                .of(volume.cluster)
+                .filter(|other| replication.list("group").contains(&other.facts["name"]));
+            let is_sending =
+                volume.role() == "source" && group.all(|member| member.facts["replication"]["problem"] == "");
             let work = [
                 ("rollback", !volume.facts["rollback_percent"].is_null()),
                 ("detach", !volume.facts["detach"].is_null()),

@@ -24,6 +24,7 @@ pub fn check(step: &Step) -> Vec<Violation> {
             let detail = format!("{}@{}", old.name(), snapshot.text("name"));
             found.push(Violation::new("protection/snapshot-lost", detail));
         }
+        found.extend(check_kept(step, old, new));
         let is_withdrawn = old.rehearsed_label().is_some() && step.act.has("promote");
         // A promoted disk takes the settings of its source.
         let is_promoted = old.role() == "replica" && new.role() != "replica";
@@ -118,6 +119,26 @@ fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
     is_protected(snapshot) || !(has_expired || was_deleted)
 }
 
+/// A scheduled snapshot goes only when there are as many as someone at this site has asked to keep.
+fn check_kept(step: &Step, old: &Volume, new: &Volume) -> Option<Violation> {
+    let is_scheduled = |snapshot: &&Value| snapshot["kind"] == "schedule";
+    let gone = old
+        .snapshots
+        .iter()
+        .filter(is_scheduled)
+        .find(|snapshot| new.snapshot(snapshot.text("name")).is_none())?;
+    let policies = step.before.policies_of(old).chain(step.after.policies_of(new));
+    let own = new.facts.list("snapshot_schedules").iter().filter(|_| old.is_named_by(step.act));
+    let keeps = policies
+        .flat_map(|policy| policy.list("schedules"))
+        .chain(own)
+        .map(|schedule| schedule.number("keep"));
+    let asked = keeps.chain(step.causes.asked_keep.get(old.wwid()).copied()).min()?;
+    let count = new.snapshots.iter().filter(is_scheduled).count() as u64;
+    let detail = format!("{}@{} is gone, and {count} of {asked} are left", old.name(), gone.text("name"));
+    (count < asked).then(|| Violation::new("protection/fewer-snapshots-than-asked", detail))
+}
+
 /// Protection counts elapsed time, so none ends during a walk, whatever the date.
 pub fn is_protected(snapshot: &Value) -> bool {
     !snapshot["protected_until_ms"].is_null()
@@ -196,7 +217,8 @@ const POLICY_SETTINGS: &[(&str, &str)] = &[
 const SCHEDULE_SETTINGS: &[(&str, &str)] =
     &[("at", "--at"), ("keep", "--keep"), ("protect_seconds", "--protect-for")];
 /// The snapshots that the product takes for its own work.
-pub const TEMPORARY: &[&str] = &["replication-", "export-", "clone-", "before-import-", "before-resync"];
+pub const TEMPORARY: &[&str] =
+    &["replication-", "export-", "clone-", "before-import-", "before-resync", "discarded-transfer-"];
 
 #[cfg(test)]
 mod tests {

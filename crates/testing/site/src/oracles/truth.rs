@@ -9,6 +9,9 @@ use crate::view::{CLUSTERS, Cluster, Fields, View, Volume};
 /// A command that succeeds has its effect.
 pub fn check(step: &Step) -> Vec<Violation> {
     let (act, verb) = (step.act, step.act.verb());
+    if let Some(violation) = check_wait(step) {
+        return vec![violation];
+    }
     let find = |name| step.after.find(act.cluster(), name);
     let has_effect = match verb.as_str() {
         "volume create" | "volume undelete" => find(act.argument(0)).is_some(),
@@ -43,6 +46,64 @@ pub fn check(step: &Step) -> Vec<Violation> {
         _ => true,
     };
     Vec::from_iter((step.is_accepted() && !has_effect).then(|| Violation::new("truth/no-effect", act)))
+}
+
+/// A wait for a transfer succeeds only when the third site has what was written before the request.
+fn check_wait(step: &Step) -> Option<Violation> {
+    let name = match step.act.verb().as_str() {
+        "job wait" => step.act.argument(0).strip_prefix("replication:")?,
+        "replication run" if step.act.has("--wait") => step.act.argument(0),
+        _ => return None,
+    };
+    let volume = step.after.find(step.act.cluster(), name).filter(|volume| volume.role() == "source")?;
+    let is_behind =
+        volume.facts["replication"].number("last_point_ms") < *step.causes.requested_ms.get(volume.wwid())?;
+    (step.is_accepted() && is_behind).then(|| Violation::new("truth/wait-ends-before-transfer", step.act))
+}
+
+/// One node's status, just after a host has used the volume.
+pub fn check_served(node: &str, status: &Value, volume: &Volume) -> Option<Violation> {
+    let is_offline = |facts: &Value| facts["wwid"] == volume.wwid() && facts["state"] == "offline";
+    let detail = format!("{} in the status of {node}", volume.name());
+    status
+        .list("volumes")
+        .iter()
+        .any(is_offline)
+        .then(|| Violation::new("truth/served-volume-called-offline", detail))
+}
+
+/// What a settled site with a good status fails to do, of what its administrators have declared.
+pub fn check_declarations(view: &View) -> Vec<Violation> {
+    let mut found = vec![];
+    let volumes = || view.of(Cluster::Pair).filter(|volume| !volume.is_deleted() && !volume.is_auxiliary());
+    for volume in volumes().filter(|_| view.status(Cluster::Pair)["health"] == "ok") {
+        let tier = &view.pool(volume.facts.text("primary"))["fast_tier"];
+        let stored_bytes =
+            volume.facts.number("used_bytes").saturating_sub(volume.facts.number("saved_bytes"));
+        // A volume that has only just been pinned may still be on its way.
+        let has_spilled = stored_bytes > tier.number("used_bytes").max(tier.number("capacity_bytes") / 4 * 3);
+        if volume.facts["tier"] == "fast" && has_spilled && volume.facts.text("tier_note").is_empty() {
+            found.push(Violation::new("truth/pinned-volume-spills-silently", volume.name()));
+        }
+        let is_apart = |other: &&Volume| {
+            let declares = |policy: &Value| {
+                let key = policy.text("group_by");
+                policy["consistent"] == true
+                    && view.policies_of(other).any(|own| own == policy)
+                    && volume.facts["labels"][key] == other.facts["labels"][key]
+            };
+            [volume, other].iter().all(|volume| volume.role() == "source")
+                && !volume.facts["replication"].list("group").contains(&other.facts["name"])
+                && view.policies_of(volume).any(declares)
+        };
+        for other in volumes().filter(is_apart) {
+            found.push(Violation::new(
+                "truth/group-replicated-apart",
+                format!("{} and {}", volume.name(), other.name()),
+            ));
+        }
+    }
+    found
 }
 
 /// While a member, a link between members or a disk is out.

@@ -16,6 +16,7 @@ use super::{FileSystem, Link, Member, Programs, Rest, Site};
 use crate::act::{Act, TOKENS};
 use crate::oracles::Violation;
 use crate::view::{Cluster, Fields};
+use crate::world::World;
 
 /// What is installed. A walk pays only for the parts that it uses.
 pub struct Layout {
@@ -36,7 +37,7 @@ impl Layout {
 
 impl Site {
     /// A site for this walk, with nothing installed yet.
-    pub fn new(binaries: &Path, deadline: Duration, acts: &[Act]) -> Self {
+    pub fn new(world: World<'_>, deadline: Duration, acts: &[Act]) -> Self {
         let options = acts.iter().filter(|act| act.verb() == "with").map(|act| act.argument(0).to_owned());
         Self {
             members: BTreeMap::new(),
@@ -47,7 +48,7 @@ impl Site {
                 options: options.collect(),
                 has_links: acts.iter().any(|act| act.verb() == "cut"),
             },
-            programs: Programs::new(binaries),
+            programs: Programs::new(world),
             // No other test gets this number.
             network: free_port(),
             cluster_uuid: String::new(),
@@ -62,7 +63,8 @@ impl Site {
         self.insist(&format!("gemeld key new {}", self.programs.path("pool.key")))?;
         self.lay_links();
         let is_filled = acts.iter().any(|act| act.verb() == "fill-file-system");
-        self.file_system = is_filled.then(|| FileSystem::mount(self.programs.path("disks-of-b").into()));
+        let (folder, simulator) = (self.programs.path("disks-of-b"), self.programs.simulator());
+        self.file_system = is_filled.then(|| FileSystem::mount(folder.into(), simulator));
         for (name, token) in ["b", "w"].into_iter().zip(self.install_first_node()?) {
             self.join(name, token.text("token"), if self.layout.has("unequal-pools") { 5 } else { 4 })?;
         }

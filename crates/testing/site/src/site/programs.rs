@@ -10,15 +10,20 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use serde_json::Value;
-use tempfile::TempDir;
+
+use crate::world::{Simulator, World};
 
 pub struct Programs {
     pub clock: Arc<Clock>,
-    binaries: PathBuf,
-    faketime: PathBuf,
-    directory: TempDir,
+    machines: Machines,
+    directory: PathBuf,
+}
+
+enum Machines {
+    Real { binaries: PathBuf, faketime: PathBuf },
+    Simulated(&'static dyn Simulator),
 }
 
 /// The site's wall clock.
@@ -37,31 +42,39 @@ pub struct Output {
 }
 
 impl Programs {
-    pub fn new(binaries: &Path) -> Self {
-        let has_room =
-            rustix::fs::statvfs(MEMORY).is_ok_and(|usage| usage.f_bavail * usage.f_frsize > 4 << 30);
-        let parent = if has_room { PathBuf::from(MEMORY) } else { std::env::temp_dir() };
-        let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|entry| entry.path());
-        let faketime =
-            folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists());
-        let programs = Self {
-            clock: Arc::default(),
-            binaries: binaries.to_owned(),
-            faketime: faketime.expect("libfaketime is missing: run `scripts/prerequisites.sh site`"),
-            directory: TempDir::with_prefix_in("gemel-site-", parent).unwrap(),
+    pub fn new(world: World<'_>) -> Self {
+        let (machines, directory) = match world {
+            World::Real { binaries, directory } => {
+                let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|entry| entry.path());
+                let mut paths = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
+                let faketime = paths.find(|path| path.exists());
+                let faketime = faketime.expect("libfaketime is missing: run `scripts/prerequisites.sh site`");
+                CLOCKS.iter().for_each(|file| fs::write(directory.join(file), "+0\n").unwrap());
+                (Machines::Real { binaries: binaries.to_owned(), faketime }, directory)
+            }
+            // This path is the same in every run.
+            World::Simulated(simulator) => (Machines::Simulated(simulator), Path::new("/proc/self/cwd")),
         };
-        CLOCKS.iter().for_each(|file| fs::write(programs.path(file), "+0\n").unwrap());
-        programs
+        Self { clock: Arc::default(), machines, directory: directory.to_owned() }
+    }
+
+    pub fn simulator(&self) -> Option<&'static dyn Simulator> {
+        let Machines::Simulated(simulator) = self.machines else { return None };
+        Some(simulator)
     }
 
     pub fn path(&self, name: &str) -> String {
-        self.directory.path().join(name).to_str().unwrap().to_owned()
+        self.directory.join(name).to_str().unwrap().to_owned()
     }
 
     /// Moves the wall clock, and waits until every program has the new time. The third site goes first, because it
     /// would date a recovery point that arrives meanwhile by its old time.
     pub fn advance(&self, seconds: i64, has_third_site: bool) {
         let ahead = self.clock.ahead_seconds.fetch_add(seconds, Ordering::Relaxed) + seconds;
+        if let Some(simulator) = self.simulator() {
+            simulator.set_clocks_ahead(ahead);
+            return thread::sleep(Duration::from_millis(2100));
+        }
         for file in &CLOCKS[usize::from(!has_third_site)..] {
             fs::write(self.path("clock.new"), format!("+{ahead}\n")).unwrap();
             fs::rename(self.path("clock.new"), self.path(file)).unwrap();
@@ -75,7 +88,7 @@ impl Programs {
             File::options().create(true).append(true).open(self.path(&format!("{member}.log"))).unwrap();
         let mut command = self.command(program, arguments);
         command.env("FAKETIME_TIMESTAMP_FILE", self.path(CLOCKS[usize::from(member != "far")]));
-        Process::spawn(command.stdout(log.try_clone().unwrap()).stderr(log))
+        Process::spawn(command.env("HOSTNAME", member).stdout(log.try_clone().unwrap()).stderr(log))
     }
 
     /// Runs a command line whose words have no spaces.
@@ -89,13 +102,13 @@ impl Programs {
         let errors = File::create(self.path("errors")).unwrap();
         let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors));
         let (mut stdin, stdout) = (process.0.stdin.take().unwrap(), process.0.stdout.take().unwrap());
-        let (mut text, pid) = (vec![], process.pid());
+        let (mut text, pid) = (vec![], process.0.id());
         let code = thread::scope(|scope| {
             let (_running, ended) = mpsc::channel::<()>();
             scope.spawn(move || stdin.write_all(input));
             scope.spawn(move || {
                 if ended.recv_timeout(COMMAND_LIMIT) == Err(mpsc::RecvTimeoutError::Timeout) {
-                    let _ = kill_process(pid, Signal::KILL);
+                    send(pid, Signal::KILL);
                 }
             });
             stdout.take(output_limit).read_to_end(&mut text).unwrap();
@@ -106,13 +119,17 @@ impl Programs {
     }
 
     fn command(&self, program: &str, arguments: &[&str]) -> Command {
-        let mut command = Command::new(self.binaries.join(program));
-        command.args(arguments).current_dir(self.directory.path()).stdin(Stdio::null()).env_clear();
-        command.env("LD_PRELOAD", &self.faketime).env("FAKETIME_TIMESTAMP_FILE", self.path(CLOCKS[1]));
+        let mut command = Command::new(match &self.machines {
+            Machines::Real { binaries, .. } => binaries.join(program),
+            Machines::Simulated(_) => Path::new("/usr/bin").join(program),
+        });
+        command.args(arguments).current_dir(&self.directory).stdin(Stdio::null()).env_clear();
+        command.env("PATH", "/usr/bin:/bin").env("TZ", "UTC").env("TMPDIR", &self.directory);
+        let Machines::Real { faketime, .. } = &self.machines else { return command };
+        command.env("LD_PRELOAD", faketime).env("FAKETIME_TIMESTAMP_FILE", self.path(CLOCKS[1]));
         command.envs(
             ["FAKETIME_CACHE_DURATION", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|key| (key, "1")),
         );
-        command.env("PATH", "/usr/bin:/bin").env("TZ", "UTC").env("TMPDIR", self.directory.path());
         // SAFETY: the closure makes one system call, and neither allocates nor locks.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
         command
@@ -139,12 +156,8 @@ impl Process {
 
     pub fn signal(&mut self, signal: Signal) {
         if !self.has_ended() {
-            kill_process(self.pid(), signal).unwrap();
+            send(self.0.id(), signal);
         }
-    }
-
-    fn pid(&self) -> Pid {
-        Pid::from_child(&self.0)
     }
 }
 
@@ -169,7 +182,13 @@ impl Output {
     }
 }
 
+/// Through libc, which the simulator replaces.
+fn send(process: u32, signal: Signal) {
+    // SAFETY: no memory is passed.
+    unsafe { libc::kill(process.cast_signed(), signal.as_raw()) };
+}
+
 /// The timestamp files of the third site, and of everything else.
 const CLOCKS: [&str; 2] = ["far.clock", "clock"];
-const MEMORY: &str = "/dev/shm";
+pub const MEMORY: &str = "/dev/shm";
 const COMMAND_LIMIT: Duration = Duration::from_secs(240);

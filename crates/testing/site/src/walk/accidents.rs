@@ -3,7 +3,7 @@
 //! An accident waits until the site has recovered from the last one, so no mirrored data may ever be lost. Only a power failure
 //! strikes at any time, and after `at-once` an accident that destroys nothing.
 
-use std::thread;
+use std::{fs, thread};
 
 use rustix::process::Signal;
 
@@ -25,6 +25,9 @@ impl Walk {
             self.is_disturbed = true;
             ["a", "b", "w"].iter().for_each(|name| self.site.signal(name, Signal::KILL));
             ["a", "b", "w"].iter().try_for_each(|name| self.stop(name, None))?;
+            if let Some(simulator) = self.site.programs.simulator() {
+                ["a", "b", "w"].iter().for_each(|name| simulator.cut_power(name));
+            }
         }
         if verb == "power-failure" || verb == "end-faults" {
             self.end_faults();
@@ -33,6 +36,9 @@ impl Walk {
         let Some(name) = self.site.names().into_iter().find(|name| *name == act.argument(0)) else {
             return Ok(Outcome::Inapplicable);
         };
+        if verb == "fail-system-disk" && self.site.programs.simulator().is_none() {
+            return Ok(Outcome::Inapplicable);
+        }
         let is_outage = matches!(verb.as_str(), "kill" | "stop" | "pause" | "cut");
         if std::mem::take(&mut self.strikes_at_once) && is_outage && self.damaged.is_none() {
             self.end_faults();
@@ -76,6 +82,7 @@ impl Walk {
             ("damage", kind) => return self.damage(name, kind, act.argument(2).parse().unwrap()),
             ("misconfigure", mistake) => self.misconfigure(name, mistake)?,
             ("fill-file-system", _) => self.fill_file_system(true),
+            ("fail-system-disk", _) => self.fail_system_disk(name),
             ("lose-disks", _) => self.lose_disks(name)?,
             ("replace", way) => self.replace(name, way == "after-removal")?,
             _ => panic!("{act} is no act"),
@@ -97,6 +104,10 @@ impl Walk {
         self.forecast = None;
         self.fill_file_system(false);
         self.await_kill();
+        if let Some((node, simulator)) = self.without_system_disk.take().zip(self.site.programs.simulator()) {
+            simulator.set_failed(&[]);
+            self.site.stop(node, Some(Signal::KILL));
+        }
         self.site.links.iter().for_each(|link| link.set_cut(false));
         for name in std::mem::take(&mut self.unreachable) {
             self.site.signal(name, Signal::CONT);
@@ -112,6 +123,17 @@ impl Walk {
         let Some(file_system) = &self.site.file_system else { return };
         file_system.set_full(is_full);
         self.causes.is_file_system_full = is_full;
+    }
+
+    /// The node notices it at the next change of the control state. It is restarted when the fault ends.
+    fn fail_system_disk(&mut self, node: &'static str) {
+        let files = fs::read_dir(self.site.programs.path(&format!("{node}/state/quorum"))).unwrap();
+        let files = Vec::from_iter(files.map(|entry| entry.unwrap().path().display().to_string()));
+        self.site.programs.simulator().unwrap().set_failed(&files);
+        self.without_system_disk = Some(node);
+        self.unreachable.insert(node);
+        let room = format!("node room w room-{}", self.report.outcomes.len());
+        self.site.gemel(self.nodes(Cluster::Pair)[0], &room);
     }
 
     pub(super) fn await_kill(&mut self) {

@@ -1,10 +1,11 @@
 //! Checks a settled site by reading: each node's copy from its disks alone, and the recovery points that were noted.
 
-use std::fs;
-use std::process::Command;
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
+use rustix::fs::{SeekFrom, seek};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -156,12 +157,25 @@ impl Walk {
         );
         fs::create_dir(&folder).unwrap();
         self.site.signal(node, Signal::STOP);
-        let copied = Command::new("cp").args(&disks).arg(&folder).status();
+        let copies = Vec::from_iter(disks.iter().map(|disk| copy_sparse(disk, &folder).unwrap()));
         self.site.signal(node, Signal::CONT);
-        assert!(copied.unwrap().success(), "cannot copy {disks:?}");
-        let copies = disks.iter().map(|disk| format!("{folder}/{}", disk.rsplit('/').next().unwrap()));
-        format!("--key-file pool.key --disk {}", Vec::from_iter(copies).join(" "))
+        format!("--key-file pool.key --disk {}", copies.join(" "))
     }
+}
+
+/// Returns the copy's path.
+fn copy_sparse(path: &str, folder: &str) -> io::Result<String> {
+    let copy_path = format!("{folder}/{}", path.rsplit('/').next().unwrap());
+    let (file, mut copy) = (File::open(path)?, File::create(&copy_path)?);
+    let mut end = 0;
+    while let Ok(start) = seek(&file, SeekFrom::Data(end)) {
+        end = seek(&file, SeekFrom::Hole(start))?;
+        seek(&file, SeekFrom::Start(start))?;
+        seek(&copy, SeekFrom::Start(start))?;
+        io::copy(&mut (&file).take(end - start), &mut copy)?;
+    }
+    copy.set_len(file.metadata()?.len())?;
+    Ok(copy_path)
 }
 
 /// The shortest retention window that a walk sets.

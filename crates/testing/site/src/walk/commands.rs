@@ -19,6 +19,10 @@ impl Walk {
             self.restore_redundancy()?;
         }
 
+        // Nothing else would end this wait.
+        if act.verb() == "job wait" || act.has("--wait") {
+            self.end_faults();
+        }
         let Some(words) = act.words.iter().map(|word| self.fill_in(word, act)).collect() else {
             return Ok(Outcome::Inapplicable.into());
         };
@@ -27,10 +31,15 @@ impl Walk {
         let in_use = name.filter(|_| !self.is_disturbed && !is_accident && self.has_path());
         let (prediction, before) = (self.predict(&filled)?, self.view.clone());
         self.narrow_forecast(act);
+        let began_ms = self.site.now_ms();
         let answer =
             if act.token().is_some() { self.send_request(&filled) } else { self.run_as_root(&filled)? };
         prediction.iter().for_each(|prediction| self.check_outcome(&filled, prediction, &answer));
         self.note_purpose(act, answer.outcome);
+        if verb == "replication run" && answer.outcome == Outcome::Accepted {
+            let named = self.view.live().filter(|volume| volume.is_named_by(act));
+            self.causes.requested_ms.extend(named.map(|volume| (volume.wwid().to_owned(), began_ms)));
+        }
         self.is_disturbed |= is_accident;
         match (verb.as_str(), answer.outcome) {
             ("node shutdown", Outcome::Accepted) => self.stop(act.argument(0), None)?,
@@ -44,6 +53,9 @@ impl Walk {
         let in_doubt = self.members_in_doubt(act, answer.outcome);
         self.observe(act, &answer)?;
         self.check_all_or_none(&in_doubt)?;
+        if verb == "replication promote" && act.has("--at") {
+            self.check_promoted_time(&before, answer.outcome)?;
+        }
         if answer.outcome == Outcome::Accepted && !is_accident {
             prediction.iter().for_each(|prediction| self.check_consequences(act, prediction, &before));
             in_use.map_or(Ok(()), |volume| self.check_path(act, &volume, prediction.as_ref()))?;
@@ -75,6 +87,7 @@ impl Walk {
             "TOKEN" => Some(self.pairing_token.clone()).filter(|token| !token.is_empty())?,
             "NOTED-POINT" if act.restores_group() => self.model.group_time(act, &self.view)?,
             "NOTED-POINT" => self.model.of(volume?).point.as_ref()?.time.clone(),
+            "NOTED-TIME" => self.noted.as_ref()?.time.clone(),
             "NEXT-WEEK" => {
                 let time = UNIX_EPOCH + Duration::from_secs(self.site.now_ms() / 1000 + 7 * 86_400);
                 humantime::format_rfc3339_seconds(time).to_string()

@@ -1,5 +1,6 @@
 //! Checked I/O. The host `io` is given the volume as a LUN, uses its protocol, and retries on either path as multipath does.
 
+use std::thread;
 use std::time::Duration;
 
 use gemel_load::Endpoint;
@@ -9,10 +10,10 @@ use super::{Checked, Walk};
 use crate::act::{Act, size};
 use crate::contents::{Contents, PAGE, Pattern, Write};
 use crate::model::Outcome;
-use crate::oracles::{Violation, data, isolation};
+use crate::oracles::{Violation, data, isolation, truth};
 use crate::site::host::{IQN, IoError, NQN, Path};
 use crate::site::{ISCSI_PORT, NVME_PORT};
-use crate::view::{Fields, Volume};
+use crate::view::{Cluster, Fields, Volume};
 
 impl Walk {
     /// `write VOLUME OFFSET LENGTH PATTERN`
@@ -45,11 +46,30 @@ impl Walk {
         self.model.of(&volume).set(old.with(&Write { is_acknowledged, ..write }), self.site.now_ms());
         self.refresh()?;
         if is_acknowledged {
+            self.check_served(&volume);
             return Ok(Outcome::Accepted);
         }
         let volume = self.view.volumes.get(volume.wwid()).unwrap_or(&volume);
         self.record(isolation::check_no_space(volume, bytes, &self.causes));
         Ok(Outcome::Refused)
+    }
+
+    /// While a node cannot store its state, it still has its links, and so can know who serves.
+    fn check_served(&mut self, volume: &Volume) {
+        let Some(node) = self.without_system_disk.filter(|_| volume.cluster == Cluster::Pair) else { return };
+        let mut found = None;
+        for _ in 0..STATUS_DELAY_SECONDS {
+            found = self
+                .site
+                .get(node, "/status")
+                .ok()
+                .and_then(|status| truth::check_served(node, &status, volume));
+            if found.is_none() {
+                break;
+            }
+            thread::sleep(Duration::from_secs(1));
+        }
+        self.record(found);
     }
 
     /// `copy TO FROM OFFSET LENGTH` has the array copy a range. It may refuse, and a host would then copy by itself.
@@ -152,7 +172,7 @@ impl Walk {
         })
     }
 
-    fn open_path(&mut self, node: &str, volume: &Volume) -> Result<Path, IoError> {
+    pub(super) fn open_path(&mut self, node: &str, volume: &Volume) -> Result<Path, IoError> {
         let (gateway, path) =
             (self.nodes(volume.cluster)[0], format!("/volumes/{}/access/host:io", volume.name()));
         let entry = self
@@ -168,3 +188,5 @@ impl Walk {
         Path::open(&endpoint, volume.facts.number("sector_bytes"))
     }
 }
+
+const STATUS_DELAY_SECONDS: usize = 12;

@@ -1,5 +1,8 @@
 //! A host that stays logged in to one volume, on one path or two, and logs in again when a session has ended.
 
+use std::thread;
+use std::time::Duration;
+
 use gemel_load::Endpoint;
 
 use super::{Checked, Walk};
@@ -39,6 +42,36 @@ impl Walk {
         self.causes.has_single_path = paths.len() == 1;
         self.login = Some(Login { wwid: volume.wwid().to_owned(), paths });
         if self.has_path() { Outcome::Accepted } else { Outcome::Refused }
+    }
+
+    /// `knock VOLUME`: the host `late` keeps logging in without a secret. If it has the volume and is turned away, the check
+    /// `paths` says so (monitoring.md).
+    pub(super) fn knock(&mut self, act: &Act) -> Checked<Outcome> {
+        self.restore_redundancy()?;
+        let Some(volume) = self.usable(act).filter(|volume| volume.facts["protocol"] != "nvme") else {
+            return Ok(Outcome::Inapplicable);
+        };
+        let Ok(entry) = self.site.get(self.gateway, &format!("/volumes/{}/access/host:late", volume.name()))
+        else {
+            return Ok(Outcome::Inapplicable);
+        };
+        for node in ["a", "b"].repeat(10) {
+            let endpoint = Endpoint::new(self.site.address(node, ISCSI_PORT), entry.text("target"));
+            if Path::open(&Endpoint { initiator_name: LATE_IQN.to_owned(), ..endpoint }, 512).is_ok() {
+                return Ok(Outcome::Accepted);
+            }
+            thread::sleep(Duration::from_millis(500));
+        }
+        let checks = self
+            .site
+            .get(self.gateway, "/checks")
+            .map_err(|error| Violation::new("progress/no-answer", error))?;
+        let check =
+            checks.list("checks").iter().find(|check| check["name"] == "paths").expect("the manual names it");
+        self.record(
+            (check["state"] == 0).then(|| Violation::new("truth/paths-ok-while-host-refused", check)),
+        );
+        Ok(Outcome::Refused)
     }
 
     pub(super) fn lasting_volume(&self) -> Option<&Volume> {
@@ -85,3 +118,4 @@ impl Walk {
 
 pub(super) const HOST: &str = "kept";
 const IQN: &str = "iqn.2026-01.org.example:kept";
+const LATE_IQN: &str = "iqn.2026-01.org.example:late";

@@ -6,15 +6,16 @@
 mod accidents;
 mod audit;
 mod commands;
+mod database;
 mod groups;
 mod hosts;
 mod lasting;
 mod observe;
 mod predictions;
 mod settle;
+mod times;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -26,17 +27,7 @@ use crate::oracles::{Answer, Causes, Violation};
 use crate::report::{Finding, Report};
 use crate::site::Site;
 use crate::view::{Cluster, View};
-
-/// How walks are run.
-#[derive(Clone)]
-pub struct Settings {
-    /// The directory of `gemel`, `gemeld` and `gemel-witness`.
-    pub binaries: PathBuf,
-    /// How long anything may take that should happen by itself.
-    pub deadline: Duration,
-    /// End at the first violation with this signature.
-    pub until: Option<String>,
-}
+use crate::world::{Task, World};
 
 struct Walk {
     site: Site,
@@ -54,6 +45,8 @@ struct Walk {
     unreachable: BTreeSet<&'static str>,
     /// The node with damage that no scrub has seen yet.
     damaged: Option<&'static str>,
+    /// The node that cannot write its Raft log.
+    without_system_disk: Option<&'static str>,
     /// Kills a member during the next act.
     killer: Option<JoinHandle<()>>,
     pairing_token: String,
@@ -61,6 +54,8 @@ struct Walk {
     plain_bytes: u64,
     forecast: Option<predictions::Forecast>,
     login: Option<lasting::Login>,
+    database: Option<database::Database>,
+    noted: Option<times::NotedTime>,
     /// Whether the next accident strikes before the site has recovered.
     strikes_at_once: bool,
     has_had_outage: bool,
@@ -70,8 +65,8 @@ struct Walk {
 type Checked<T = ()> = Result<T, Violation>;
 
 /// Runs a walk, and audits the site at its end.
-pub fn run(settings: &Settings, acts: &[Act]) -> Report {
-    let site = Site::new(&settings.binaries, settings.deadline, acts);
+pub fn run(task: &Task, world: World<'_>) -> Report {
+    let site = Site::new(world, task.deadline, &task.acts);
     let is_one_node_encrypted = site.layout.is_encrypted("a") != site.layout.is_encrypted("b");
     let mut walk = Walk {
         site,
@@ -79,21 +74,24 @@ pub fn run(settings: &Settings, acts: &[Act]) -> Report {
         view: View::default(),
         causes: Causes { is_one_node_encrypted, ..Causes::default() },
         report: Report::default(),
-        deadline: settings.deadline,
+        deadline: task.deadline,
         began: Instant::now(),
         gateway: "a",
         is_disturbed: false,
         unreachable: BTreeSet::new(),
         damaged: None,
+        without_system_disk: None,
         killer: None,
         pairing_token: String::new(),
         plain_bytes: 0,
         forecast: None,
         login: None,
+        database: None,
+        noted: None,
         strikes_at_once: false,
         has_had_outage: false,
     };
-    let result = walk.perform_all(acts, settings.until.as_deref());
+    let result = walk.perform_all(&task.acts, task.until.as_deref());
     walk.finish(result.err())
 }
 
@@ -138,6 +136,14 @@ impl Walk {
             "login" => return Ok(self.log_in(act)),
             "at-once" => self.strikes_at_once = true,
             "note-point" => return self.note_point(act),
+            "note-time" => self.note_time()?,
+            "start-database" => return self.start_database(),
+            "stop-database" => return self.stop_database(),
+            "knock" => return self.knock(act),
+            "wait" => {
+                thread::sleep(humantime::parse_duration(act.argument(0)).unwrap());
+                self.refresh()?;
+            }
             "follow-advice" => return self.follow_advice(true),
             "settle" => self.settle()?,
             "audit" => self.audit()?,
@@ -194,6 +200,7 @@ impl Walk {
     }
 
     fn finish(mut self, last: Option<Violation>) -> Report {
+        self.end_database();
         self.await_kill();
         self.record(last);
         for name in self.site.names() {
@@ -205,7 +212,8 @@ impl Walk {
             self.report.log += &format!("== log of {name}\n{log}");
         }
         self.report.log += &format!("== last status\n{}\n{}\n", self.view.status[0], self.view.status[1]);
-        self.report.counts.add_walk(self.began.elapsed());
+        self.report.trace = self.site.programs.simulator().map_or(0, |simulator| simulator.trace());
+        self.report.counts.add_walk(self.began.elapsed(), &self.report.findings);
         self.report
     }
 }

@@ -45,6 +45,12 @@ impl Walk {
         }
         let violations = step.check();
         self.record(violations);
+        let is_asked = |volume: &&Volume| act.verb() == "snapshot schedule" && volume.is_named_by(act);
+        for volume in self.view.volumes.values().filter(is_asked) {
+            let keeps =
+                volume.facts.list("snapshot_schedules").iter().map(|schedule| schedule.number("keep"));
+            self.causes.asked_keep.insert(volume.wwid().to_owned(), keeps.min().unwrap_or(0));
+        }
         self.report.counts.add_check("views");
         Ok(())
     }

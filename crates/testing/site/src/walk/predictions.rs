@@ -26,8 +26,8 @@ pub(super) struct Forecast {
 impl Walk {
     /// The dry run of a command as root. `None` during a fault, when the answer may be outdated at once.
     pub(super) fn predict(&mut self, act: &Act) -> Checked<Option<Prediction>> {
-        let is_local =
-            matches!(act.verb().as_str(), "volume export" | "cluster backup") || act.input().is_some();
+        let is_local = matches!(act.verb().as_str(), "volume export" | "cluster backup" | "job wait")
+            || act.input().is_some();
         if self.is_disturbed || is_local || act.token().is_some() {
             return Ok(None);
         }
@@ -46,26 +46,20 @@ impl Walk {
     /// Repeats a dry run that has not foreseen a refusal, in case its cause is new.
     pub(super) fn check_outcome(&mut self, act: &Act, prediction: &Prediction, answer: &Answer) {
         let is_quiet = progress::pending_work(&self.view, &self.causes).is_empty();
-        // A dry run cannot know the result of a hook, a message, a rehearsal, a pairing, or a step after the first change
-        // (operation.md).
-        let results =
-            ["the pre-snapshot command failed", "the rehearsal has failed", "the token has been used"];
         let is_selected = |volume: &&Volume| {
             let has_label = act.option("--label").is_some_and(|label| volume.has_label(label));
             volume.is_named_by(act) || volume.cluster == act.cluster() && has_label
         };
-        let has_steps = self.view.live().filter(is_selected).count() > 1;
-        let error = answer.text.rsplit("gemel: ").next().unwrap_or_default();
         // While both nodes copy a source, each is ahead whenever it has just recorded its position.
         let is_overtaken = self.view.live().filter(is_selected).any(|volume| {
             progress::is_migrating(&self.view, volume)
                 && !self.causes.paused_jobs.contains(&format!("migration:{}", volume.name()))
-                && error.contains("has copied more of the migration's source")
         });
-        let is_result = results.iter().any(|text| answer.text.contains(text))
+        // A dry run cannot know the result of a hook, a message, a rehearsal or a pairing (operation.md).
+        let is_result = self.site.members.values().any(|member| member.mistake == "hook")
             || is_overtaken
-            || prediction.may_not_fit && error.contains("space")
-            || has_steps && answer.text.contains("some volumes were left out")
+            || prediction.may_not_fit
+            || matches!(act.verb().as_str(), "replication rehearse" | "remote add")
             || act.verb() == "alert test" && self.causes.has_dead_recipient;
         let kind = match answer.outcome {
             Outcome::Accepted if prediction.is_refused && is_quiet => "refusal-did-not-happen",
@@ -98,7 +92,7 @@ impl Walk {
             .of(Cluster::Pair)
             .filter(|volume| volume.facts["state"] == "in-sync" && !volume.is_auxiliary());
         self.forecast = Some(Forecast {
-            prediction: Prediction::of(&[impact], false),
+            prediction: Prediction::of(&[impact]),
             volumes: volumes.map(|volume| volume.wwid().to_owned()).collect(),
             had_path,
         });
@@ -141,7 +135,7 @@ impl Walk {
         let plans =
             Vec::from_iter(Deserializer::from_str(&output.text).into_iter::<Value>().map_while(Result::ok));
         match output.code? {
-            0 => Some(Prediction::of(&plans, act.has("--partial"))),
+            0 => Some(Prediction::of(&plans)),
             64 | 65 | 74 => Some(Prediction::refusal()),
             _ => None,
         }

@@ -70,6 +70,7 @@ impl Walk {
             }
             found
         })?;
+        self.record(truth::check_declarations(&self.view));
         self.causes.was_short_of_space = CLUSTERS.map(|cluster| self.view.is_short_of_space(cluster, 0));
         self.causes
             .migrating
@@ -104,11 +105,10 @@ impl Walk {
             }
         }
         // A copy keeps a margin that is large in a small pool, so it may wait before the pool's own alert.
-        for alert in self
-            .view
-            .alerts(Cluster::Pair)
-            .iter()
-            .filter(|alert| gives_space && alert["kind"] == "migration-stopped")
+        for alert in
+            self.view.alerts(Cluster::Pair).iter().filter(|alert| {
+                gives_space && matches!(alert.text("kind"), "migration-stopped" | "work-stalled")
+            })
         {
             let is_full = |node: &&str| {
                 alert.text("message").contains(&format!("the pool of node {node} is nearly full"))

@@ -357,8 +357,12 @@ impl Members {
 /// Refuses if it may have the only current copy of another volume.
 fn node_removal(state: &ControlState, name: &NodeName) -> Result<Vec<Command>, Refusal> {
     let is_held = |record: &&VolumeRecord| record.primary == *name || record.in_sync.contains(name);
-    let (local, held): (Vec<&VolumeRecord>, Vec<&VolumeRecord>) =
+    let (local, mut held): (Vec<&VolumeRecord>, Vec<&VolumeRecord>) =
         state.volumes_in_use().filter(is_held).partition(|record| record.redundancy == Redundancy::Local);
+    if held.is_empty() {
+        // The removal would purge these, although the other node is about to keep them alone.
+        held.extend(state.deleted_volumes().filter(is_held).filter(|record| record.in_sync.len() > 1));
+    }
     if !held.is_empty() {
         let volumes = gemel_node::volume_names::list(&Vec::from_iter(
             held.iter().map(|record| record.name.to_string()),

@@ -1,0 +1,52 @@
+//! Starts the kernel with the product's programs, and runs the walk as its first process.
+
+use std::process::ExitCode;
+
+use gemel_site::{Simulator, Task, World};
+
+use crate::kernel;
+
+const PROGRAMS: &[kernel::Program] = &[
+    ("gemel", gemel_setup::run_command_line),
+    ("gemeld", gemel_daemon::run),
+    ("gemel-witness", gemel_witness::run),
+];
+
+struct Machines;
+
+impl Simulator for Machines {
+    fn set_clocks_ahead(&self, seconds: i64) {
+        kernel::clock::set_ahead(seconds);
+    }
+
+    fn cut_power(&self, machine: &str) {
+        kernel::disks::cut_power(machine);
+    }
+
+    fn set_full(&self, files: &[String]) {
+        kernel::disks::set_full(files);
+    }
+
+    fn set_failed(&self, files: &[String]) {
+        kernel::disks::set_failed(files);
+    }
+
+    fn trace(&self) -> u64 {
+        kernel::trace()
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn main() -> libc::c_int {
+    kernel::run(walk, PROGRAMS)
+}
+
+fn walk() -> ExitCode {
+    let task: Task = serde_json::from_str(&std::io::read_to_string(std::io::stdin()).unwrap()).unwrap();
+    kernel::reseed(task.seed);
+    if task.cuts_power() {
+        kernel::disks::enable_caches();
+    }
+    println!("{}", serde_json::to_string(&gemel_site::run(&task, World::Simulated(&Machines))).unwrap());
+    ExitCode::SUCCESS
+}
