@@ -161,6 +161,11 @@ impl Volume {
         matches!(self.role(), "replica" | "promoting")
     }
 
+    /// Whether its replica was promoted. A site that starts then takes no writes to it (disaster-recovery.md, Recover).
+    pub fn is_superseded(&self) -> bool {
+        self.role() == "source" && self.facts["replication"]["state"] == "diverged"
+    }
+
     /// An exported snapshot or an incoming copy, which the product creates and removes by itself.
     pub fn is_auxiliary(&self) -> bool {
         self.facts["snapshot_export"] == true || self.name().contains("-incoming-")

@@ -14,9 +14,12 @@ use super::polling::{Epoll, Watchers};
 use super::sockets::Socket;
 use super::{Outcome, Waiters, answer, disks, kernel, real};
 
-/// By number, with their processes.
+/// By number.
 #[derive(Default)]
-pub struct Descriptors(RefCell<Vec<Option<(pid_t, Rc<Object>)>>>);
+pub struct Descriptors(RefCell<Vec<Option<Descriptor>>>);
+
+/// With the process that has it.
+type Descriptor = (pid_t, Rc<Object>);
 
 /// What one or more descriptors refer to.
 pub struct Object {
@@ -27,6 +30,7 @@ pub struct Object {
     descriptor_count: Cell<usize>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "an object is on the heap already")]
 pub enum Kind {
     File,
     /// An eventfd.

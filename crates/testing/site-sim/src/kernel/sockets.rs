@@ -113,7 +113,7 @@ impl Socket {
             let far = Self::of(&peer);
             if far.peer.borrow().is_none() {
                 deliver(object, Packet::Reset);
-                return Ok(length);
+                return if self.is_pipe { Err(libc::EPIPE) } else { Ok(length.min(BUFFER_BYTES)) };
             }
             let count = far.room().min(length);
             if far.room() <= length {
@@ -259,7 +259,8 @@ extern "C" fn socket(domain: c_int, kind: c_int, _: c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn socketpair(domain: c_int, kind: c_int, _: c_int, ends: &mut [c_int; 2]) -> c_int {
     *ends = [socket(domain, kind, 0), socket(domain, kind, 0)];
-    answer(find(ends[0]).and_then(|one| Ok(join(&one, &find(ends[1])?))).map(|()| 0)) as c_int
+    join(&find(ends[0]).unwrap(), &find(ends[1]).unwrap());
+    0
 }
 
 #[unsafe(no_mangle)]

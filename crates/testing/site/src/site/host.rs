@@ -22,6 +22,7 @@ enum Transport {
 
 pub enum IoError {
     NoSpace,
+    WriteProtected,
     Other(String),
 }
 
@@ -110,6 +111,7 @@ impl From<LoadError> for IoError {
     fn from(error: LoadError) -> Self {
         match error {
             LoadError::Status(Status::CAPACITY_EXCEEDED) => Self::NoSpace,
+            LoadError::Status(Status::WRITE_PROTECTED) => Self::WriteProtected,
             other => Self::Other(other.to_string()),
         }
     }
@@ -122,6 +124,7 @@ fn execute(session: &mut Session, command: &Command) -> Result<Bytes, IoError> {
             _ if outcome.is_good() => return Ok(outcome.data.into()),
             Some((UNIT_ATTENTION, ..)) => {}
             Some(SPACE_ALLOCATION_FAILED) => return Err(IoError::NoSpace),
+            Some(WRITE_PROTECTED) => return Err(IoError::WriteProtected),
             sense => return Err(IoError::Other(format!("status {:#x}, sense {sense:x?}", outcome.status))),
         }
     }
@@ -133,3 +136,4 @@ pub const NQN: &str = "nqn.2026-01.org.example:io";
 const CHUNK: u64 = 512 << 10;
 const UNIT_ATTENTION: u8 = 6;
 const SPACE_ALLOCATION_FAILED: (u8, u8, u8) = (7, 0x27, 7);
+const WRITE_PROTECTED: (u8, u8, u8) = (7, 0x27, 0);

@@ -50,7 +50,9 @@ impl Walk {
             return Ok(Outcome::Accepted);
         }
         let volume = self.view.volumes.get(volume.wwid()).unwrap_or(&volume);
-        self.record(isolation::check_no_space(volume, bytes, &self.causes));
+        self.record(
+            isolation::check_no_space(volume, bytes, &self.causes).filter(|_| !volume.is_superseded()),
+        );
         Ok(Outcome::Refused)
     }
 
@@ -141,7 +143,7 @@ impl Walk {
             .cloned()
     }
 
-    /// `None` if there is no space.
+    /// `None` if there is no space, or if the volume must take no writes.
     fn on_any_path<T>(
         &mut self,
         mut node: &'static str,
@@ -152,6 +154,13 @@ impl Walk {
             let error = match walk.open_path(node, volume).and_then(|mut path| io(&mut path)) {
                 Ok(result) => return Ok(Ok(Some(result))),
                 Err(IoError::NoSpace) => return Ok(Ok(None)),
+                Err(IoError::WriteProtected) => {
+                    walk.refresh()?;
+                    if walk.view.volumes.get(volume.wwid()).is_some_and(Volume::is_superseded) {
+                        return Ok(Ok(None));
+                    }
+                    format!("{} through {node} is write-protected", volume.name())
+                }
                 Err(IoError::Other(error)) => format!("{} through {node}: {error}", volume.name()),
             };
             // Its only current copy may be on the node that is out. The status must say so.
