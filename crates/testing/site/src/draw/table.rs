@@ -163,13 +163,13 @@ const SNAPSHOTS: Subject = Subject {
 const DATABASE: Subject = Subject {
     percent: 15,
     opening: "gemel volume create journal --size 1M --label app=ward --primary a; \
-              gemel volume create table --size 1M --label app=ward --primary $node",
+              gemel volume create table --size 1M --label app=ward --primary (a|b|b)",
     generators: &[(
-        3,
+        8,
         "",
         "start-database; \
          (gemel snapshot create label:app=ward@$day|\
-         gemel policy add ward --every 1h --keep 9 (|--consistent on); gemel policy attach ward --label app=ward; \
+         gemel policy add ward --every 1h --keep 9 (||--consistent on); gemel policy attach ward --label app=ward; \
          wait 3s|gemel replication add journal table --to dr; gemel replication run journal; wait 2s); stop-database",
     )],
 };
@@ -322,9 +322,11 @@ const THIRD_SITE: Subject = Subject {
              settle; gemel replication switch --label app=epr --to dr --force; write db $range $pattern; \
              far: gemel replication switch --label app=epr --from campus; (|kill far 30ms|cut far); settle; \
              far: read db; far: write db $range $pattern; \
-             (|note-time|far: gemel snapshot schedule db --every 1h --keep 1; far: gemel replication run db --wait); \
+             (|note-time|note-time|far: gemel snapshot schedule db --every 1h --keep 1; far: gemel replication run db --wait); \
              gemel replication switch --label app=epr --from dr; \
-             far: gemel replication switch --label app=epr --to campus --force; settle; read db",
+             far: gemel replication switch --label app=epr --to campus --force; settle; read db; \
+             (|far: gemel replication promote --label app=epr --confirm app=epr --at NOTED-TIME; \
+             far: gemel replication accept --label app=epr --from campus)",
         ),
     ],
 };
@@ -470,10 +472,10 @@ const SPACE: Subject = Subject {
     generators: &[
         (6, "", "write bulk (0|12M|24M) 12M (text|text|text|random|zeros)"),
         (
-            1,
+            3,
             "",
             "gemel pool expand NEW-DISK NEW-DISK --fast --node $node --yes; gemel volume move bulk --to $node; \
-             gemel volume set bulk --tier fast; write bulk 0 (4M|24M|24M) random",
+             gemel volume set bulk --tier fast; write bulk 0 (4M|24M|24M) random; settle",
         ),
         (3, "CompressPool", "gemel pool compress"),
         (

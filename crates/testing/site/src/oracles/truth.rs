@@ -72,17 +72,21 @@ pub fn check_served(node: &str, status: &Value, volume: &Volume) -> Option<Viola
         .then(|| Violation::new("truth/served-volume-called-offline", detail))
 }
 
-/// What a settled site with a good status fails to do, of what its administrators have declared.
+/// What a settled site fails to do of what its administrators have declared, without saying so.
 pub fn check_declarations(view: &View) -> Vec<Violation> {
     let mut found = vec![];
     let volumes = || view.of(Cluster::Pair).filter(|volume| !volume.is_deleted() && !volume.is_auxiliary());
-    for volume in volumes().filter(|_| view.status(Cluster::Pair)["health"] == "ok") {
+    for volume in volumes() {
         let tier = &view.pool(volume.facts.text("primary"))["fast_tier"];
         let stored_bytes =
             volume.facts.number("used_bytes").saturating_sub(volume.facts.number("saved_bytes"));
         // A volume that has only just been pinned may still be on its way.
         let has_spilled = stored_bytes > tier.number("used_bytes").max(tier.number("capacity_bytes") / 4 * 3);
-        if volume.facts["tier"] == "fast" && has_spilled && volume.facts.text("tier_note").is_empty() {
+        let is_reported = !volume.facts.text("tier_note").is_empty()
+            || view.alerts(Cluster::Pair).iter().any(|alert| {
+                alert.text("message").contains("tier") && alert.text("message").contains(volume.name())
+            });
+        if volume.facts["tier"] == "fast" && !tier.is_null() && has_spilled && !is_reported {
             found.push(Violation::new("truth/pinned-volume-spills-silently", volume.name()));
         }
         let is_apart = |other: &&Volume| {
@@ -92,7 +96,8 @@ pub fn check_declarations(view: &View) -> Vec<Violation> {
                     && view.policies_of(other).any(|own| own == policy)
                     && volume.facts["labels"][key] == other.facts["labels"][key]
             };
-            [volume, other].iter().all(|volume| volume.role() == "source")
+            view.status(Cluster::Pair)["health"] == "ok"
+                && [volume, other].iter().all(|volume| volume.role() == "source")
                 && !volume.facts["replication"].list("group").contains(&other.facts["name"])
                 && view.policies_of(volume).any(declares)
         };
