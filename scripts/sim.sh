@@ -33,7 +33,7 @@ for world in ${WORLD:-store cluster replication}; do
         replication) set -- $cluster random_runs_of_two_sites ;;
         site)
             export SITE_SEED="${SEED:-${FIRST:-1}}" SITE_SEEDS="$seeds" SITE_REPLAYS="${REPLAYS:-40}"
-            for name in ACTS WALK SIGNATURE DEADLINE OUTPUT; do export "SITE_$name=$(printenv $name)"; done
+            for name in ACTS WALK COVERAGE SIGNATURE DEADLINE OUTPUT; do export "SITE_$name=$(printenv $name)"; done
             set -- $site random_runs_of_the_site
             ;;
         *) echo "unknown WORLD $world: use store, cluster, replication or site" >&2 && exit 2 ;;

@@ -1,6 +1,7 @@
 //! Starts the kernel with the product's programs, and runs the walk as its first process.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use gemel_site::{Simulator, Task, World};
 
@@ -17,6 +18,10 @@ struct Machines;
 impl Simulator for Machines {
     fn set_clocks_ahead(&self, seconds: i64) {
         kernel::clock::set_ahead(seconds);
+    }
+
+    fn skip(&self, time: Duration) {
+        kernel::clock::skip(time);
     }
 
     fn cut_power(&self, machine: &str) {

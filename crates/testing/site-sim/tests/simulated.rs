@@ -23,6 +23,8 @@ fn random_runs_of_the_site_lose_nothing() {
     println!("site: {count} seeds, {} failed", failures.len());
     assert!(failures.is_empty(), "{failures:?}");
     assert!(count == 1 || counts.is_mostly_accepted());
+    let missing = counts.missing_checks();
+    assert!(missing.is_empty() || variable("COVERAGE") != Some(1), "never checked: {missing:?}");
 }
 
 #[test]

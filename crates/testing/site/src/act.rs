@@ -80,6 +80,15 @@ impl Act {
             && (name.is_empty() || name.contains([',', ':']))
     }
 
+    /// Whether the model can follow it if root gives it twice.
+    pub(crate) fn may_be_doubled(&self) -> bool {
+        let verb = self.verb();
+        let subjects = ["volume ", "snapshot ", "clone ", "policy ", "access ", "host "];
+        let is_plain = !["rollback", "import", "export", "migrate"].iter().any(|word| verb.ends_with(word));
+        let is_root = self.token().is_none() && self.cluster() == Cluster::Pair;
+        is_root && is_plain && subjects.iter().any(|subject| verb.starts_with(subject))
+    }
+
     pub(crate) fn has(&self, word: &str) -> bool {
         self.words.iter().any(|given| given == word)
     }

@@ -90,6 +90,11 @@ impl Counts {
         self.walks
     }
 
+    /// The kinds of check that no walk has made.
+    pub fn missing_checks(&self) -> Vec<&'static str> {
+        CHECKS.iter().copied().filter(|kind| !self.checks.contains_key(*kind)).collect()
+    }
+
     /// Whether most acts were accepted. A product that refuses everything breaks no rule.
     pub fn is_mostly_accepted(&self) -> bool {
         let [accepted, others @ ..] = self.totals();
@@ -135,3 +140,22 @@ impl fmt::Display for Counts {
             .try_for_each(|(signature, count)| writeln!(f, "{count:6} walks with {signature}"))
     }
 }
+
+/// What a long search has to check.
+const CHECKS: &[&str] = &[
+    "NVMe reads",
+    "advised commands",
+    "concurrent calls",
+    "copies on disk",
+    "dry runs",
+    "expiries",
+    "exports",
+    "iSCSI reads",
+    "lasting sessions",
+    "points of a database",
+    "predicted accidents",
+    "promotions as of a time",
+    "recovery points",
+    "replicas on disk",
+    "settled states",
+];

@@ -17,9 +17,11 @@ pub enum World<'a> {
 }
 
 /// What only simulated machines can do.
-pub trait Simulator {
+pub trait Simulator: Sync {
     /// Sets the wall clocks of all programs ahead of the caller's.
     fn set_clocks_ahead(&self, seconds: i64);
+    /// Lets time pass on all clocks, during which nothing runs.
+    fn skip(&self, time: Duration);
     /// Loses some of what a machine has written and not flushed. Its programs have been killed.
     fn cut_power(&self, machine: &str);
     /// From now on, a write to a hole of these files fails for lack of space.

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::ops::Range;
+use std::time::Duration;
 
 use libc::c_int;
 use rand::Rng;
@@ -17,6 +18,11 @@ pub struct Clock {
 /// Sets the wall clocks of the programs.
 pub fn set_ahead(seconds: i64) {
     kernel().clock.ahead_seconds.set(seconds);
+}
+
+/// Lets time pass during which no thread runs.
+pub fn skip(time: Duration) {
+    kernel().now_ns.update(|now_ns| now_ns + time.as_nanos() as u64);
 }
 
 pub(super) fn has_passed(time_ns: u64) -> bool {

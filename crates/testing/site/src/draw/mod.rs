@@ -25,6 +25,8 @@ pub fn draw(seed: u64, count: usize) -> Vec<Act> {
         acts: vec![],
         guesses: BTreeSet::new(),
         slips: false,
+        crashes: false,
+        doubles: false,
     };
     for (percent, template) in LAYOUTS {
         if drawing.random.random_ratio(*percent, 100) {
@@ -37,6 +39,7 @@ pub fn draw(seed: u64, count: usize) -> Vec<Act> {
     subjects.extend(slips.then_some(&SLIPS));
     subjects.iter().for_each(|subject| drawing.add(subject.opening, false));
     drawing.slips = slips;
+    [drawing.crashes, drawing.doubles] = [(); 2].map(|()| drawing.random.random_ratio(1, 4));
     let generators = Vec::from_iter(subjects.iter().flat_map(|subject| subject.generators));
     while drawing.acts.len() < count {
         let (_, _, template) =
@@ -57,6 +60,10 @@ struct Drawing {
     guesses: BTreeSet<(&'static str, String)>,
     /// Whether a step of a procedure is now and then left out.
     slips: bool,
+    /// Whether a machine is now and then killed at a random instant of any command.
+    crashes: bool,
+    /// Whether a command is now and then given on both nodes at once.
+    doubles: bool,
 }
 
 impl Drawing {
@@ -80,7 +87,22 @@ impl Drawing {
             if may_succeed && act.cluster() == Cluster::Pair {
                 self.guess_effect(&act);
             }
+            self.disturb(&act);
             self.acts.push(act);
+        }
+    }
+
+    /// May add an act that strikes during this one.
+    fn disturb(&mut self, act: &Act) {
+        let is_accident = act.has("shutdown") || act.has("fail");
+        if self.crashes && act.is_command() && !is_accident && self.random.random_ratio(1, 8) {
+            let member =
+                if act.cluster() == Cluster::Far { "far".to_owned() } else { self.pick(&["a", "b"]) };
+            // A command starts within 10 ms in the simulator, and most take as long again.
+            let delay_us = self.random.random_range(3_000..25_000);
+            self.acts.push(Act::new(&format!("kill {member} {delay_us}us")));
+        } else if self.doubles && act.is_command() && act.may_be_doubled() && self.random.random_ratio(1, 3) {
+            self.acts.push(Act::new("on-both-nodes"));
         }
     }
 

@@ -82,7 +82,7 @@ const VOLUMES: Subject = Subject {
         (8, "", "write $volume $range ($pattern|$pattern|$pattern|zeros)"),
         (4, "", "read $volume"),
         (1, "", "(settle|audit)"),
-        (1, "", "pass (2h|25h|8days)"),
+        (1, "", "(pass (2h|25h|8days)|pass (2h|25h|8days)|elapse (20|40)days)"),
         (
             2,
             "CreateVolume",

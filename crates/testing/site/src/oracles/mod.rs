@@ -73,6 +73,8 @@ pub struct Causes {
     pub misconfigured: BTreeSet<String>,
     pub has_dead_recipient: bool,
     pub has_switched: bool,
+    /// Whether weeks have really passed, and not only on the wall clocks.
+    pub has_elapsed: bool,
     /// The jobs that someone has asked to pause, and nobody has resumed.
     pub paused_jobs: BTreeSet<String>,
     pub is_one_node_encrypted: bool,

@@ -73,6 +73,20 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
         .collect()
 }
 
+/// The deleted volumes that should have been purged by a time that has passed.
+pub fn overdue(view: &View, causes: &Causes, time_ms: u64) -> Vec<Violation> {
+    let is_overdue = |volume: &&Volume| {
+        volume.facts["purge_ms"].as_u64().is_some_and(|purge_ms| purge_ms < time_ms)
+            && volume.facts.text("needed_by").is_empty()
+            && !causes.lost.contains(volume.wwid())
+    };
+    view.volumes
+        .values()
+        .filter(is_overdue)
+        .map(|volume| Violation::new("progress/purge", volume.name()))
+        .collect()
+}
+
 pub fn is_migrating(view: &View, volume: &Volume) -> bool {
     view.alerts(volume.cluster)
         .iter()

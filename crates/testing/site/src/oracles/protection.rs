@@ -94,7 +94,9 @@ fn check_volume(step: &Step, old: &Volume, new: Option<&Volume>) -> Option<&'sta
         || !old.facts.text("origin").is_empty()
             && matches!(verb.as_str(), "snapshot delete" | "volume delete" | "volume purge");
     match new {
-        None if old.snapshots.iter().any(is_protected) => Some("protected-volume-purged"),
+        None if old.snapshots.iter().any(|snapshot| is_still_protected(step, snapshot)) => {
+            Some("protected-volume-purged")
+        }
         None if !may_be_purged => Some("purged-early"),
         _ => None,
     }
@@ -116,7 +118,7 @@ fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
     };
     let was_deleted =
         step.causes.deleted_snapshots.contains(&(volume.wwid().to_owned(), name.to_owned(), taken_ms));
-    is_protected(snapshot) || !(has_expired || was_deleted)
+    is_still_protected(step, snapshot) || !(has_expired || was_deleted)
 }
 
 /// A scheduled snapshot goes only when there are as many as someone at this site has asked to keep.
@@ -139,7 +141,12 @@ fn check_kept(step: &Step, old: &Volume, new: &Volume) -> Option<Violation> {
     (count < asked).then(|| Violation::new("protection/fewer-snapshots-than-asked", detail))
 }
 
-/// Protection counts elapsed time, so none ends during a walk, whatever the date.
+/// Protection counts elapsed time, so a change of the wall clock ends none.
+fn is_still_protected(step: &Step, snapshot: &Value) -> bool {
+    is_protected(snapshot)
+        && !(step.causes.has_elapsed && snapshot.number("protected_until_ms") <= step.after.now_ms)
+}
+
 pub fn is_protected(snapshot: &Value) -> bool {
     !snapshot["protected_until_ms"].is_null()
 }

@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use super::{Causes, Step, Violation};
+use crate::act::{Act, size};
 use crate::view::{CLUSTERS, Cluster, Fields, View, Volume};
 
 /// A command that succeeds has its effect.
@@ -59,6 +60,23 @@ fn check_wait(step: &Step) -> Option<Violation> {
     let is_behind =
         volume.facts["replication"].number("last_point_ms") < *step.causes.requested_ms.get(volume.wwid())?;
     (step.is_accepted() && is_behind).then(|| Violation::new("truth/wait-ends-before-transfer", step.act))
+}
+
+/// A command that was given on both nodes at once acts as if one call had followed the other. `sizes` are those of its volume
+/// before and after.
+pub fn check_doubled(act: &Act, successes: u64, sizes: Option<[u64; 2]>) -> Option<Violation> {
+    let is_serial = match act.verb().as_str() {
+        "volume create" | "volume clone" | "volume rename" | "snapshot create" | "clone create" => {
+            successes < 2
+        }
+        "volume resize" if act.argument(1).starts_with('+') => {
+            sizes.is_none_or(|[before, after]| after == before + successes * size(act.argument(1)))
+        }
+        _ => true,
+    };
+    let signature = format!("truth/calls-not-serial/{}", act.verb().replace(' ', "-"));
+    (!is_serial)
+        .then(|| Violation::new(signature, format!("{act} succeeded {successes} times; sizes {sizes:?}")))
 }
 
 /// One node's status, just after a host has used the volume.
@@ -299,6 +317,17 @@ mod tests {
         assert_eq!(judge(check, "gemel volume delete db", &view, &view), "truth/no-effect");
         assert!(check_copy("db", &json!({ "lost": { "bytes": 4096 } }), "").is_err());
         assert!(check_copy("db", &Value::Null, "no pool").is_err());
+    }
+
+    #[test]
+    fn a_lost_update_is_found() {
+        let found = |line, successes, sizes| signatures(check_doubled(&Act::new(line), successes, sizes));
+        assert_eq!(found("gemel volume resize db +1K", 2, Some([0, 2048])), "");
+        assert_eq!(
+            found("gemel volume resize db +1K", 2, Some([0, 1024])),
+            "truth/calls-not-serial/volume-resize"
+        );
+        assert_eq!(found("gemel volume create db", 2, None), "truth/calls-not-serial/volume-create");
     }
 
     #[test]

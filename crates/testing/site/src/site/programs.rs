@@ -99,8 +99,9 @@ impl Programs {
     pub fn run_piped(&self, line: &str, input: &[u8], output_limit: u64) -> Output {
         let words = Vec::from_iter(line.split_whitespace());
         let mut command = self.command(words[0], &words[1..]);
-        let errors = File::create(self.path("errors")).unwrap();
-        let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors));
+        let errors = tempfile::NamedTempFile::new_in(&self.directory).unwrap();
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors.reopen().unwrap());
+        let mut process = Process::spawn(&mut command);
         let (mut stdin, stdout) = (process.0.stdin.take().unwrap(), process.0.stdout.take().unwrap());
         let (mut text, pid) = (vec![], process.0.id());
         let code = thread::scope(|scope| {
@@ -114,7 +115,7 @@ impl Programs {
             stdout.take(output_limit).read_to_end(&mut text).unwrap();
             process.0.wait().unwrap().code()
         });
-        let errors = fs::read_to_string(self.path("errors")).unwrap().trim().to_owned();
+        let errors = fs::read_to_string(errors.path()).unwrap().trim().to_owned();
         Output { code, text: String::from_utf8_lossy(&text).into_owned(), errors }
     }
 

@@ -67,10 +67,11 @@ impl Walk {
             ("kill", delay) => {
                 let (process, delay) =
                     (self.site.member(name).process.take(), humantime::parse_duration(delay).unwrap());
-                self.killer = Some(thread::spawn(move || {
+                let killer = thread::spawn(move || {
                     thread::sleep(delay);
                     drop(process);
-                }));
+                });
+                self.killer = Some((name, killer));
                 return Ok(Outcome::Accepted);
             }
             ("stop", _) => self.stop(name, Some(Signal::TERM))?,
@@ -137,7 +138,7 @@ impl Walk {
     }
 
     pub(super) fn await_kill(&mut self) {
-        if let Some(killer) = self.killer.take() {
+        if let Some((_, killer)) = self.killer.take() {
             killer.join().unwrap();
         }
     }

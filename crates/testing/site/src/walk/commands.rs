@@ -1,19 +1,21 @@
 //! Runs a `gemel` command as root, or its REST request with a token.
 
-use std::fs;
 use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::{fs, thread};
 
 use super::{Checked, Walk};
 use crate::act::Act;
 use crate::model::Outcome;
-use crate::oracles::{Answer, Violation};
+use crate::oracles::{Answer, Violation, truth};
 use crate::requests;
+use crate::site::programs::Output;
 use crate::site::{CLOSED_PORT, REPLICATION_PORT};
 use crate::view::{Fields, Volume};
 
 impl Walk {
     pub(super) fn command(&mut self, act: &Act) -> Checked<Answer> {
         let verb = act.verb();
+        let is_doubled = std::mem::take(&mut self.doubles_call) && act.may_be_doubled() && !self.is_disturbed;
         let is_accident = matches!(verb.as_str(), "node shutdown" | "cluster shutdown" | "disk fail");
         if is_accident || verb == "disk replace" && self.damaged.is_some() {
             self.restore_redundancy()?;
@@ -32,8 +34,11 @@ impl Walk {
         let (prediction, before) = (self.predict(&filled)?, self.view.clone());
         self.narrow_forecast(act);
         let began_ms = self.site.now_ms();
-        let answer =
-            if act.token().is_some() { self.send_request(&filled) } else { self.run_as_root(&filled)? };
+        let answer = if act.token().is_some() {
+            self.send_request(&filled)
+        } else {
+            self.run_as_root(&filled, is_doubled)?
+        };
         prediction.iter().for_each(|prediction| self.check_outcome(&filled, prediction, &answer));
         self.note_purpose(act, answer.outcome);
         if verb == "replication run" && answer.outcome == Outcome::Accepted {
@@ -108,7 +113,7 @@ impl Walk {
         Answer { outcome, status, code: body.text("code").to_owned(), text: body.text("error").to_owned() }
     }
 
-    fn run_as_root(&mut self, act: &Act) -> Checked<Answer> {
+    fn run_as_root(&mut self, act: &Act, is_doubled: bool) -> Checked<Answer> {
         let mut input = vec![];
         if act.verb() == "volume import" {
             let (file, bytes) = act.input().unwrap_or((act.argument(0), 0));
@@ -122,7 +127,10 @@ impl Walk {
         let line =
             format!("{} {json} {}", self.site.gemel_at(self.node_for(act)), act.command_line().join(" "));
         let began = Instant::now();
-        let output = self.site.programs.run_piped(&line, &input, act.output_limit().unwrap_or(u64::MAX));
+        let output = match is_doubled {
+            true => self.run_on_both_nodes(act),
+            false => self.site.programs.run_piped(&line, &input, act.output_limit().unwrap_or(u64::MAX)),
+        };
         if let Some(token) = output.json()["token"].as_str() {
             token.clone_into(&mut self.pairing_token);
         }
@@ -141,6 +149,25 @@ impl Walk {
         };
         let status = output.code.unwrap_or(0) as u16;
         Ok(Answer { status, text: output.errors.replace('\n', " "), ..outcome.into() })
+    }
+
+    /// Returns the output of a call that has succeeded, if one has.
+    fn run_on_both_nodes(&mut self, act: &Act) -> Output {
+        let lines =
+            ["a", "b"].map(|node| format!("{} {}", self.site.gemel_at(node), act.command_line().join(" ")));
+        let programs = &self.site.programs;
+        let [one, other] = thread::scope(|scope| {
+            lines.each_ref().map(|line| scope.spawn(|| programs.run(line))).map(|call| call.join().unwrap())
+        });
+        let successes = [&one, &other].iter().filter(|output| output.is_success()).count() as u64;
+        let before = self.view.find(act.cluster(), act.argument(0)).cloned();
+        let path = before.as_ref().map(|volume| format!("/volumes/{}", volume.wwid()));
+        let after = path.and_then(|path| self.site.get(self.node_for(act), &path).ok());
+        let sizes =
+            before.zip(after).map(|(before, after)| [before.size_bytes(), after.number("size_bytes")]);
+        self.record(truth::check_doubled(act, successes, sizes));
+        self.report.counts.add_check("concurrent calls");
+        if one.is_success() { one } else { other }
     }
 
     /// Remembers what a command was meant to do, if that may show only later.

@@ -48,7 +48,7 @@ struct Walk {
     /// The node that cannot write its Raft log.
     without_system_disk: Option<&'static str>,
     /// Kills a member during the next act.
-    killer: Option<JoinHandle<()>>,
+    killer: Option<(&'static str, JoinHandle<()>)>,
     pairing_token: String,
     /// The bytes that hosts have written and that compression does not shrink.
     plain_bytes: u64,
@@ -59,6 +59,8 @@ struct Walk {
     /// Whether the next accident strikes before the site has recovered.
     strikes_at_once: bool,
     has_had_outage: bool,
+    /// Whether the next command is given on both nodes at once.
+    doubles_call: bool,
 }
 
 /// The error is a violation that ends the walk.
@@ -90,6 +92,7 @@ pub fn run(task: &Task, world: World<'_>) -> Report {
         noted: None,
         strikes_at_once: false,
         has_had_outage: false,
+        doubles_call: false,
     };
     let result = walk.perform_all(&task.acts, task.until.as_deref());
     walk.finish(result.err())
@@ -113,7 +116,12 @@ impl Walk {
         check_interrupt().expect("interrupted");
         self.trace(&format!("{}: {act}", self.report.outcomes.len()));
         let answer = match act.words[0].as_str() {
-            _ if act.cluster() == Cluster::Far && !self.site.is_on("far") => Outcome::Inapplicable.into(),
+            _ if act.cluster() == Cluster::Far
+                && !self.site.is_on("far")
+                && self.dying_node(act).is_none() =>
+            {
+                Outcome::Inapplicable.into()
+            }
             "gemel" => self.command(act)?,
             word => self.perform_other(word, act)?.into(),
         };
@@ -136,6 +144,8 @@ impl Walk {
             "login" => return Ok(self.log_in(act)),
             "at-once" => self.strikes_at_once = true,
             "note-point" => return self.note_point(act),
+            "elapse" => return self.elapse(humantime::parse_duration(act.argument(0)).unwrap()),
+            "on-both-nodes" => self.doubles_call = true,
             "note-time" => self.note_time()?,
             "start-database" => return self.start_database(),
             "stop-database" => return self.stop_database(),

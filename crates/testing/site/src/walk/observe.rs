@@ -77,7 +77,15 @@ impl Walk {
     /// The node that an act addresses. After an accident, people use the one that answers.
     pub(super) fn node_for(&self, act: &Act) -> &'static str {
         let nodes = self.nodes(act.cluster());
-        nodes.iter().find(|node| **node == act.caller && !self.is_disturbed).unwrap_or(&nodes[0])
+        let addressed = nodes.iter().copied().find(|node| *node == act.caller && !self.is_disturbed);
+        self.dying_node(act).or(addressed).unwrap_or_else(|| nodes[0])
+    }
+
+    /// The node that a command of root addresses, if it is about to be killed.
+    pub(super) fn dying_node(&self, act: &Act) -> Option<&'static str> {
+        let (name, _) =
+            self.killer.as_ref().filter(|_| act.is_command() && !act.has("wait") && !act.has("--wait"))?;
+        (*name == act.caller || *name == "a" && act.caller.is_empty()).then_some(name)
     }
 
     fn take_view(&mut self, act: &Act) -> Result<View, String> {

@@ -59,6 +59,8 @@ impl Walk {
         let is_result = self.site.members.values().any(|member| member.mistake == "hook")
             || is_overtaken
             || prediction.may_not_fit
+            // The wait reports how the work has ended.
+            || act.has("--wait")
             || matches!(act.verb().as_str(), "replication rehearse" | "remote add")
             || act.verb() == "alert test" && self.causes.has_dead_recipient;
         let kind = match answer.outcome {

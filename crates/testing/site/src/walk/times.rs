@@ -1,14 +1,16 @@
-//! Notes what the third site has at some time, and checks a later promotion as of that time.
+//! Acts about time: weeks that pass, and promotions as of a time that was noted.
 
 use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
+use serde_json::Value;
+
 use super::{Checked, Walk};
 use crate::contents::Contents;
 use crate::model::Outcome;
-use crate::oracles::{Violation, data};
-use crate::view::{Cluster, View};
+use crate::oracles::{Violation, data, progress};
+use crate::view::{Cluster, Fields, View};
 
 pub(super) struct NotedTime {
     pub time: String,
@@ -17,6 +19,45 @@ pub(super) struct NotedTime {
 }
 
 impl Walk {
+    /// `elapse TIME` suspends all machines for that long. Whatever has run out a week before its end is then over.
+    pub(super) fn elapse(&mut self, time: Duration) -> Checked<Outcome> {
+        let Some(simulator) = self.site.programs.simulator() else { return Ok(Outcome::Inapplicable) };
+        self.end_database();
+        self.restore_redundancy()?;
+        simulator.skip(time);
+        (self.causes.has_elapsed, self.is_disturbed) = (true, true);
+        // Each program first has to notice that its leases and sessions are over.
+        thread::sleep(Duration::from_secs(5));
+        self.restore_redundancy()?;
+        let time_ms = self.site.now_ms() - 7 * 86_400_000;
+        self.wait_for(|walk| progress::overdue(&walk.view, &walk.causes, time_ms))?;
+        self.check_protections_over(time_ms);
+        self.report.counts.add_check("expiries");
+        Ok(Outcome::Accepted)
+    }
+
+    fn check_protections_over(&mut self, time_ms: u64) {
+        let is_over = |snapshot: &&Value| {
+            snapshot["protected_until_ms"].as_u64().is_some_and(|end_ms| end_ms < time_ms)
+        };
+        for volume in
+            Vec::from_iter(self.view.of(Cluster::Pair).filter(|volume| !volume.is_deleted()).cloned())
+        {
+            for snapshot in volume.snapshots.iter().filter(is_over) {
+                let request = format!(
+                    "DELETE /volumes/{}/snapshots/{}?dry_run=true",
+                    volume.wwid(),
+                    snapshot.text("name")
+                );
+                let (_, answer) = self.site.request(self.gateway, "administrator", &request, &Value::Null);
+                let is_refused = answer.text("code").contains("protected");
+                self.record(
+                    is_refused.then(|| Violation::new("progress/end-of-protection", answer.text("error"))),
+                );
+            }
+        }
+    }
+
     /// `note-time`
     pub(super) fn note_time(&mut self) -> Checked {
         // The product counts in whole seconds.
