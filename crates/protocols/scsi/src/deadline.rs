@@ -48,6 +48,8 @@ pub(super) struct TaskDeadline {
     /// Present while its execution may be dropped.
     waker: RefCell<Option<Waker>>,
     is_cut_off: Cell<bool>,
+    /// It will need the disks, but may not start yet.
+    awaits_turn: Cell<bool>,
     /// It neither changes blocks nor holds memory.
     pub(super) is_flush: Cell<bool>,
 }
@@ -102,6 +104,19 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             })
     }
 
+    /// Starts a task that is behind an ORDERED one. Returns false if it is cut off first: that one may wait for the quorum.
+    pub(super) async fn wait_for_turn(&self, task: &Task, cdb: &Cdb) -> bool {
+        let start = pin!(task.start());
+        if !self.has_device() || !Operation::find(cdb).is_ok_and(|operation| operation.kind.moves_blocks()) {
+            start.await;
+            return true;
+        }
+        task.state().deadline.awaits_turn.set(true);
+        let has_started = task.unless_cut_off(start).await.is_some();
+        task.state().deadline.awaits_turn.set(false);
+        has_started
+    }
+
     /// Watches the tasks, for as long as there are any.
     #[inline]
     pub(super) fn watch_deadlines(&self) {
@@ -141,7 +156,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         // A reservation change needs no disk, and waits only for commands that are cut off.
         let is_overdue = |task: &&Rc<TaskState>| {
             task.deadline.since.get().is_some_and(|since| now.since(since) >= self.answer_time())
-                && (task.conflicts.get() || !serves)
+                && (task.conflicts.get() || task.deadline.awaits_turn.get() || !serves)
         };
         for task in tasks.iter().filter(is_overdue) {
             let Some(waker) = task.deadline.waker.take() else { continue };

@@ -184,7 +184,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             if self.is_suspended() {
                 Box::pin(self.wait_for_resumption(&task, &command.cdb)).await;
             }
-            task.start().await;
+            if task.may_start() {
+                task.set_executing();
+            } else if !Box::pin(self.wait_for_turn(&task, &command.cdb)).await {
+                return self.respond(&Context::new(&task), Err(Failure::NotServing));
+            }
             let Some(path) = self.forward_path_for(&task, &command) else {
                 if is_counted || !self.rate_limiter.is_on() || self.try_count(&task, &command) {
                     break;

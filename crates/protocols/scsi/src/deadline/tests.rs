@@ -6,6 +6,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::command::{Response, Status};
 use crate::forward::Management;
+use crate::task_set::TaskAttribute;
 use crate::testing::{Bench, good, poll, run};
 
 type Execution = LocalBoxFuture<'static, Option<Response>>;
@@ -66,6 +67,16 @@ pub(crate) fn no_command_sees_a_write_take_effect_after_its_answer() {
     bench.device.state().has_unsettled_write.set(false);
     bench.runtime.poll();
     good(&run(retry).unwrap());
+}
+
+#[test]
+fn a_write_behind_an_ordered_command_is_answered_only_if_the_disks_hang() {
+    let bench = Bench::new();
+    let _ordered = bench.unit.admit(bench.nexus, 2, TaskAttribute::Ordered).unwrap();
+    let mut write = stalled_write(&bench);
+    assert_eq!(tenths_until_busy(&bench, &mut write), None);
+    bench.cluster.is_store_stuck.set(true);
+    assert_eq!(tenths_until_busy(&bench, &mut write), Some(1));
 }
 
 #[test]

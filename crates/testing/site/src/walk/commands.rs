@@ -46,6 +46,10 @@ impl Walk {
             self.causes.requested_ms.extend(named.map(|volume| (volume.wwid().to_owned(), began_ms)));
         }
         self.is_disturbed |= is_accident;
+        if self.dying_node(act) == Some("far") {
+            // No other node can show what the command has done.
+            self.end_faults();
+        }
         match (verb.as_str(), answer.outcome) {
             ("node shutdown", Outcome::Accepted) => self.stop(act.argument(0), None)?,
             ("cluster shutdown", Outcome::Accepted) => {
@@ -140,6 +144,8 @@ impl Walk {
             Some(0) => Outcome::Accepted,
             Some(64 | 65 | 74) if is_certain => Outcome::Refused,
             Some(64 | 65 | 69 | 74) => Outcome::Unknown,
+            // The job may wait for an administrator.
+            None if act.verb() == "job wait" && !self.has_job_ended(act) => Outcome::Unknown,
             code => {
                 return Err(Violation::new(
                     "progress/command",
@@ -149,6 +155,11 @@ impl Walk {
         };
         let status = output.code.unwrap_or(0) as u16;
         Ok(Answer { status, text: output.errors.replace('\n', " "), ..outcome.into() })
+    }
+
+    fn has_job_ended(&self, wait: &Act) -> bool {
+        let job = self.site.gemel(self.node_for(wait), &format!("job show {}", wait.argument(0))).json();
+        job.text("phase").is_empty()
     }
 
     /// Returns the output of a call that has succeeded, if one has.

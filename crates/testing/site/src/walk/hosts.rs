@@ -171,6 +171,7 @@ impl Walk {
                     .volumes
                     .get(volume.wwid())
                     .is_some_and(|current| current.facts["state"] == "offline")
+                    || walk.without_system_disk.is_some_and(|node| volume.is_only_on(node))
                     || volume.is_only_on("b") && walk.view.has_alert(volume.cluster, "disk-no-space")
                 {
                     walk.end_faults();

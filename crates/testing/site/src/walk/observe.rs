@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::{Checked, Walk};
 use crate::act::Act;
+use crate::contents::Contents;
 use crate::model::Outcome;
 use crate::oracles::{Answer, Step, Violation, protection};
 use crate::site::FIRST_OF_VIEW;
@@ -44,6 +45,13 @@ impl Walk {
             }
         }
         let violations = step.check();
+        for violation in
+            violations.iter().filter(|found| found.signature == "restore/promotion-without-a-point")
+        {
+            // The volume has no point that the model knows.
+            let Some(volume) = self.view.find(act.cluster(), &violation.detail) else { continue };
+            self.model.of(volume).set(Contents::default(), ended_ms);
+        }
         self.record(violations);
         let is_asked = |volume: &&Volume| act.verb() == "snapshot schedule" && volume.is_named_by(act);
         for volume in self.view.volumes.values().filter(is_asked) {
