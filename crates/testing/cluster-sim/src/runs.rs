@@ -31,6 +31,9 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 const RECOVERY: &str = "the cluster recovers";
 /// Half of the time that a recovery may take.
 const MAX_STANDSTILL: Duration = Duration::from_millis(1500);
+/// Before its cursor moves, a resync asks the replica for one report after another, up to one for each snapshot. On overloaded
+/// disks, each takes this long.
+const REPORT_TIME: Duration = Duration::from_millis(15);
 
 /// How often a run reached each named situation.
 pub(super) type CoverageCounts = BTreeMap<&'static str, u64>;
@@ -126,7 +129,10 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     let healed = heal_watching(&cluster, || progress.iter().for_each(|resync| resync.update(&cluster))).await;
     // The timeouts are a hundred times shorter here, and the disks are not faster, so wide hosts and their rollbacks can overload
     // them. Resyncs must still advance while there is space, and end once the load does.
-    let advances = |resync: &Progress| cluster.clock.now().since(resync.advanced_at.get()) < MAX_STANDSTILL;
+    let advances = |resync: &Progress| {
+        let planning = REPORT_TIME * cluster.snapshots.count(resync.volume);
+        cluster.clock.now().since(resync.advanced_at.get()) < MAX_STANDSTILL + planning
+    };
     let is_overloaded = cluster.has(Feature::WideHosts)
         && healed.as_ref().is_err_and(|problem| problem.contains(RECOVERY))
         && (progress.iter().all(advances) || snapshots::fill_both_pools(&cluster));

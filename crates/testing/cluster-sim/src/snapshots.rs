@@ -111,6 +111,11 @@ pub(super) struct Served {
 }
 
 impl Snapshots {
+    /// How many snapshots a volume is known to have.
+    pub(super) fn count(&self, volume: VolumeId) -> u32 {
+        self.of(volume, State::There).len() as u32
+    }
+
     fn of(&self, volume: VolumeId, state: State) -> Vec<Rc<KnownSnapshot>> {
         let known = self.known.borrow();
         let wanted = known.iter().filter(|known| known.volume == volume && known.state.get() == state);
