@@ -2,16 +2,18 @@
 //! writes in batches.
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use futures::future::{Either, select};
 
 use super::oracle::Operation;
 use super::room::Incarnation;
 use super::unit::Device;
 use gemel_base::checksum::KnownChecksums;
-use gemel_base::read_plan::Transferred;
+use gemel_base::read_plan::{Failure, Transferred};
 use gemel_base::runtime::Runtime;
 use gemel_scsi::command::{Command, Response, Status};
 use gemel_scsi::plain_read::{DataIn, PlainRead};
@@ -52,7 +54,11 @@ pub(super) async fn execute(
         Some(DataIn::Ready(pieces)) => Ok(Transferred { pieces: pieces.into(), elapsed: Duration::ZERO }),
         Some(DataIn::Transfer) => {
             node.cluster.count_event("planned reads");
-            planned::transfer(read.take_transfer(), &*node.world, Duration::from_micros(30)).await
+            let transfer = planned::transfer(read.take_transfer(), &*node.world, Duration::from_micros(30));
+            match select(pin!(transfer), node.world.sleep(TRANSFER_TIMEOUT)).await {
+                Either::Left((outcome, _)) => outcome,
+                Either::Right(_) => Err(Failure::Abandoned),
+            }
         }
     };
     read.finish(&outcome);
@@ -102,3 +108,6 @@ async fn write_batch(batch: Batch, node: &Incarnation) {
         Written::Apart(all) => all.into_iter().for_each(|(write, sender)| drop(sender.send(Err(write)))),
     }
 }
+
+/// Shortened like the cluster's other timeouts, so that it stays well below the time in which a command is answered.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(10);
