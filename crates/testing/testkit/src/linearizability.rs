@@ -30,6 +30,11 @@ pub trait Step {
 
     /// The state after this operation, or `None` if its outcome is impossible in `state`.
     fn apply(&self, state: &Self::State) -> Option<Self::State>;
+
+    /// Whether it changes no state. The checker then has far fewer orders to try.
+    fn is_read(&self) -> bool {
+        false
+    }
 }
 
 /// An operation on a register.
@@ -60,6 +65,10 @@ impl Step for Action {
             Self::Exchange { from, to } => (from == *value).then_some(to),
             Self::Differs(other) => (other != *value).then_some(*value),
         }
+    }
+
+    fn is_read(&self) -> bool {
+        matches!(self, Self::Read(_) | Self::Differs(_))
     }
 }
 
@@ -149,8 +158,21 @@ impl<S: Clone + Eq + Hash> PossibleStates<S> {
         }
         // The last field holds the slots that remain to be tried.
         let mut fresh: VecDeque<(u128, S, u128, u128)> = VecDeque::new();
-        for ((done, state), sets) in &self.explained {
-            fresh.extend(sets.iter().map(|others| (*done, state.clone(), *others, untried)));
+        let reads =
+            self.open.iter().enumerate().filter_map(|(place, index)| Some((place, &events[(*index)?])));
+        let reads = Vec::from_iter(reads.filter(|(_, event)| event.action.is_read() && !event.is_optional));
+        // A read takes effect as soon as it can, because a later time explains nothing more.
+        let with_reads = |done: u128, state: &S| {
+            let possible = reads.iter().filter(|(_, read)| read.action.apply(state).is_some());
+            possible.fold(done, |done, (place, _)| done | 1 << place)
+        };
+        for ((before, state), sets) in std::mem::take(&mut self.explained) {
+            let done = with_reads(before, &state);
+            let places = if done == before { untried } else { u128::MAX };
+            for others in sets {
+                self.add(done, &state, others);
+                fresh.push_back((done, state.clone(), others, places));
+            }
         }
         while let Some((done, state, others, places)) = fresh.pop_front() {
             for place in 0..self.open.len() {
@@ -160,6 +182,7 @@ impl<S: Clone + Eq + Hash> PossibleStates<S> {
                 let Some(after) = events[index].action.apply(&state) else { continue };
                 let is_optional = self.optional & bit != 0;
                 let (done, others) = if is_optional { (done, others | bit) } else { (done | bit, others) };
+                let done = with_reads(done, &after);
                 if self.add(done, &after, others) {
                     fresh.push_back((done, after, others, u128::MAX));
                 }
