@@ -321,6 +321,9 @@ impl MirrorConnection {
                 Reply::Heartbeat => data.node.heartbeat(),
                 Reply::Answer(answer) => {
                     primary.cluster.trace(|| format!("{} receives {}", NAMES[primary.index], short(&answer)));
+                    if let FromReplica::Reported { volume, .. } = &answer {
+                        *primary.cluster.oracle.reports.borrow_mut().entry(*volume).or_default() += 1;
+                    }
                     data.node.received(answer);
                 }
             }

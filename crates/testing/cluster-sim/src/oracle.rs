@@ -39,6 +39,8 @@ pub(super) struct Oracle {
     promised: RefCell<BTreeMap<(usize, VolumeId), u32>>,
     /// The incarnation that served each epoch of each volume.
     served: RefCell<BTreeMap<(VolumeId, u32), u64>>,
+    /// The reports that resyncs have received, until a watcher of their progress takes them.
+    pub(super) reports: RefCell<BTreeMap<VolumeId, u32>>,
 }
 
 /// One command of a host.

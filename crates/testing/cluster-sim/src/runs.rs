@@ -31,9 +31,6 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 const RECOVERY: &str = "the cluster recovers";
 /// Half of the time that a recovery may take.
 const MAX_STANDSTILL: Duration = Duration::from_millis(1500);
-/// Before its cursor moves, a resync asks the replica for one report after another, up to one for each snapshot. On overloaded
-/// disks, each takes this long.
-const REPORT_TIME: Duration = Duration::from_millis(15);
 
 /// How often a run reached each named situation.
 pub(super) type CoverageCounts = BTreeMap<&'static str, u64>;
@@ -125,14 +122,12 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
 /// Lets the cluster recover, stops the hosts, and checks everything.
 async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     cluster.trace(|| "heal".to_owned());
+    cluster.oracle.reports.take();
     let progress = VOLUMES.map(Progress::new);
     let healed = heal_watching(&cluster, || progress.iter().for_each(|resync| resync.update(&cluster))).await;
     // The timeouts are a hundred times shorter here, and the disks are not faster, so wide hosts and their rollbacks can overload
     // them. Resyncs must still advance while there is space, and end once the load does.
-    let advances = |resync: &Progress| {
-        let planning = REPORT_TIME * cluster.snapshots.count(resync.volume);
-        cluster.clock.now().since(resync.advanced_at.get()) < MAX_STANDSTILL + planning
-    };
+    let advances = |resync: &Progress| cluster.clock.now().since(resync.advanced_at.get()) < MAX_STANDSTILL;
     let is_overloaded = cluster.has(Feature::WideHosts)
         && healed.as_ref().is_err_and(|problem| problem.contains(RECOVERY))
         && (progress.iter().all(advances) || snapshots::fill_both_pools(&cluster));
@@ -234,12 +229,14 @@ async fn heal_watching(cluster: &Rc<Cluster>, watch: impl Fn()) -> Result<(), St
 struct Progress {
     volume: VolumeId,
     furthest: Cell<u64>,
+    /// The replica's reports since the cursor got there.
+    reports_since: Cell<u32>,
     advanced_at: Cell<Instant>,
 }
 
 impl Progress {
     fn new(volume: VolumeId) -> Self {
-        Self { volume, furthest: Cell::new(0), advanced_at: Cell::default() }
+        Self { volume, furthest: Cell::new(0), reports_since: Cell::new(0), advanced_at: Cell::default() }
     }
 
     fn update(&self, cluster: &Cluster) {
@@ -251,6 +248,13 @@ impl Progress {
         };
         if let Some(reached) = reached {
             self.furthest.set(reached);
+            self.reports_since.set(0);
+        }
+        // Before its cursor moves, a resync asks for up to one report for each snapshot, one after another. More are repetitions.
+        let reports = cluster.oracle.reports.borrow_mut().remove(&self.volume).unwrap_or(0);
+        self.reports_since.update(|since| since + reports);
+        let is_planning = reports > 0 && self.reports_since.get() <= cluster.snapshots.count(self.volume) + 1;
+        if reached.is_some() || is_planning {
             self.advanced_at.set(cluster.clock.now());
         }
     }

@@ -109,5 +109,5 @@ async fn write_batch(batch: Batch, node: &Incarnation) {
     }
 }
 
-/// Shortened like the cluster's other timeouts, so that it stays well below the time in which a command is answered.
+/// The product's own is longer than the shortened time in which this cluster answers a command.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(10);

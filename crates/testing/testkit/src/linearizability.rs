@@ -230,6 +230,15 @@ mod tests {
     }
 
     #[test]
+    fn many_concurrent_reads_are_checked_without_trying_their_orders() {
+        let reads = (0..60).map(|number| event(2 + number, 100 + number, Read(5 * (number % 2))));
+        let mut events = Vec::from_iter(reads.chain([event(1, 200, Write(5))]));
+        assert!(is_linearizable(0, &events));
+        events.push(event(170, 171, Read(0)));
+        assert!(!is_linearizable(0, &events));
+    }
+
+    #[test]
     fn stale_and_premature_reads_are_found() {
         assert!(!is_linearizable(0, &[event(1, 2, Write(5)), event(3, 4, Read(0))]));
         assert!(!is_linearizable(0, &[event(1, 2, Read(5)), event(3, 4, Write(5))]));

@@ -192,4 +192,4 @@ fn send(process: u32, signal: Signal) {
 /// The timestamp files of the third site, and of everything else.
 const CLOCKS: [&str; 2] = ["far.clock", "clock"];
 pub const MEMORY: &str = "/dev/shm";
-const COMMAND_LIMIT: Duration = Duration::from_secs(240);
+pub const COMMAND_LIMIT: Duration = Duration::from_secs(240);

@@ -8,7 +8,7 @@ use crate::act::Act;
 use crate::model::Outcome;
 use crate::oracles::{Answer, Violation, truth};
 use crate::requests;
-use crate::site::programs::Output;
+use crate::site::programs::{COMMAND_LIMIT, Output};
 use crate::site::{CLOSED_PORT, REPLICATION_PORT};
 use crate::view::{Fields, Volume};
 
@@ -144,8 +144,12 @@ impl Walk {
             Some(0) => Outcome::Accepted,
             Some(64 | 65 | 74) if is_certain => Outcome::Refused,
             Some(64 | 65 | 69 | 74) => Outcome::Unknown,
-            // The job may wait for an administrator.
-            None if act.verb() == "job wait" && !self.has_job_ended(act) => Outcome::Unknown,
+            None if act.verb() == "job wait"
+                && began.elapsed() >= COMMAND_LIMIT
+                && self.is_job_held_up(act) =>
+            {
+                Outcome::Unknown
+            }
             code => {
                 return Err(Violation::new(
                     "progress/command",
@@ -157,9 +161,10 @@ impl Walk {
         Ok(Answer { status, text: output.errors.replace('\n', " "), ..outcome.into() })
     }
 
-    fn has_job_ended(&self, wait: &Act) -> bool {
+    /// Whether the job says what it is waiting for, which may be an administrator.
+    fn is_job_held_up(&self, wait: &Act) -> bool {
         let job = self.site.gemel(self.node_for(wait), &format!("job show {}", wait.argument(0))).json();
-        job.text("phase").is_empty()
+        !job.text("waiting").is_empty()
     }
 
     /// Returns the output of a call that has succeeded, if one has.
