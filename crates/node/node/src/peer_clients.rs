@@ -3,11 +3,14 @@
 //! Every call has a deadline for its response. Pings end all calls and streams of a connection whose other end is silent. A stream
 //! that must keep answering is read with [`next_answer`].
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
+use gemel_base::sync::Mutex;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_message::{Message, message};
@@ -25,13 +28,15 @@ pub struct PeerClients {
     keys: Keys,
     nodes: Vec<PeerAddress>,
     health: LinkHealth,
+    /// The connections that queries share.
+    shared: Arc<Mutex<BTreeMap<NodeName, ManagementClient<Channel>>>>,
 }
 
 impl PeerClients {
     /// Clients for the nodes in the configuration.
     pub fn new(settings: &PeerSettings, keys: Keys) -> Self {
         let nodes = settings.peers.iter().filter(|peer| !peer.witness).cloned().collect();
-        Self { keys, nodes, health: LinkHealth::default() }
+        Self { keys, nodes, health: LinkHealth::default(), shared: Arc::default() }
     }
 
     /// The same clients, which try a bad link last.
@@ -68,6 +73,23 @@ impl PeerClients {
         let unreachable =
             message!("forward-node-unreachable", node = name, reasons = Message::list(failures));
         Err(rpc::error::status(Code::FailedPrecondition, unreachable))
+    }
+
+    /// A client for a query with a short timeout. One request makes many of those, so they share a connection for a moment.
+    ///
+    /// Other calls need their own: a stream that is not read would hold up the rest, and only a new connection can show that a
+    /// change has not reached the node.
+    pub async fn query_client(&self, name: &NodeName) -> Result<ManagementClient<Channel>, Status> {
+        if let Some(client) = self.shared.lock().get(name) {
+            return Ok(client.clone());
+        }
+        let (client, shared, name) = (self.client(name).await?, self.shared.clone(), name.clone());
+        shared.lock().insert(name.clone(), client.clone());
+        tokio::spawn(async move {
+            tokio::time::sleep(SHARING_TIME).await;
+            shared.lock().remove(&name);
+        });
+        Ok(client)
     }
 
     /// A node's status, as reported by that node.
@@ -132,6 +154,8 @@ const FORWARDED_KEY: &str = "gemel-passed-on";
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a status query.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The next connection checks the node's key again, and chooses the best link.
+const SHARING_TIME: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -89,7 +89,9 @@ impl ManagementService {
 
     /// Asks `node`. `None` if that is this node, or if it refuses or does not respond in time.
     pub(super) async fn ask<C: Rpc>(&self, node: &NodeName, message: C) -> Option<Response<C::Response>> {
-        tokio::time::timeout(PEER_QUERY_TIMEOUT, self.send(node, message)).await.ok()?.ok()?
+        let others = self.others.as_ref().filter(|_| node != self.control.core.node())?;
+        let asked = async { message.forward(others.query_client(node).await?).await };
+        tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()?.ok()
     }
 
     /// Makes a call on `node`. `None` if that is this node.
