@@ -1,5 +1,6 @@
 //! Starts the kernel with the product's programs, and runs the walk as its first process.
 
+use std::net::IpAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -34,6 +35,14 @@ impl Simulator for Machines {
 
     fn set_failed(&self, files: &[String]) {
         kernel::disks::set_failed(files);
+    }
+
+    fn set_slow(&self, files: &[String]) {
+        kernel::disks::set_slow(files);
+    }
+
+    fn holders(&self, address: IpAddr) -> Vec<String> {
+        kernel::addresses::holders(address)
     }
 
     fn trace(&self) -> u64 {

@@ -80,13 +80,42 @@ impl Act {
             && (name.is_empty() || name.contains([',', ':']))
     }
 
-    /// Whether the model can follow it if root gives it twice.
-    pub(crate) fn may_be_doubled(&self) -> bool {
-        let verb = self.verb();
-        let subjects = ["volume ", "snapshot ", "clone ", "policy ", "access ", "host "];
-        let is_plain = !["rollback", "import", "export", "migrate"].iter().any(|word| verb.ends_with(word));
-        let is_root = self.token().is_none() && self.cluster() == Cluster::Pair;
-        is_root && is_plain && subjects.iter().any(|subject| verb.starts_with(subject))
+    /// The act that gives two commands at once, one on each node. `None` if the model could not follow them.
+    pub(crate) fn together(one: &Self, other: &Self) -> Option<Self> {
+        let fits = |act: &Self, beside: &Self| {
+            let is_verb = |act: &Self, words: &[&str]| words.iter().any(|word| act.verb().ends_with(word));
+            let subjects = ["volume ", "snapshot ", "clone ", "policy ", "access ", "host "];
+            // The model finds the volume of a rollback by its name.
+            let is_unclear =
+                act.restores_group() || is_verb(beside, &["rollback", "rename", "volume delete"]);
+            act.is_command()
+                && act.token().is_none()
+                && act.cluster() == Cluster::Pair
+                && subjects.iter().any(|subject| act.verb().starts_with(subject))
+                && !(is_verb(act, &["import", "export", "migrate"])
+                    || is_verb(act, &["rollback"]) && is_unclear)
+                && !["NOTED-POINT", "--shrink", "--accept-loss"].iter().any(|word| act.has(word))
+        };
+        let line = format!("together {} & {}", one.words[1..].join(" "), other.words[1..].join(" "));
+        (fits(one, other) && fits(other, one)).then(|| Self::new(&line))
+    }
+
+    /// The two commands of `together`.
+    pub(crate) fn halves(&self) -> [Self; 2] {
+        let line = self.words[1..].join(" ");
+        let (one, other) = line.split_once(" & ").unwrap_or_else(|| panic!("{self} has no second command"));
+        [Self::new(&format!("a: gemel {one}")), Self::new(&format!("b: gemel {other}"))]
+    }
+
+    /// The same command, which also names everything that the other one names.
+    pub(crate) fn beside(&self, other: &Self) -> Self {
+        let words = [&self.words[..], &["--beside".to_owned()], &other.words[1..]].concat();
+        Self { words, ..self.clone() }
+    }
+
+    /// Whether its caller may destroy data by accepting a loss (api.md).
+    pub(crate) fn may_accept_loss(&self) -> bool {
+        self.token().is_none_or(|token| token.role == "administrator" && token.scope.is_none())
     }
 
     pub(crate) fn has(&self, word: &str) -> bool {
@@ -123,6 +152,9 @@ impl Act {
 
     /// The line for a shell. What is no command becomes a comment.
     pub(crate) fn for_shell(&self) -> String {
+        if self.verb() == "together" {
+            return self.halves().map(|half| half.for_shell() + " & ").concat() + "wait";
+        }
         if !self.is_command() {
             return format!("# {self}");
         }

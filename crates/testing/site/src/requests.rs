@@ -6,6 +6,14 @@ use crate::act::{Act, size};
 
 /// The method, path and body; `None` if the walk gives this command only to root.
 pub fn of(act: &Act) -> Option<(String, String, Value)> {
+    let (method, mut path, body) = without_acceptance(act)?;
+    if act.has("--accept-loss") {
+        path += if path.contains('?') { "&accept_loss=true" } else { "?accept_loss=true" };
+    }
+    Some((method, path, body))
+}
+
+fn without_acceptance(act: &Act) -> Option<(String, String, Value)> {
     let ((name, snapshot), second) = (act.source(), act.argument(1));
     if name.starts_with("label:") || act.restores_group() {
         return None;
@@ -70,7 +78,7 @@ fn add_options(act: &Act, body: &mut Value) -> Option<()> {
         let Some(option) = word.strip_prefix("--") else { continue };
         let value = act.words.get(index + 1).map_or("", String::as_str);
         match option {
-            "confirm" => {}
+            "confirm" | "accept-loss" => {}
             "size" | "quota" | "sector" => body[format!("{option}_bytes")] = size(value).into(),
             "reserve" => body["reserved_bytes"] = size(value).into(),
             "iops" => body["iops_limit"] = size(value).into(),

@@ -1,10 +1,11 @@
 //! What the two clusters say about themselves at one time. The oracles compare the views before and after each act.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use crate::act::Act;
+use crate::oracles::access::Grant;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cluster {
@@ -22,6 +23,7 @@ pub struct View {
     pub policies: Vec<Value>,
     /// Of the third site.
     pub remotes: Vec<Value>,
+    pub grants: BTreeSet<Grant>,
     pub now_ms: u64,
 }
 

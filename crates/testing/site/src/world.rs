@@ -1,5 +1,6 @@
 //! Where a walk runs: on real processes, or inside the simulator. Acts and oracles are the same in both.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -28,6 +29,10 @@ pub trait Simulator: Sync {
     fn set_full(&self, files: &[String]);
     /// From now on, every write to these files fails.
     fn set_failed(&self, files: &[String]);
+    /// From now on, these files are as slow as a busy hard disk.
+    fn set_slow(&self, files: &[String]);
+    /// The machines that have added this address to their interface.
+    fn holders(&self, address: IpAddr) -> Vec<String>;
     /// A number that is the same only if two runs were.
     fn trace(&self) -> u64;
 }

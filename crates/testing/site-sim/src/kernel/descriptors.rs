@@ -140,13 +140,18 @@ fn release(descriptor: c_int) -> Outcome {
     real::close(descriptor)
 }
 
-/// A simulated machine knows nothing of the real one's devices, settings and processes.
+/// A simulated machine knows nothing of the real one's devices, settings and processes. Its network interfaces are described
+/// in the working directory.
 ///
 /// # Safety
 /// The path is a C string.
 unsafe fn open_file(path: *const c_char, flags: c_int, mode: c_int) -> Outcome {
     // SAFETY: by this function's condition.
     let is_in = |folder: &&str| unsafe { CStr::from_ptr(path) }.to_bytes().starts_with(folder.as_bytes());
+    if is_in(&"/sys/class/net/") {
+        // SAFETY: it goes on after its first slash.
+        return unsafe { open_file(path.add(1), flags, mode) };
+    }
     let shown = ["/proc/self/cwd", "/proc/self/fd", "/proc/sys/kernel/random/boot_id"];
     if ["/sys/", "/proc/", "/etc/"].iter().any(is_in) && !shown.iter().any(is_in) {
         return Err(libc::ENOENT);

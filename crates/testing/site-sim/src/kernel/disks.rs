@@ -18,6 +18,8 @@ pub struct Disks {
     full: RefCell<Vec<u64>>,
     /// Those of the files that take no write.
     failed: RefCell<Vec<u64>>,
+    /// Those of the files that are as slow as a busy hard disk.
+    slow: RefCell<Vec<u64>>,
     /// In the order of their first write.
     caches: RefCell<Vec<Cache>>,
 }
@@ -69,27 +71,35 @@ pub fn set_failed(files: &[String]) {
     kernel().disks.failed.replace(inodes_of(files));
 }
 
+/// From now on, only these files are slow.
+pub fn set_slow(files: &[String]) {
+    kernel().disks.slow.replace(inodes_of(files));
+}
+
+fn is_among(inodes: &RefCell<Vec<u64>>, descriptor: c_int) -> bool {
+    let inodes = inodes.borrow();
+    !inodes.is_empty() && inodes.contains(&inode_of(descriptor))
+}
+
 fn inodes_of(files: &[String]) -> Vec<u64> {
     files.iter().map(|path| std::fs::metadata(path).unwrap().ino()).collect()
 }
 
 fn lacks_room(descriptor: c_int, range: Range<u64>) -> bool {
-    let full = kernel().disks.full.borrow();
     // SAFETY: no memory is passed.
     let hole = || unsafe { libc::lseek(descriptor, range.start.cast_signed(), libc::SEEK_HOLE) };
-    !full.is_empty() && full.contains(&inode_of(descriptor)) && range.contains(&hole().cast_unsigned())
+    is_among(&kernel().disks.full, descriptor) && range.contains(&hole().cast_unsigned())
 }
 
 /// The walk's own access takes no time.
-fn wait_for_disk() {
+fn wait_for_disk(descriptor: c_int) {
     if !kernel().current().process.is_first() {
-        clock::delay(ACCESS_NS);
+        clock::delay(if is_among(&kernel().disks.slow, descriptor) { SLOW_ACCESS_NS } else { ACCESS_NS });
     }
 }
 
 fn check_failure(descriptor: c_int) -> Outcome<()> {
-    let has_failed = kernel().disks.failed.borrow().iter().any(|inode| *inode == inode_of(descriptor));
-    if has_failed { Err(libc::EIO) } else { Ok(()) }
+    if is_among(&kernel().disks.failed, descriptor) { Err(libc::EIO) } else { Ok(()) }
 }
 
 /// Makes a `write` that has no offset, and dates the file by the virtual clock.
@@ -139,7 +149,7 @@ fn with_cache(descriptor: c_int, change: impl FnOnce(&mut Cache)) {
 }
 
 fn write(descriptor: c_int, pieces: &[IoSlice<'_>], offset: u64, flags: c_int) -> Outcome {
-    wait_for_disk();
+    wait_for_disk(descriptor);
     let end = offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
     check_failure(descriptor)?;
     if lacks_room(descriptor, offset..end) {
@@ -167,7 +177,7 @@ fn write(descriptor: c_int, pieces: &[IoSlice<'_>], offset: u64, flags: c_int) -
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pread64(descriptor: c_int, buffer: *mut c_void, length: usize, offset: u64) -> isize {
-    wait_for_disk();
+    wait_for_disk(descriptor);
     // SAFETY: the caller passes room for `length` bytes.
     answer(real::read_at(
         descriptor,
@@ -223,4 +233,5 @@ extern "C" fn fsync(descriptor: c_int) -> c_int {
 
 const BLOCK: u64 = 4096;
 const ACCESS_NS: Range<u64> = 20_000..300_000;
+const SLOW_ACCESS_NS: Range<u64> = 10_000_000..40_000_000;
 const FLUSH_NS: Range<u64> = 100_000..1_000_000;

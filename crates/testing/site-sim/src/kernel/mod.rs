@@ -5,6 +5,7 @@
 //!
 //! Guarantees: a thread runs until it waits, and a seed decides every order, delay and random byte. No packet leaves the process.
 
+pub mod addresses;
 pub mod clock;
 mod descriptors;
 pub mod disks;
@@ -48,6 +49,7 @@ struct Kernel {
     processes: processes::Processes,
     descriptors: descriptors::Descriptors,
     network: sockets::Network,
+    addresses: addresses::Addresses,
     disks: disks::Disks,
 }
 
@@ -85,6 +87,7 @@ pub fn run(first: fn() -> ExitCode, programs: &'static [Program]) -> c_int {
         processes: processes::Processes::new(programs),
         descriptors: descriptors::Descriptors::default(),
         network: sockets::Network::default(),
+        addresses: addresses::Addresses::default(),
         disks: disks::Disks::default(),
     });
     KERNEL.store(Box::into_raw(created), Ordering::Relaxed);

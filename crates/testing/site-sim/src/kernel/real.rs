@@ -37,6 +37,11 @@ pub fn placeholder() -> Outcome {
     unsafe { call(libc::SYS_eventfd2, []) }
 }
 
+/// The same, which also takes the options of a socket.
+pub fn placeholder_socket() -> Outcome {
+    socket(libc::AF_UNIX, libc::SOCK_DGRAM)
+}
+
 pub fn duplicate(descriptor: c_int) -> Outcome {
     // SAFETY: no memory is passed.
     unsafe { call(libc::SYS_dup, [descriptor as usize]) }

@@ -12,7 +12,7 @@ use libc::{c_int, socklen_t};
 use socket2::{SockAddr, SockAddrStorage};
 
 use super::descriptors::{self, Kind, Object};
-use super::{Outcome, Timer, answer, kernel, real};
+use super::{Outcome, Timer, addresses, answer, kernel, real};
 
 #[derive(Default)]
 pub struct Network {
@@ -25,6 +25,9 @@ pub struct Network {
 pub struct Socket {
     is_datagram: bool,
     is_pipe: bool,
+    is_netlink: bool,
+    /// On which it was opened.
+    machine: String,
     address: RefCell<Option<SockAddr>>,
     peer_address: RefCell<Option<SockAddr>>,
     /// Of a listener.
@@ -102,6 +105,11 @@ impl Socket {
 
     pub fn send(&self, object: &Object, descriptor: c_int, pieces: &[IoSlice<'_>]) -> Outcome {
         let length = pieces.iter().map(|piece| piece.len()).sum();
+        if self.is_netlink {
+            let answer = addresses::handle(&pieces[0]);
+            self.incoming.borrow_mut().extend(answer);
+            deliver(object, Packet::Data(answer.len()));
+        }
         if self.is_datagram || length == 0 {
             return Ok(length);
         }
@@ -170,9 +178,11 @@ impl Socket {
     fn accepts(&self, wanted: &SockAddr) -> bool {
         let own = self.address.borrow().clone().unwrap();
         match own.as_socket().zip(wanted.as_socket()) {
-            Some((own, wanted)) => {
-                own.port() == wanted.port() && (own.ip().is_unspecified() || own.ip() == wanted.ip())
+            Some((own, wanted)) if own.port() != wanted.port() => false,
+            Some((own, wanted)) if own.ip().is_unspecified() => {
+                wanted.ip().is_loopback() || addresses::holders(wanted.ip()).last() == Some(&self.machine)
             }
+            Some((own, wanted)) => own.ip() == wanted.ip(),
             None => own.is_unix() && own.as_pathname() == wanted.as_pathname() && own.len() == wanted.len(),
         }
     }
@@ -248,12 +258,18 @@ unsafe fn write_address(address: &Option<SockAddr>, room: *mut u8, length: &mut 
 
 #[unsafe(no_mangle)]
 extern "C" fn socket(domain: c_int, kind: c_int, _: c_int) -> c_int {
-    if ![libc::AF_INET, libc::AF_INET6, libc::AF_UNIX].contains(&domain) {
-        return answer(Err(libc::EPERM)) as c_int;
-    }
-    let socket = Socket { is_datagram: kind & 0xf == libc::SOCK_DGRAM, ..Socket::default() };
-    let object = Object::new(Kind::Socket(socket), kind);
-    answer(real::socket(domain, kind).map(|number| descriptors::add(number, object))) as c_int
+    let socket = Socket {
+        is_datagram: kind & 0xf != libc::SOCK_STREAM,
+        is_netlink: domain == libc::AF_NETLINK,
+        machine: kernel().current().process.machine.clone(),
+        ..Socket::default()
+    };
+    let real = match domain {
+        libc::AF_INET | libc::AF_INET6 | libc::AF_UNIX => real::socket(domain, kind),
+        libc::AF_NETLINK | libc::AF_PACKET => real::placeholder_socket(),
+        _ => Err(libc::EPERM),
+    };
+    answer(real.map(|number| descriptors::add(number, Object::new(Kind::Socket(socket), kind)))) as c_int
 }
 
 #[unsafe(no_mangle)]
@@ -317,6 +333,12 @@ unsafe extern "C" fn connect(descriptor: c_int, address: *const u8, length: sock
         if socket.is_datagram {
             socket.peer_address.replace(Some(address));
             return Ok(0);
+        }
+        if address
+            .as_socket()
+            .is_some_and(|to| !to.ip().is_loopback() && addresses::holders(to.ip()).is_empty())
+        {
+            return Err(libc::EHOSTUNREACH);
         }
         let listener = listener_of(&address).ok_or(libc::ECONNREFUSED)?;
         let far = Object::new(Kind::Socket(Socket { address: Some(address).into(), ..Socket::default() }), 0);

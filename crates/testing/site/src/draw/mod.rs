@@ -18,7 +18,7 @@ use crate::requests;
 use crate::view::Cluster;
 use table::{LAYOUTS, SLIPS, SUBJECTS};
 
-/// At least `count` acts. A longer walk of the same seed starts with the shorter one.
+/// At least `count` acts. A longer walk of the same seed starts with the shorter one, up to its last act.
 pub fn draw(seed: u64, count: usize) -> Vec<Act> {
     let mut drawing = Drawing {
         random: ChaCha8Rng::seed_from_u64(seed),
@@ -27,6 +27,8 @@ pub fn draw(seed: u64, count: usize) -> Vec<Act> {
         slips: false,
         crashes: false,
         doubles: false,
+        accepts_losses: false,
+        single_acts: vec![],
     };
     for (percent, template) in LAYOUTS {
         if drawing.random.random_ratio(*percent, 100) {
@@ -39,8 +41,11 @@ pub fn draw(seed: u64, count: usize) -> Vec<Act> {
     subjects.extend(slips.then_some(&SLIPS));
     subjects.iter().for_each(|subject| drawing.add(subject.opening, false));
     drawing.slips = slips;
-    [drawing.crashes, drawing.doubles] = [(); 2].map(|()| drawing.random.random_ratio(1, 4));
+    [drawing.crashes, drawing.doubles, drawing.accepts_losses] =
+        [(); 3].map(|()| drawing.random.random_ratio(1, 4));
     let generators = Vec::from_iter(subjects.iter().flat_map(|subject| subject.generators));
+    drawing.single_acts = generators.iter().map(|(weight, _, template)| (*weight, *template)).collect();
+    drawing.single_acts.retain(|(_, template)| !template.contains(';') && !template.contains("settle"));
     while drawing.acts.len() < count {
         let (_, _, template) =
             generators.choose_weighted(&mut drawing.random, |(weight, ..)| *weight).unwrap();
@@ -62,8 +67,12 @@ struct Drawing {
     slips: bool,
     /// Whether a machine is now and then killed at a random instant of any command.
     crashes: bool,
-    /// Whether a command is now and then given on both nodes at once.
+    /// Whether two commands are now and then given at once.
     doubles: bool,
+    /// Whether a caller now and then accepts whatever a command would lose.
+    accepts_losses: bool,
+    /// The weights and templates that `meanwhile` stands for.
+    single_acts: Vec<(u32, &'static str)>,
 }
 
 impl Drawing {
@@ -73,6 +82,23 @@ impl Drawing {
         for mut act in Act::parse_list(&text.replace(';', "\n")) {
             if self.slips && !varies_caller && self.random.random_ratio(1, 10) {
                 continue;
+            }
+            if act.verb() == "meanwhile" {
+                for _ in 0..self.random.random_range(1..4) {
+                    let (_, template) =
+                        *self.single_acts.choose_weighted(&mut self.random, |one| one.0).unwrap();
+                    self.add(template, true);
+                }
+                continue;
+            }
+            let is_setting =
+                ["set", "window", "schedule", "attach", "undelete"].iter().any(|word| act.has(word));
+            if self.accepts_losses
+                && is_setting
+                && !act.has("--accept-loss")
+                && self.random.random_ratio(1, 2)
+            {
+                act.words.push("--accept-loss".to_owned());
             }
             let mut may_succeed = true;
             if act.caller.is_empty() && (act.is_command() || act.has("write") || act.has("read")) {
@@ -87,13 +113,12 @@ impl Drawing {
             if may_succeed && act.cluster() == Cluster::Pair {
                 self.guess_effect(&act);
             }
-            self.disturb(&act);
-            self.acts.push(act);
+            self.push(act);
         }
     }
 
-    /// May add an act that strikes during this one.
-    fn disturb(&mut self, act: &Act) {
+    /// Adds an act, perhaps with a crash or another command during it.
+    fn push(&mut self, mut act: Act) {
         let is_accident = act.has("shutdown") || act.has("fail");
         if self.crashes && act.is_command() && !is_accident && self.random.random_ratio(1, 8) {
             let member =
@@ -101,9 +126,15 @@ impl Drawing {
             // A command starts within 10 ms in the simulator, and most take as long again.
             let delay_us = self.random.random_range(3_000..25_000);
             self.acts.push(Act::new(&format!("kill {member} {delay_us}us")));
-        } else if self.doubles && act.is_command() && act.may_be_doubled() && self.random.random_ratio(1, 3) {
-            self.acts.push(Act::new("on-both-nodes"));
+        } else if self.doubles && self.random.random_ratio(2, 3) {
+            if let Some(both) = self.acts.last().and_then(|last| Act::together(last, &act)) {
+                self.acts.pop();
+                act = both;
+            } else if self.random.random_ratio(1, 3) {
+                act = Act::together(&act, &act).unwrap_or(act);
+            }
         }
+        self.acts.push(act);
     }
 
     fn expand(&mut self, template: &str) -> Option<String> {

@@ -1,7 +1,7 @@
 //! The generators of acts, by subject.
 //!
 //! In a template, `;` separates acts, `(x|y)` is a choice, and a `$variable` has one value throughout. Words in capitals are
-//! filled in when the act runs.
+//! filled in when the act runs. `meanwhile` stands for a few acts of any of the walk's subjects.
 
 pub struct Subject {
     /// The share of the seeds that have it.
@@ -20,6 +20,7 @@ pub const LAYOUTS: &[(u32, &str)] = &[
     (20, "with io-threads"),
     (30, "with read-cache"),
     (27, "with recipient"),
+    (20, "with floating"),
 ];
 
 pub const SUBJECTS: &[Subject] = &[
@@ -37,6 +38,8 @@ pub const SUBJECTS: &[Subject] = &[
     ADMINISTRATION,
     DATABASE,
     MOVING_IN,
+    OPERATIONS,
+    LAST_RESORTS,
 ];
 
 /// Hosts that stay logged in, second accidents, wrong clocks, and other things that a tidy site lacks.
@@ -194,16 +197,75 @@ const MOVING_IN: Subject = Subject {
             "ControlJob",
             "gemel pool expand NEW-DISK --node $node; gemel pool shrink LAST-DISK --node $node; gemel job cancel shrink:$node",
         ),
-        (2, "RotateCa", "gemel cluster rotate-ca --no-wait; settle"),
+        (2, "RotateCa", "gemel cluster rotate-ca --no-wait; meanwhile; settle"),
         (
             2,
             "ShrinkPool",
-            "gemel pool expand NEW-DISK --node $node; gemel pool shrink LAST-DISK --node $node",
+            "gemel pool expand NEW-DISK --node $node; (|slow-disks); gemel pool shrink LAST-DISK --node $node; \
+             meanwhile; end-faults",
         ),
         (
             3,
             "SetMirror",
             "gemel volume set $volume --mirror (on|off|off); (|write $volume $range $pattern; gemel volume set $volume --mirror on)",
+        ),
+    ],
+};
+
+/// Other acts during long work.
+const OPERATIONS: Subject = Subject {
+    percent: 30,
+    opening: "",
+    generators: &[
+        (4, "", "begin-import $volume; meanwhile; (end-pipe|end-pipe|break-pipe); read $volume"),
+        (2, "", "begin-export $volume; write $volume $range $pattern; meanwhile; end-pipe"),
+        (
+            3,
+            "",
+            "gemel snapshot create $volume@$day; write $volume 0 1M $pattern; slow-disks; \
+             gemel snapshot rollback $volume@$day --confirm $volume --force; meanwhile; end-faults",
+        ),
+        (
+            2,
+            "",
+            "gemel volume clone $volume $new_name; slow-disks; gemel volume detach $new_name; meanwhile; end-faults",
+        ),
+        (2, "", "kill $node; write $volume 0 1M $pattern; end-faults; slow-disks; meanwhile; end-faults"),
+        (
+            3,
+            "",
+            "slow-disks; gemel (disk replace (0|1) NEW-DISK|pool scrub start|pool expand NEW-DISK --yes) --node $node; \
+             meanwhile; end-faults",
+        ),
+    ],
+};
+
+/// What an administrator does after two accidents, or in spite of a warning.
+const LAST_RESORTS: Subject = Subject {
+    percent: 20,
+    opening: "",
+    generators: &[
+        (3, "ForcePrimary", "force $volume $node (|snapshot); meanwhile"),
+        (1, "", "gemel force primary $volume --on $node --confirm $volume"),
+        (
+            3,
+            "AdoptVolumes",
+            "note-backup; (gemel volume (create $new_name --size 1M|clone $volume $new_name); \
+             write $new_name $range $pattern|gemel volume resize $volume +1M; write $volume 1M 1M $pattern|\
+             gemel snapshot create $volume@$day; write $volume $range $pattern); restore-cluster $node",
+        ),
+        (
+            3,
+            "",
+            "gemel snapshot window $volume 8h; write $volume 0 1M random; note-point $volume; write $volume 0 1M sealed; \
+             (operator|operator|administrator|b): gemel volume set $volume --quota 1M --accept-loss; \
+             gemel volume set $volume --quota 0",
+        ),
+        (
+            2,
+            "",
+            "gemel snapshot schedule $volume --every 1day --keep 2 (|--protect-for 7days); \
+             elapse 20days; write $volume $range $pattern; elapse 40days; elapse 100days",
         ),
     ],
 };
@@ -319,8 +381,8 @@ const THIRD_SITE: Subject = Subject {
             3,
             "SwitchSite",
             "(||gemel snapshot schedule db --every 1h --keep 30; wait 2s; pass 2h); \
-             settle; gemel replication switch --label app=epr --to dr --force; write db $range $pattern; \
-             far: gemel replication switch --label app=epr --from campus; (|kill far 30ms|cut far); settle; \
+             settle; gemel replication switch --label app=epr --to dr --force; (write db $range $pattern|meanwhile); \
+             far: gemel replication switch --label app=epr --from campus; (|kill far 30ms|cut far|meanwhile); settle; \
              far: read db; far: write db $range $pattern; \
              (|note-time|note-time|far: gemel snapshot schedule db --every 1h --keep 1; far: gemel replication run db --wait); \
              gemel replication switch --label app=epr --from dr; \

@@ -2,7 +2,9 @@
 //!
 //! They are written from the manual. An exception cites the page that grants it.
 
+pub mod access;
 pub mod authority;
+pub mod concurrency;
 pub mod data;
 pub mod isolation;
 pub mod prediction;
@@ -66,6 +68,10 @@ pub struct Causes {
     pub was_short_of_space: [bool; 2],
     /// Whether a pool or a quota may ever have been full. A window that has closed then stays so for ten minutes or more.
     pub has_lacked_space: bool,
+    /// The WWIDs of the volumes that may have reached their quota since their recovery point was noted.
+    pub were_near_quota: BTreeSet<String>,
+    /// The WWIDs of the volumes whose recovery points an administrator has just given up, as the plan named them.
+    pub given_up: BTreeSet<String>,
     /// Whether the file system under node b's disks is full.
     pub is_file_system_full: bool,
     /// Whether a host is logged in to one node only.
@@ -103,10 +109,14 @@ impl Violation {
 
 impl Step<'_> {
     pub fn check(&self) -> Vec<Violation> {
-        [data::check, truth::check, protection::check, restore::check, isolation::check, authority::check]
+        [data::check, truth::check, restore::check, authority::check, Self::check_side_effects]
             .iter()
             .flat_map(|check| check(self))
             .collect()
+    }
+
+    fn check_side_effects(step: &Step) -> Vec<Violation> {
+        [protection::check(step), isolation::check(step), access::check(step)].concat()
     }
 
     fn is_accepted(&self) -> bool {

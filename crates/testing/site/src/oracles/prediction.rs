@@ -15,6 +15,8 @@ pub struct Prediction {
     consequences: BTreeSet<(String, String)>,
     /// The hosts that lose a last path, each with the volume.
     paths: BTreeSet<(String, String)>,
+    /// The volumes that lose data or recovery points, although that is not the command's purpose.
+    pub losing: BTreeSet<String>,
     /// Whether the command is refused, or stops.
     pub is_refused: bool,
     /// Whether it warns that an image may not fit. That is an estimate.
@@ -34,6 +36,11 @@ impl Prediction {
         for own in plans.iter().flat_map(|plan| plan.list("consequences")) {
             for volume in own.list("volumes").iter().filter_map(Value::as_str) {
                 prediction.consequences.insert((own.text("message").to_owned(), volume.to_owned()));
+                if own["intended"] != true
+                    && ["data", "deleted-volume", "recovery-points"].contains(&own.text("effect"))
+                {
+                    prediction.losing.insert(volume.to_owned());
+                }
                 prediction.paths.insert((own.text("host").to_owned(), volume.to_owned()));
             }
         }

@@ -73,18 +73,53 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
         .collect()
 }
 
-/// The deleted volumes that should have been purged by a time that has passed.
+/// What should have expired by a time that has passed.
 pub fn overdue(view: &View, causes: &Causes, time_ms: u64) -> Vec<Violation> {
-    let is_overdue = |volume: &&Volume| {
-        volume.facts["purge_ms"].as_u64().is_some_and(|purge_ms| purge_ms < time_ms)
-            && volume.facts.text("needed_by").is_empty()
-            && !causes.lost.contains(volume.wwid())
+    let is_past = |time: &Value| time.as_u64().is_some_and(|own_ms| own_ms < time_ms);
+    let check = |volume: &Volume| {
+        let is_served = !volume.is_deleted() && !volume.is_replica();
+        let work = [
+            ("purge", is_past(&volume.facts["purge_ms"]) && volume.facts.text("needed_by").is_empty()),
+            ("expiry-of-window", is_served && is_past(&volume.facts["kept_since_ms"])),
+            (
+                "expiry-of-snapshots",
+                volume.snapshots.iter().any(|own| has_expired(view, volume, own, time_ms)),
+            ),
+        ];
+        unfinished(&work, volume.name())
     };
-    view.volumes
-        .values()
-        .filter(is_overdue)
-        .map(|volume| Violation::new("progress/purge", volume.name()))
-        .collect()
+    view.volumes.values().filter(|volume| !causes.lost.contains(volume.wwid())).flat_map(check).collect()
+}
+
+/// snapshots.md, Schedules; disaster-recovery.md, What the third site keeps.
+fn has_expired(view: &View, volume: &Volume, snapshot: &Value, time_ms: u64) -> bool {
+    let is_held = snapshot.number("protected_until_ms") >= time_ms || !snapshot.list("clones").is_empty();
+    let successors_before = |time_ms: u64| {
+        let is_successor = |other: &&Value| {
+            ["kind", "policy", "every_seconds"].iter().all(|key| other[key] == snapshot[key])
+                && (snapshot.number("taken_ms") + 1..time_ms).contains(&other.number("taken_ms"))
+        };
+        volume.snapshots.iter().filter(is_successor).count() as u64
+    };
+    match snapshot.text("kind") {
+        _ if is_held || volume.is_deleted() => false,
+        "schedule" if !volume.is_replica() => {
+            let policy = view.policies_of(volume).find(|policy| policy["name"] == snapshot["policy"]);
+            let schedules = match snapshot.text("policy") {
+                "" => volume.facts.list("snapshot_schedules"),
+                _ => policy.map_or(&[][..], |policy| policy.list("schedules")),
+            };
+            let own =
+                schedules.iter().filter(|schedule| schedule["every_seconds"] == snapshot["every_seconds"]);
+            let keep: u64 = own.map(|schedule| schedule.number("keep")).sum();
+            keep > 0 && successors_before(time_ms) >= keep
+        }
+        "received" if volume.cluster == Cluster::Far && volume.role() == "replica" => {
+            let keep_seconds = view.remotes.iter().map(|remote| remote.number("keep_seconds")).max();
+            keep_seconds.is_some_and(|seconds| successors_before(time_ms - seconds * 1000) > 0)
+        }
+        _ => false,
+    }
 }
 
 pub fn is_migrating(view: &View, volume: &Volume) -> bool {
@@ -126,6 +161,15 @@ mod tests {
             found(json!({ "state": "solo", "rollback_percent": 40 })),
             "progress/resync progress/rollback"
         );
+    }
+
+    #[test]
+    fn a_snapshot_that_is_kept_for_too_long_is_found() {
+        let snapshots = [1, 2, 3].map(|taken_ms| json!({ "kind": "schedule", "taken_ms": taken_ms }));
+        for (keep, expected) in [(3, ""), (2, "progress/expiry-of-snapshots")] {
+            let view = view(json!({ "snapshots": snapshots, "snapshot_schedules": [{ "keep": keep }] }));
+            assert_eq!(signatures(overdue(&view, &Causes::default(), 10)), expected);
+        }
     }
 
     #[test]

@@ -67,8 +67,8 @@ pub fn may_lose_point(step: &Step, old: &Volume, new: &Volume, point: &RecoveryP
     sets_window && step.act.has("off")
         || step.after.now_ms >= point.expires_ms
         || step.causes.was_short_of_space[old.cluster as usize]
-        || step.causes.has_lacked_space
-            && [old, new].iter().any(|volume| volume.facts.number("quota_bytes") > 0)
+        || step.causes.were_near_quota.contains(old.wwid())
+        || step.causes.given_up.contains(old.wwid())
         || new.size_bytes() < old.size_bytes()
 }
 
@@ -89,6 +89,7 @@ fn check_volume(step: &Step, old: &Volume, new: Option<&Volume>) -> Option<&'sta
         return Some("volume-lost");
     }
     let may_be_purged = step.causes.purged.contains(old.wwid())
+        || step.causes.given_up.contains(old.wwid())
         || step.causes.was_short_of_space[old.cluster as usize]
         || old.is_deleted() && old.facts.number("purge_ms") <= step.after.now_ms
         || !old.facts.text("origin").is_empty()

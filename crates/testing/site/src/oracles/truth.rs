@@ -1,6 +1,8 @@
 //! Rule 2, truth: "ok" means that every copy is readable and every configured protection is being carried out. An alert lasts
 //! as long as its cause, and no longer.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::{Causes, Step, Violation};
@@ -40,10 +42,7 @@ pub fn check(step: &Step) -> Vec<Violation> {
             !clones.any(|clone| clone.cluster == act.cluster() && clone.has_label(label))
         }),
         "volume delete" => step.survivors().all(|(old, new)| !old.is_named_by(act) || new.is_deleted()),
-        "volume set" => act
-            .option("--label")
-            .zip(find(act.argument(0)))
-            .is_none_or(|(label, volume)| volume.has_label(label)),
+        "volume set" => find(act.argument(0)).is_none_or(|volume| has_settings(act, volume)),
         _ => true,
     };
     Vec::from_iter((step.is_accepted() && !has_effect).then(|| Violation::new("truth/no-effect", act)))
@@ -62,32 +61,44 @@ fn check_wait(step: &Step) -> Option<Violation> {
     (step.is_accepted() && is_behind).then(|| Violation::new("truth/wait-ends-before-transfer", step.act))
 }
 
-/// A command that was given on both nodes at once acts as if one call had followed the other. `sizes` are those of its volume
-/// before and after.
-pub fn check_doubled(act: &Act, successes: u64, sizes: Option<[u64; 2]>) -> Option<Violation> {
-    let is_serial = match act.verb().as_str() {
-        "volume create" | "volume clone" | "volume rename" | "snapshot create" | "clone create" => {
-            successes < 2
-        }
-        "volume resize" if act.argument(1).starts_with('+') => {
-            sizes.is_none_or(|[before, after]| after == before + successes * size(act.argument(1)))
-        }
-        _ => true,
+/// Whether a volume has each setting that `volume set` has named.
+fn has_settings(act: &Act, volume: &Volume) -> bool {
+    let has = |option: &str, field: &str, value: fn(&str) -> Value| {
+        act.option(option).is_none_or(|text| volume.facts[field] == value(text))
     };
-    let signature = format!("truth/calls-not-serial/{}", act.verb().replace(' ', "-"));
-    (!is_serial)
-        .then(|| Violation::new(signature, format!("{act} succeeded {successes} times; sizes {sizes:?}")))
+    let sizes = [("--iops", "iops_limit"), ("--quota", "quota_bytes"), ("--reserve", "reserved_bytes")];
+    act.option("--label").is_none_or(|label| volume.has_label(label))
+        && has("--compress", "compress", |text| (text == "on").into())
+        && sizes.iter().all(|(option, field)| has(option, field, |text| size(text).into()))
+        && ["description", "tier", "protocol"]
+            .iter()
+            .all(|field| has(&format!("--{field}"), field, |text| text.into()))
 }
 
 /// One node's status, just after a host has used the volume.
-pub fn check_served(node: &str, status: &Value, volume: &Volume) -> Option<Violation> {
+pub fn check_served(node: &str, status: &Value, volume: &Volume, has_system_disk: bool) -> Option<Violation> {
     let is_offline = |facts: &Value| facts["wwid"] == volume.wwid() && facts["state"] == "offline";
+    let kind = if has_system_disk { "status-contradicts-hosts" } else { "served-volume-called-offline" };
     let detail = format!("{} in the status of {node}", volume.name());
-    status
-        .list("volumes")
-        .iter()
-        .any(is_offline)
-        .then(|| Violation::new("truth/served-volume-called-offline", detail))
+    status.list("volumes").iter().any(is_offline).then(|| Violation::new(format!("truth/{kind}"), detail))
+}
+
+/// The status of both nodes of a settled pair.
+pub fn check_agreement(statuses: [&Value; 2]) -> Option<Violation> {
+    let [one, other] = statuses.map(|status| {
+        let volumes = status
+            .list("volumes")
+            .iter()
+            .map(|facts| ["name", "state", "primary"].map(|key| facts.text(key)));
+        let alerts = BTreeSet::from_iter(status.list("attention").iter().map(|alert| alert.text("kind")));
+        (status.text("health"), alerts, Vec::from_iter(volumes))
+    });
+    (one != other).then(|| Violation::new("truth/nodes-disagree", format!("{one:?} and {other:?}")))
+}
+
+/// The nodes of a settled pair that have the floating address.
+pub fn check_floating(holders: &[String]) -> Option<Violation> {
+    (holders.len() != 1).then(|| Violation::new("truth/floating-address", format!("it is on {holders:?}")))
 }
 
 /// What a settled site fails to do of what its administrators have declared, without saying so.
@@ -320,14 +331,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_update_is_found() {
-        let found = |line, successes, sizes| signatures(check_doubled(&Act::new(line), successes, sizes));
-        assert_eq!(found("gemel volume resize db +1K", 2, Some([0, 2048])), "");
-        assert_eq!(
-            found("gemel volume resize db +1K", 2, Some([0, 1024])),
-            "truth/calls-not-serial/volume-resize"
-        );
-        assert_eq!(found("gemel volume create db", 2, None), "truth/calls-not-serial/volume-create");
+    fn nodes_that_contradict_hosts_or_each_other_are_found() {
+        let [served, offline] =
+            ["solo", "offline"].map(|state| json!({ "volumes": [{ "wwid": "1", "state": state }] }));
+        let found = |status| signatures(check_served("a", status, &view(json!({})).volumes["1"], true));
+        assert_eq!([found(&served), found(&offline)], ["", "truth/status-contradicts-hosts"]);
+        assert_eq!(signatures(check_agreement([&served, &served])), "");
+        assert_eq!(signatures(check_agreement([&served, &offline])), "truth/nodes-disagree");
     }
 
     #[test]

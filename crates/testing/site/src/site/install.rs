@@ -11,7 +11,9 @@ use gemel_counterparts::webhook::Webhook;
 use serde_json::Value;
 
 use super::host::{IQN, NQN};
-use super::{CLUSTER_PORT, CONSOLE_PORT, ISCSI_PORT, MIRROR_PORT, NVME_PORT, REPLICATION_PORT};
+use super::{
+    CLUSTER_PORT, CONSOLE_PORT, FLOATING_PORTAL, ISCSI_PORT, MIRROR_PORT, NVME_PORT, REPLICATION_PORT,
+};
 use super::{FileSystem, Link, Member, Programs, Rest, Site};
 use crate::act::{Act, TOKENS};
 use crate::oracles::Violation;
@@ -62,6 +64,11 @@ impl Site {
         fs::write(self.programs.path("secret"), "a-secret-of-some-length\n").unwrap();
         self.insist(&format!("gemeld key new {}", self.programs.path("pool.key")))?;
         self.lay_links();
+        let interface = self.programs.path("sys/class/net/eth0");
+        fs::create_dir_all(&interface).unwrap();
+        for (file, text) in [("ifindex", "2"), ("address", "02:00:00:00:00:01"), ("operstate", "up")] {
+            fs::write(format!("{interface}/{file}"), text).unwrap();
+        }
         let is_filled = acts.iter().any(|act| act.verb() == "fill-file-system");
         let (folder, simulator) = (self.programs.path("disks-of-b"), self.programs.simulator());
         self.file_system = is_filled.then(|| FileSystem::mount(folder.into(), simulator));
@@ -121,6 +128,32 @@ impl Site {
         self.format_and_start(name)
     }
 
+    /// Installs the pair anew from a backup, beginning with this node. The nodes keep their disks (install.md).
+    pub fn restore(&mut self, backup: &str, first: &'static str) -> Result<(), Violation> {
+        let mut tokens = Vec::<Value>::new();
+        for name in [first, if first == "a" { "b" } else { "a" }, "w"] {
+            let (home, member) = (self.programs.path(name), &self.members[name]);
+            fs::remove_dir_all(&home).unwrap();
+            let mut place = format!("--dir {home}");
+            member.disks.iter().for_each(|disk| place += &format!(" --disk {disk}"));
+            member.fast_disks.iter().for_each(|disk| place += &format!(" --fast-disk {disk}"));
+            if name != "w" && self.layout.is_encrypted(name) {
+                place += &format!(" --key-file {}", self.programs.path("pool.key"));
+            }
+            match tokens.iter().find(|token| token["name"] == name) {
+                Some(token) => {
+                    _ = self.insist(&format!("gemel cluster join {} {place}", token.text("token")))?
+                }
+                None => {
+                    let restore = format!("gemel --json cluster restore {backup} --name {name} {place}");
+                    tokens = self.insist(&restore)?.list("tokens").to_vec();
+                }
+            }
+            self.start(name);
+        }
+        Ok(())
+    }
+
     /// Repeats a command of the installation guide until it succeeds.
     pub fn insist(&mut self, line: &str) -> Result<Value, Violation> {
         let began = Instant::now();
@@ -172,11 +205,18 @@ impl Site {
             format!("pool.disks = {disks:?}\npool.fast_disks = {fast_disks:?}\npool.spin_us = 0"),
             format!("pool.cache_memory = '{}'", if layout.has("read-cache") { "16M" } else { "0" }),
             format!("management.socket = '{home}/gemeld.sock'"),
-            listen("iscsi.portals", ISCSI_PORT),
             listen("nvme.portals", NVME_PORT),
             listen("console.listen", CONSOLE_PORT),
             listen("replication.listen", REPLICATION_PORT),
         ];
+        if self.floating_holders().is_some() && name != "far" && !self.cluster_uuid.is_empty() {
+            let (ip, port, own) =
+                (FLOATING_PORTAL.ip(), FLOATING_PORTAL.port(), self.address(name, ISCSI_PORT));
+            lines.push(format!("iscsi.portals = ['0.0.0.0:{port}', '{own}']"));
+            lines.push(format!("floating = {{ interface = 'eth0', addresses = ['{ip}/24'] }}"));
+        } else {
+            lines.push(listen("iscsi.portals", ISCSI_PORT));
+        }
         lines.extend(layout.has("double-parity").then(|| "pool.parity = 2".to_owned()));
         lines.extend(layout.has("small-map-cache").then(|| "pool.map_memory = '1M'".to_owned()));
         lines.extend(layout.is_encrypted(name).then(|| format!("pool.key_file = '{key}'")));

@@ -12,7 +12,7 @@ mod rest;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -154,6 +154,12 @@ impl Site {
         self.host_address(number_of(name), port)
     }
 
+    /// The nodes that have the floating address, if there is one.
+    pub fn floating_holders(&self) -> Option<Vec<String>> {
+        let simulator = self.programs.simulator().filter(|_| self.layout.has("floating"))?;
+        Some(simulator.holders(FLOATING_PORTAL.ip()))
+    }
+
     /// Where one member reaches another.
     pub fn route(&self, from: &str, to: &str, port: u16) -> SocketAddr {
         let proxy = if self.layout.has_links { 10 * number_of(from) } else { 0 };
@@ -189,6 +195,7 @@ fn number_of(name: &str) -> u8 {
 
 pub const FIRST_OF_VIEW: &str = "GET /volumes?deleted=true";
 pub const ISCSI_PORT: u16 = 9260;
+pub const FLOATING_PORTAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 10)), 9270);
 const CLUSTER_PORT: u16 = 9261;
 const CONSOLE_PORT: u16 = 9262;
 const MIRROR_PORT: u16 = 9263;

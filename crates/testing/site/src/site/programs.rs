@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde_json::Value;
+use tempfile::NamedTempFile;
 
 use crate::world::{Simulator, World};
 
@@ -34,10 +35,19 @@ pub struct Clock {
 
 pub struct Process(Child);
 
+/// A command that waits for its input, or for its output to be read.
+pub struct Running {
+    process: Process,
+    input: ChildStdin,
+    output: ChildStdout,
+    received: Vec<u8>,
+    errors: NamedTempFile,
+}
+
 pub struct Output {
     /// `None` after a signal, or if it did not end in time.
     pub code: Option<i32>,
-    pub text: String,
+    pub data: Vec<u8>,
     pub errors: String,
 }
 
@@ -93,30 +103,18 @@ impl Programs {
 
     /// Runs a command line whose words have no spaces.
     pub fn run(&self, line: &str) -> Output {
-        self.run_piped(line, &[], u64::MAX)
+        self.begin(line).finish(&[], u64::MAX)
     }
 
-    pub fn run_piped(&self, line: &str, input: &[u8], output_limit: u64) -> Output {
+    /// Starts such a line, with pipes for its input and output.
+    pub fn begin(&self, line: &str) -> Running {
         let words = Vec::from_iter(line.split_whitespace());
         let mut command = self.command(words[0], &words[1..]);
-        let errors = tempfile::NamedTempFile::new_in(&self.directory).unwrap();
+        let errors = NamedTempFile::new_in(&self.directory).unwrap();
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors.reopen().unwrap());
         let mut process = Process::spawn(&mut command);
-        let (mut stdin, stdout) = (process.0.stdin.take().unwrap(), process.0.stdout.take().unwrap());
-        let (mut text, pid) = (vec![], process.0.id());
-        let code = thread::scope(|scope| {
-            let (_running, ended) = mpsc::channel::<()>();
-            scope.spawn(move || stdin.write_all(input));
-            scope.spawn(move || {
-                if ended.recv_timeout(COMMAND_LIMIT) == Err(mpsc::RecvTimeoutError::Timeout) {
-                    send(pid, Signal::KILL);
-                }
-            });
-            stdout.take(output_limit).read_to_end(&mut text).unwrap();
-            process.0.wait().unwrap().code()
-        });
-        let errors = fs::read_to_string(errors.path()).unwrap().trim().to_owned();
-        Output { code, text: String::from_utf8_lossy(&text).into_owned(), errors }
+        let (input, output) = (process.0.stdin.take().unwrap(), process.0.stdout.take().unwrap());
+        Running { process, input, output, received: vec![], errors }
     }
 
     fn command(&self, program: &str, arguments: &[&str]) -> Command {
@@ -173,14 +171,53 @@ impl Drop for Process {
     }
 }
 
+impl Running {
+    /// Returns whether it has taken the data.
+    pub fn send(&mut self, data: &[u8]) -> bool {
+        within_limit(self.process.0.id(), || self.input.write_all(data).is_ok())
+    }
+
+    /// Returns whether it has written anything.
+    pub fn await_output(&mut self) -> bool {
+        let mut start = (&mut self.output).take(1);
+        within_limit(self.process.0.id(), || start.read_to_end(&mut self.received).unwrap() > 0)
+    }
+
+    /// Sends the rest of its input, closes its output after so many more bytes, and waits for its end.
+    pub fn finish(self, rest: &[u8], output_limit: u64) -> Output {
+        let Self { mut process, mut input, output, mut received, errors } = self;
+        let code = within_limit(process.0.id(), || {
+            thread::scope(|scope| {
+                scope.spawn(move || input.write_all(rest));
+                output.take(output_limit).read_to_end(&mut received).unwrap();
+                process.0.wait().unwrap().code()
+            })
+        });
+        Output { code, data: received, errors: fs::read_to_string(errors.path()).unwrap().trim().to_owned() }
+    }
+}
+
 impl Output {
     pub fn is_success(&self) -> bool {
         self.code == Some(0)
     }
 
     pub fn json(&self) -> Value {
-        self.text.parse().unwrap_or_default()
+        serde_json::from_slice(&self.data).unwrap_or_default()
     }
+}
+
+/// Kills the process if the wait takes too long.
+fn within_limit<T>(process: u32, wait: impl FnOnce() -> T) -> T {
+    thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            if ended.recv_timeout(COMMAND_LIMIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+                send(process, Signal::KILL);
+            }
+        });
+        wait()
+    })
 }
 
 /// Through libc, which the simulator replaces.

@@ -104,6 +104,7 @@ impl Walk {
     pub(super) fn end_faults(&mut self) {
         self.forecast = None;
         self.fill_file_system(false);
+        self.site.programs.simulator().inspect(|simulator| simulator.set_slow(&[]));
         self.await_kill();
         if let Some((node, simulator)) = self.without_system_disk.take().zip(self.site.programs.simulator()) {
             simulator.set_failed(&[]);
@@ -118,6 +119,13 @@ impl Walk {
                 self.site.start(name);
             }
         }
+    }
+
+    /// `slow-disks` makes long work last through the next acts.
+    pub(super) fn slow_disks(&mut self) -> Outcome {
+        let Some(simulator) = self.site.programs.simulator() else { return Outcome::Inapplicable };
+        simulator.set_slow(&["a", "b"].map(|node| self.site.members[node].disks.clone()).concat());
+        Outcome::Accepted
     }
 
     fn fill_file_system(&mut self, is_full: bool) {
@@ -208,6 +216,7 @@ impl Walk {
     /// install.md, When a machine is lost.
     fn replace(&mut self, name: &'static str, is_removed_first: bool) -> Checked {
         let disks = self.disks(name, "capacity").len();
+        self.is_backup_current = false;
         self.hand_over(name)?;
         let local = self.view.volumes.values().filter(|volume| volume.is_only_on(name));
         let local = Vec::from_iter(local.map(|volume| volume.wwid().to_owned()));

@@ -1,21 +1,24 @@
 //! Runs a `gemel` command as root, or its REST request with a token.
 
+use std::fs;
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use std::{fs, thread};
 
-use super::{Checked, Walk};
+use super::{Checked, Walk, last_resorts};
 use crate::act::Act;
 use crate::model::Outcome;
-use crate::oracles::{Answer, Violation, truth};
+use crate::oracles::{Answer, Violation};
 use crate::requests;
 use crate::site::programs::{COMMAND_LIMIT, Output};
 use crate::site::{CLOSED_PORT, REPLICATION_PORT};
-use crate::view::{Fields, Volume};
+use crate::view::{Cluster, Fields, Volume};
 
 impl Walk {
     pub(super) fn command(&mut self, act: &Act) -> Checked<Answer> {
         let verb = act.verb();
-        let is_doubled = std::mem::take(&mut self.doubles_call) && act.may_be_doubled() && !self.is_disturbed;
+        if verb == "force primary" && self.is_disturbed && self.nodes(Cluster::Pair).len() < 2 {
+            // It may then rightly discard writes, which only the act `force` follows.
+            return Ok(Outcome::Inapplicable.into());
+        }
         let is_accident = matches!(verb.as_str(), "node shutdown" | "cluster shutdown" | "disk fail");
         if is_accident || verb == "disk replace" && self.damaged.is_some() {
             self.restore_redundancy()?;
@@ -24,21 +27,19 @@ impl Walk {
         // Nothing else would end this wait.
         if act.verb() == "job wait" || act.has("--wait") {
             self.end_faults();
+            self.end_pipe(false)?;
         }
-        let Some(words) = act.words.iter().map(|word| self.fill_in(word, act)).collect() else {
-            return Ok(Outcome::Inapplicable.into());
-        };
-        let filled = Act { words, ..act.clone() };
+        let Some(filled) = self.filled(act) else { return Ok(Outcome::Inapplicable.into()) };
         let name = self.lasting_volume().map(|volume| volume.name().to_owned());
         let in_use = name.filter(|_| !self.is_disturbed && !is_accident && self.has_path());
         let (prediction, before) = (self.predict(&filled)?, self.view.clone());
         self.narrow_forecast(act);
+        self.count_jobs(act);
+        let losing = self.losses_of(&filled);
         let began_ms = self.site.now_ms();
-        let answer = if act.token().is_some() {
-            self.send_request(&filled)
-        } else {
-            self.run_as_root(&filled, is_doubled)?
-        };
+        let answer =
+            if act.token().is_some() { self.send_request(&filled) } else { self.run_as_root(&filled)? };
+        self.accept_losses(act, losing, answer.outcome);
         prediction.iter().for_each(|prediction| self.check_outcome(&filled, prediction, &answer));
         self.note_purpose(act, answer.outcome);
         if verb == "replication run" && answer.outcome == Outcome::Accepted {
@@ -60,7 +61,8 @@ impl Walk {
         }
         let source = self.view.find(act.cluster(), act.source().0).map(Volume::size_bytes);
         let in_doubt = self.members_in_doubt(act, answer.outcome);
-        self.observe(act, &answer)?;
+        self.observe(&[(act, &answer)])?;
+        self.causes.given_up.clear();
         self.check_all_or_none(&in_doubt)?;
         if verb == "replication promote" && act.has("--at") {
             self.check_promoted_time(&before, answer.outcome)?;
@@ -76,6 +78,50 @@ impl Walk {
             self.compare("exports", act.argument(0), &expected, source.unwrap_or(0), &data)?;
         }
         Ok(answer)
+    }
+
+    /// `together COMMAND & COMMAND`
+    pub(super) fn run_together(&mut self, act: &Act) -> Checked<Outcome> {
+        let acts = act.halves();
+        let [Some(one), Some(other)] = acts.each_ref().map(|act| self.filled(act)) else {
+            return Ok(Outcome::Inapplicable);
+        };
+        acts.iter().for_each(|act| self.narrow_forecast(act));
+        let began = Instant::now();
+        let running = [&one, &other].map(|act| self.site.programs.begin(&self.line_of(act)));
+        let [first, second] = running.map(|command| command.finish(&[], u64::MAX));
+        let answers = [self.interpret(&one, &first, began)?, self.interpret(&other, &second, began)?];
+        let mut calls = [(&acts[0], &answers[0]), (&acts[1], &answers[1])];
+        for (act, answer) in calls {
+            self.note_purpose(act, answer.outcome);
+            self.trace(&format!("    {}: {:?} {}", act.caller, answer.outcome, answer.text));
+        }
+        // The model gives a new volume to the first command that could have made it, and a snapshot the states that it knows.
+        calls.sort_by_key(|(act, answer)| {
+            (act.verb() != "snapshot rollback", answer.outcome != Outcome::Accepted)
+        });
+        self.observe(&calls)?;
+        self.report.counts.add_check("concurrent calls");
+        Ok(answers
+            .map(|answer| answer.outcome)
+            .into_iter()
+            .find(|own| *own != Outcome::Refused)
+            .unwrap_or(Outcome::Refused))
+    }
+
+    /// Counts the kinds of work during which a command is given.
+    fn count_jobs(&mut self, act: &Act) {
+        let Some(node) = self.nodes(act.cluster()).first().copied().filter(|_| self.killer.is_none()) else {
+            return;
+        };
+        for job in self.site.get(node, "/jobs").unwrap_or_default().list("jobs") {
+            self.report.counts.add_check(&format!("commands during {}", job.text("kind")));
+        }
+    }
+
+    fn filled(&mut self, act: &Act) -> Option<Act> {
+        let words = act.words.iter().map(|word| self.fill_in(word, act)).collect::<Option<_>>()?;
+        Some(Act { words, ..act.clone() })
     }
 
     /// Replaces a word that stands for something that differs from run to run. `None` if there is no such thing.
@@ -117,7 +163,7 @@ impl Walk {
         Answer { outcome, status, code: body.text("code").to_owned(), text: body.text("error").to_owned() }
     }
 
-    fn run_as_root(&mut self, act: &Act, is_doubled: bool) -> Checked<Answer> {
+    fn run_as_root(&mut self, act: &Act) -> Checked<Answer> {
         let mut input = vec![];
         if act.verb() == "volume import" {
             let (file, bytes) = act.input().unwrap_or((act.argument(0), 0));
@@ -127,17 +173,24 @@ impl Walk {
             self.expect_growth(data.len() as u64);
             input = data[..bytes].to_vec();
         }
-        let json = if act.verb() == "remote token" { "--json" } else { "" };
-        let line =
-            format!("{} {json} {}", self.site.gemel_at(self.node_for(act)), act.command_line().join(" "));
         let began = Instant::now();
-        let output = match is_doubled {
-            true => self.run_on_both_nodes(act),
-            false => self.site.programs.run_piped(&line, &input, act.output_limit().unwrap_or(u64::MAX)),
-        };
+        let output = self
+            .site
+            .programs
+            .begin(&self.line_of(act))
+            .finish(&input, act.output_limit().unwrap_or(u64::MAX));
         if let Some(token) = output.json()["token"].as_str() {
             token.clone_into(&mut self.pairing_token);
         }
+        self.interpret(act, &output, began)
+    }
+
+    fn line_of(&self, act: &Act) -> String {
+        let json = if act.verb() == "remote token" { "--json" } else { "" };
+        format!("{} {json} {}", self.site.gemel_at(self.node_for(act)), act.command_line().join(" "))
+    }
+
+    fn interpret(&self, act: &Act, output: &Output, began: Instant) -> Checked<Answer> {
         // The exit code does not tell a refusal from a timeout or the loss of the other node.
         let is_certain = !self.is_disturbed && began.elapsed() < Duration::from_secs(1);
         let outcome = match output.code {
@@ -167,25 +220,6 @@ impl Walk {
         !job.text("waiting").is_empty()
     }
 
-    /// Returns the output of a call that has succeeded, if one has.
-    fn run_on_both_nodes(&mut self, act: &Act) -> Output {
-        let lines =
-            ["a", "b"].map(|node| format!("{} {}", self.site.gemel_at(node), act.command_line().join(" ")));
-        let programs = &self.site.programs;
-        let [one, other] = thread::scope(|scope| {
-            lines.each_ref().map(|line| scope.spawn(|| programs.run(line))).map(|call| call.join().unwrap())
-        });
-        let successes = [&one, &other].iter().filter(|output| output.is_success()).count() as u64;
-        let before = self.view.find(act.cluster(), act.argument(0)).cloned();
-        let path = before.as_ref().map(|volume| format!("/volumes/{}", volume.wwid()));
-        let after = path.and_then(|path| self.site.get(self.node_for(act), &path).ok());
-        let sizes =
-            before.zip(after).map(|(before, after)| [before.size_bytes(), after.number("size_bytes")]);
-        self.record(truth::check_doubled(act, successes, sizes));
-        self.report.counts.add_check("concurrent calls");
-        if one.is_success() { one } else { other }
-    }
-
     /// Remembers what a command was meant to do, if that may show only later.
     fn note_purpose(&mut self, act: &Act, outcome: Outcome) {
         let (verb, causes) = (act.verb(), &mut self.causes);
@@ -193,6 +227,7 @@ impl Walk {
         if outcome == Outcome::Refused && !act.argument(0).starts_with("label:") {
             return;
         }
+        self.is_backup_current &= last_resorts::outlasts_backup(act);
         if verb == "replication rehearse" && act.has("--end") {
             let clones = self
                 .view

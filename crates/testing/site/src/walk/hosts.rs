@@ -12,7 +12,7 @@ use crate::contents::{Contents, PAGE, Pattern, Write};
 use crate::model::Outcome;
 use crate::oracles::{Violation, data, isolation, truth};
 use crate::site::host::{IQN, IoError, NQN, Path};
-use crate::site::{ISCSI_PORT, NVME_PORT};
+use crate::site::{FLOATING_PORTAL, ISCSI_PORT, NVME_PORT};
 use crate::view::{Cluster, Fields, Volume};
 
 impl Walk {
@@ -42,7 +42,7 @@ impl Walk {
         let old = self.model.of(&volume).current.clone();
         self.model.of(&volume).set(old.clone().with(&write), self.site.now_ms());
         let is_acknowledged =
-            self.on_any_path(self.node_for(act), &volume, |path| path.write(&write))?.is_some();
+            self.on_any_path(self.portal_for(act, &volume), &volume, |path| path.write(&write))?.is_some();
         self.model.of(&volume).set(old.with(&Write { is_acknowledged, ..write }), self.site.now_ms());
         self.refresh()?;
         if is_acknowledged {
@@ -56,22 +56,29 @@ impl Walk {
         Ok(Outcome::Refused)
     }
 
-    /// While a node cannot store its state, it still has its links, and so can know who serves.
+    /// The node that an act addresses. Without one, the host has only the floating address, if there is one for the volume.
+    fn portal_for(&self, act: &Act, volume: &Volume) -> &'static str {
+        let floats = volume.facts["mirrored"] == true && volume.facts["protocol"] != "nvme";
+        let has_address = act.caller.is_empty() && self.site.floating_holders().is_some();
+        if floats && has_address { FLOATING } else { self.node_for(act) }
+    }
+
+    /// During a fault, each node that has its links knows that a volume is served. That includes one that cannot store its state.
     fn check_served(&mut self, volume: &Volume) {
-        let Some(node) = self.without_system_disk.filter(|_| volume.cluster == Cluster::Pair) else { return };
-        let mut found = None;
-        for _ in 0..STATUS_DELAY_SECONDS {
-            found = self
-                .site
-                .get(node, "/status")
-                .ok()
-                .and_then(|status| truth::check_served(node, &status, volume));
-            if found.is_none() {
-                break;
+        let nodes = self.nodes(Cluster::Pair).into_iter().chain(self.without_system_disk);
+        for node in Vec::from_iter(nodes.filter(|_| self.is_disturbed && volume.cluster == Cluster::Pair)) {
+            let (mut found, has_system_disk) = (None, self.without_system_disk != Some(node));
+            for _ in 0..STATUS_DELAY_SECONDS {
+                let status = self.site.get(node, "/status").unwrap_or_default();
+                found = truth::check_served(node, &status, volume, has_system_disk);
+                if found.is_none() {
+                    break;
+                }
+                thread::sleep(Duration::from_secs(1));
             }
-            thread::sleep(Duration::from_secs(1));
+            self.record(found);
+            self.report.counts.add_check("statuses beside hosts");
         }
-        self.record(found);
     }
 
     /// `copy TO FROM OFFSET LENGTH` has the array copy a range. It may refuse, and a host would then copy by itself.
@@ -85,7 +92,7 @@ impl Walk {
         let from = self
             .view
             .find(act.cluster(), act.argument(1))
-            .filter(|volume| !self.causes.lost.contains(volume.wwid()));
+            .filter(|volume| !self.causes.lost.contains(volume.wwid()) && !self.is_importing(volume));
         let (Some(to), Some(from)) = (self.usable(act).filter(fits), from.cloned().filter(fits)) else {
             return Ok(Outcome::Inapplicable);
         };
@@ -108,7 +115,8 @@ impl Walk {
         let Some(volume) = self.usable(act).filter(|volume| !volume.is_replica()) else {
             return Ok(Outcome::Inapplicable);
         };
-        let data = self.read_through(self.node_for(act), &volume)?;
+        let data = self.read_through(self.portal_for(act, &volume), &volume)?;
+        self.check_served(&volume);
         let kind = if volume.facts["protocol"] == "nvme" { "NVMe reads" } else { "iSCSI reads" };
         self.compare(
             kind,
@@ -139,7 +147,7 @@ impl Walk {
     pub(super) fn usable(&self, act: &Act) -> Option<Volume> {
         self.view
             .find(act.cluster(), act.argument(0))
-            .filter(|volume| !self.causes.lost.contains(volume.wwid()))
+            .filter(|volume| !self.causes.lost.contains(volume.wwid()) && !self.is_importing(volume))
             .cloned()
     }
 
@@ -150,6 +158,9 @@ impl Walk {
         volume: &Volume,
         io: impl Fn(&mut Path) -> Result<T, IoError>,
     ) -> Checked<Option<T>> {
+        if node == FLOATING {
+            self.report.counts.add_check("uses of the floating address");
+        }
         self.eventually(|walk, waited| {
             let error = match walk.open_path(node, volume).and_then(|mut path| io(&mut path)) {
                 Ok(result) => return Ok(Ok(Some(result))),
@@ -175,9 +186,12 @@ impl Walk {
                     || volume.is_only_on("b") && walk.view.has_alert(volume.cluster, "disk-no-space")
                 {
                     walk.end_faults();
+                } else if waited.as_secs() > 2 * STATUS_DELAY_SECONDS {
+                    walk.record([Violation::new("truth/unserved-volume-called-online", &error)]);
                 }
             }
-            node = walk.nodes(volume.cluster).into_iter().find(|other| *other != node).unwrap_or(node);
+            let is_next = |other: &&str| *other != node && node != FLOATING;
+            node = walk.nodes(volume.cluster).into_iter().find(is_next).unwrap_or(node);
             Ok(Err(Violation::new("isolation/not-served", error)))
         })
     }
@@ -192,11 +206,14 @@ impl Walk {
         let entry = entry.map_err(IoError::Other)?;
         let (name, port) =
             if volume.facts["protocol"] == "nvme" { (NQN, NVME_PORT) } else { (IQN, ISCSI_PORT) };
-        let endpoint = Endpoint::new(self.site.address(node, port), entry.text("target"));
+        let address = if node == FLOATING { FLOATING_PORTAL } else { self.site.address(node, port) };
+        let endpoint = Endpoint::new(address, entry.text("target"));
         let endpoint =
             Endpoint { lun: entry.number("lun") as u8, initiator_name: name.to_owned(), ..endpoint };
         Path::open(&endpoint, volume.facts.number("sector_bytes"))
     }
 }
 
-const STATUS_DELAY_SECONDS: usize = 12;
+const STATUS_DELAY_SECONDS: u64 = 12;
+/// Stands for the node that has the floating address.
+const FLOATING: &str = "the floating address";

@@ -99,7 +99,8 @@ impl Walk {
 
     /// After a command, before which the host could read this volume. Only a command that is meant to may cut it off.
     pub(super) fn check_path(&mut self, act: &Act, volume: &str, prediction: Option<&Prediction>) -> Checked {
-        let is_meant = matches!(act.verb().as_str(), "volume delete" | "access deny" | "host remove");
+        let is_meant = matches!(act.verb().as_str(), "volume delete" | "access deny" | "host remove")
+            || act.has("--accept-loss");
         let is_announced = prediction
             .filter(|prediction| prediction.has_consequences)
             .map(|prediction| prediction.cuts(HOST, volume));

@@ -9,8 +9,10 @@ mod commands;
 mod database;
 mod groups;
 mod hosts;
+mod last_resorts;
 mod lasting;
 mod observe;
+mod pipes;
 mod predictions;
 mod settle;
 mod times;
@@ -59,8 +61,9 @@ struct Walk {
     /// Whether the next accident strikes before the site has recovered.
     strikes_at_once: bool,
     has_had_outage: bool,
-    /// Whether the next command is given on both nodes at once.
-    doubles_call: bool,
+    pipe: Option<pipes::Pipe>,
+    /// Whether the backup still has all settings.
+    is_backup_current: bool,
 }
 
 /// The error is a violation that ends the walk.
@@ -92,7 +95,8 @@ pub fn run(task: &Task, world: World<'_>) -> Report {
         noted: None,
         strikes_at_once: false,
         has_had_outage: false,
-        doubles_call: false,
+        pipe: None,
+        is_backup_current: false,
     };
     let result = walk.perform_all(&task.acts, task.until.as_deref());
     walk.finish(result.err())
@@ -145,7 +149,13 @@ impl Walk {
             "at-once" => self.strikes_at_once = true,
             "note-point" => return self.note_point(act),
             "elapse" => return self.elapse(humantime::parse_duration(act.argument(0)).unwrap()),
-            "on-both-nodes" => self.doubles_call = true,
+            "together" => return self.run_together(act),
+            "begin-import" | "begin-export" => return self.begin_pipe(act),
+            "end-pipe" | "break-pipe" => return self.end_pipe(word == "break-pipe"),
+            "slow-disks" => return Ok(self.slow_disks()),
+            "force" => return self.force_primary(act),
+            "note-backup" => self.note_backup()?,
+            "restore-cluster" => return self.restore_cluster(act),
             "note-time" => self.note_time()?,
             "start-database" => return self.start_database(),
             "stop-database" => return self.stop_database(),
@@ -159,6 +169,7 @@ impl Walk {
             "audit" => self.audit()?,
             "pass" | "clock-error" => {
                 let seconds = humantime::parse_duration(act.argument(0)).unwrap().as_secs() as i64;
+                self.is_backup_current = false;
                 for step in [seconds].into_iter().chain((word == "clock-error").then_some(-seconds)) {
                     self.site.programs.advance(step, self.site.members.contains_key("far"));
                     self.refresh()?;

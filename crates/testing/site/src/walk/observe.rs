@@ -1,40 +1,52 @@
 //! Takes a view of both clusters, and gives the step from the last view to the model and the oracles.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::{Checked, Walk};
 use crate::act::Act;
 use crate::contents::Contents;
 use crate::model::Outcome;
-use crate::oracles::{Answer, Step, Violation, protection};
+use crate::oracles::access::{self, Grant};
+use crate::oracles::{Answer, Step, Violation, concurrency, protection};
 use crate::site::FIRST_OF_VIEW;
 use crate::view::{CLUSTERS, Cluster, Fields, View, Volume};
 
 impl Walk {
     /// Checks what has changed without a command.
     pub(super) fn refresh(&mut self) -> Checked {
-        self.observe(&Act::new("wait"), &Outcome::Accepted.into())
+        self.observe(&[(&Act::new("wait"), &Outcome::Accepted.into())])
     }
 
-    pub(super) fn observe(&mut self, act: &Act, answer: &Answer) -> Checked {
-        let ended_ms = self.site.now_ms();
+    /// Follows one act, or two commands that were given at once.
+    pub(super) fn observe(&mut self, calls: &[(&Act, &Answer)]) -> Checked {
+        let (ended_ms, (act, _)) = (self.site.now_ms(), calls[0]);
         self.await_kill();
         let after = self.eventually(|walk, _| {
-            Ok(walk.take_view(act).map_err(|error| Violation::new("progress/no-answer", error)))
+            Ok(walk.take_view(calls).map_err(|error| Violation::new("progress/no-answer", error)))
         })?;
         let before = std::mem::replace(&mut self.view, after);
         self.expect_growth(0);
-        self.model.follow(act, answer.outcome, ended_ms, &before, &self.view);
+        for (act, answer) in calls {
+            self.model.follow(act, answer.outcome, ended_ms, &before, &self.view);
+        }
         if act.verb() == "volume migrate" {
             let created = self.view.volumes.keys().filter(|wwid| !before.volumes.contains_key(*wwid));
             self.causes.migrating.extend(created.cloned());
         }
-        let step = Step { act, answer, before: &before, after: &self.view, causes: &self.causes };
+        let steps = Vec::from_iter(calls.iter().map(|(act, answer)| Step {
+            act,
+            answer,
+            before: &before,
+            after: &self.view,
+            causes: &self.causes,
+        }));
         for (wwid, new) in &self.view.volumes {
             let (Some(old), point) = (before.volumes.get(wwid), &mut self.model.of(new).point) else {
                 continue;
             };
-            point.take_if(|point| protection::may_lose_point(&step, old, new, point));
+            point.take_if(|point| steps.iter().any(|step| protection::may_lose_point(step, old, new, point)));
             let has_window = |view: &View, volume| {
                 view.policies_of(volume).any(|policy| policy.number("retention_seconds") > 0)
             };
@@ -44,7 +56,10 @@ impl Walk {
                 point.precedes_gap |= new.is_replica();
             }
         }
-        let violations = step.check();
+        let violations = match &steps[..] {
+            [one, other] => concurrency::check([one, other]),
+            _ => steps[0].check(),
+        };
         for violation in
             violations.iter().filter(|found| found.signature == "restore/promotion-without-a-point")
         {
@@ -53,7 +68,9 @@ impl Walk {
             self.model.of(volume).set(Contents::default(), ended_ms);
         }
         self.record(violations);
-        let is_asked = |volume: &&Volume| act.verb() == "snapshot schedule" && volume.is_named_by(act);
+        let is_asked = |volume: &&Volume| {
+            calls.iter().any(|(act, _)| act.verb() == "snapshot schedule" && volume.is_named_by(act))
+        };
         for volume in self.view.volumes.values().filter(is_asked) {
             let keeps =
                 volume.facts.list("snapshot_schedules").iter().map(|schedule| schedule.number("keep"));
@@ -68,8 +85,10 @@ impl Walk {
         for cluster in CLUSTERS {
             self.causes.was_short_of_space[cluster as usize] |= self.view.is_short_of_space(cluster, bytes);
         }
-        self.causes.has_lacked_space |= self.causes.was_short_of_space.contains(&true)
-            || self.view.live().any(|volume| volume.is_near_quota(bytes));
+        let near_quota = self.view.live().filter(|volume| volume.is_near_quota(bytes));
+        self.causes.were_near_quota.extend(near_quota.map(|volume| volume.wwid().to_owned()));
+        self.causes.has_lacked_space |=
+            self.causes.was_short_of_space.contains(&true) || !self.causes.were_near_quota.is_empty();
     }
 
     /// The nodes of a cluster that may answer, the most likely first.
@@ -96,7 +115,7 @@ impl Walk {
         (*name == act.caller || *name == "a" && act.caller.is_empty()).then_some(name)
     }
 
-    fn take_view(&mut self, act: &Act) -> Result<View, String> {
+    fn take_view(&mut self, calls: &[(&Act, &Answer)]) -> Result<View, String> {
         let mut view = View {
             policies: self.view.policies.clone(),
             remotes: self.view.remotes.clone(),
@@ -106,7 +125,7 @@ impl Walk {
         // If this attempt fails, the next goes to the other node.
         self.gateway = nodes[nodes.len() - 1];
         self.add_cluster(&mut view, Cluster::Pair, nodes[0])?;
-        if !view.policies.is_empty() || act.has("policy") {
+        if !view.policies.is_empty() || calls.iter().any(|(act, _)| act.has("policy")) {
             view.policies = self.site.get(nodes[0], "/policies")?.list("policies").to_vec();
         }
         self.gateway = nodes[0];
@@ -117,8 +136,29 @@ impl Walk {
             view.volumes
                 .extend(self.view.of(Cluster::Far).map(|volume| (volume.wwid().to_owned(), volume.clone())));
         }
+        // What an accident does to them shows after the next command.
+        view.grants = if calls[0].0.is_command() { self.grants(&view)? } else { self.view.grants.clone() };
         view.now_ms = self.site.now_ms();
         Ok(view)
+    }
+
+    fn grants(&mut self, view: &View) -> Result<BTreeSet<Grant>, String> {
+        let mut list = |node: &str, path: &str, key: &str| {
+            Ok::<_, String>(self.site.get(node, path)?.list(key).to_vec())
+        };
+        let entries = list(self.gateway, "/access", "entries")?;
+        let (hosts, groups) =
+            (list(self.gateway, "/named-hosts", "hosts")?, list(self.gateway, "/host-groups", "groups")?);
+        let mut grants = access::grants(view, Cluster::Pair, [&entries, &hosts, &groups]);
+        grants.extend(access::dormant(&self.view, view, [&hosts, &groups]));
+        if self.site.is_on("far") {
+            grants.extend(access::grants(
+                view,
+                Cluster::Far,
+                [self.site.get("far", "/access")?.list("entries"), &[], &[]],
+            ));
+        }
+        Ok(grants)
     }
 
     fn add_cluster(&mut self, view: &mut View, cluster: Cluster, node: &str) -> Result<(), String> {

@@ -56,7 +56,8 @@ impl Walk {
                 && !self.causes.paused_jobs.contains(&format!("migration:{}", volume.name()))
         });
         // A dry run cannot know the result of a hook, a message, a rehearsal or a pairing (operation.md).
-        let is_result = self.site.members.values().any(|member| member.mistake == "hook")
+        let takes_snapshot = ["create", "clone", "import", "run"].iter().any(|word| act.has(word));
+        let is_result = takes_snapshot && self.site.members.values().any(|member| member.mistake == "hook")
             || is_overtaken
             || prediction.may_not_fit
             // The wait reports how the work has ended.
@@ -76,6 +77,27 @@ impl Walk {
         };
         let signature = format!("prediction/{kind}/{}", act.verb().replace(' ', "-"));
         self.record([Violation::new(signature, format!("{act}: {}", answer.text))]);
+    }
+
+    /// The WWIDs of the volumes whose data or recovery points a command with `--accept-loss` would give up, by root's dry run.
+    pub(super) fn losses_of(&mut self, act: &Act) -> Vec<String> {
+        let plan = act.has("--accept-loss").then(|| self.dry_run(act)).flatten().unwrap_or_default();
+        let losing = self.view.of(act.cluster()).filter(|volume| plan.losing.contains(volume.name()));
+        losing.map(|volume| volume.wwid().to_owned()).collect()
+    }
+
+    /// Only an administrator without a scope can accept a loss of data (api.md).
+    pub(super) fn accept_losses(&mut self, act: &Act, losing: Vec<String>, outcome: Outcome) {
+        match (act.may_accept_loss(), outcome) {
+            _ if losing.is_empty() => {}
+            (true, Outcome::Refused) => {}
+            (true, _) => {
+                self.causes.given_up.extend(losing);
+                self.report.counts.add_check("accepted losses");
+            }
+            (false, Outcome::Accepted) => self.record([Violation::new("authority/accepts-loss", act)]),
+            (false, _) => self.report.counts.add_check("losses denied to a token"),
+        }
     }
 
     pub(super) fn check_consequences(&mut self, act: &Act, prediction: &Prediction, before: &View) {
@@ -135,7 +157,7 @@ impl Walk {
         let line = format!("{} --dry-run", act.command_line().join(" "));
         let output = self.site.gemel(self.node_for(act), &line);
         let plans =
-            Vec::from_iter(Deserializer::from_str(&output.text).into_iter::<Value>().map_while(Result::ok));
+            Vec::from_iter(Deserializer::from_slice(&output.data).into_iter::<Value>().map_while(Result::ok));
         match output.code? {
             0 => Some(Prediction::of(&plans)),
             64 | 65 | 74 => Some(Prediction::refusal()),

@@ -50,6 +50,8 @@ impl Walk {
 
     /// Waits until all work has ended, and the status is true.
     pub(super) fn settle(&mut self) -> Checked {
+        self.check_forecast()?;
+        self.end_pipe(false)?;
         self.restore_redundancy()?;
         self.finish_switches()?;
         for job in std::mem::take(&mut self.causes.paused_jobs) {
@@ -64,11 +66,18 @@ impl Walk {
                 walk.undelivered_alerts(),
             ]
             .concat();
+            found.extend(walk.site.floating_holders().and_then(|holders| truth::check_floating(&holders)));
             if found.is_empty() && view.status(Cluster::Pair)["health"] != "ok" {
                 let status = walk.site.programs.run(&format!("{} status", walk.site.gemel_at(walk.gateway)));
-                found.extend(status.text.lines().next().and_then(truth::check_headline));
+                found.extend(
+                    String::from_utf8_lossy(&status.data).lines().next().and_then(truth::check_headline),
+                );
             }
             found
+        })?;
+        self.eventually(|walk, _| {
+            let [a, b] = ["a", "b"].map(|node| walk.site.get(node, "/status").unwrap_or_default());
+            Ok(truth::check_agreement([&a, &b]).map_or(Ok(()), Err))
         })?;
         self.record(truth::check_declarations(&self.view));
         self.causes.was_short_of_space = CLUSTERS.map(|cluster| self.view.is_short_of_space(cluster, 0));

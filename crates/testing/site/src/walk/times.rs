@@ -23,6 +23,8 @@ impl Walk {
     pub(super) fn elapse(&mut self, time: Duration) -> Checked<Outcome> {
         let Some(simulator) = self.site.programs.simulator() else { return Ok(Outcome::Inapplicable) };
         self.end_database();
+        self.end_pipe(false)?;
+        self.is_backup_current = false;
         self.restore_redundancy()?;
         simulator.skip(time);
         (self.causes.has_elapsed, self.is_disturbed) = (true, true);
