@@ -34,12 +34,14 @@ struct Sample {
 impl Hosts {
     /// Takes a sample every second, until the task is cancelled.
     pub(crate) async fn sample_load(&self) {
-        // Missed ticks are made up for, so that the samples stay aligned with the time.
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         loop {
-            ticks.tick().await;
+            let missed_seconds = ticks.tick().await.elapsed().as_secs();
             let load = self.data_plane.ask(Request::TakeLoad).await.unwrap_or_default();
-            self.load_history.lock().push(load);
+            let mut history = self.load_history.lock();
+            history.skip(missed_seconds);
+            history.push(load);
         }
     }
 
@@ -77,6 +79,15 @@ impl LoadHistory {
         self.minute.1 += 1;
         if self.minute.1 == 60 {
             keep(&mut self.minutes, Sample::of(std::mem::take(&mut self.minute).0), MINUTES);
+        }
+    }
+
+    /// Keeps the samples aligned with the time after the machine was suspended.
+    fn skip(&mut self, seconds: u64) {
+        if seconds >= MINUTES as u64 * 60 {
+            *self = Self::default();
+        } else {
+            (0..seconds).for_each(|_| self.push(LoadReport::default()));
         }
     }
 
