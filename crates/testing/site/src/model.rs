@@ -36,9 +36,7 @@ pub struct History {
 /// A recovery point that was restored once.
 #[derive(Clone)]
 pub struct RecoveryPoint {
-    /// The time that was asked for.
     pub time: String,
-    pub taken_ms: u64,
     pub expires_ms: u64,
     pub contents: Contents,
     pub has_lost_policy: bool,

@@ -9,6 +9,7 @@ pub mod addresses;
 pub mod clock;
 mod descriptors;
 pub mod disks;
+mod heap;
 mod memory;
 mod polling;
 mod processes;

@@ -95,6 +95,8 @@ pub struct Causes {
     pub deleted_snapshots: BTreeSet<(String, String, u64)>,
     /// Each scope with a host that it has created, and that nobody has removed.
     pub scope_hosts: BTreeSet<(String, String)>,
+    /// By WWID, when the last acknowledged write began.
+    pub written_ms: BTreeMap<String, u64>,
     /// By WWID, when a transfer was last requested.
     pub requested_ms: BTreeMap<String, u64>,
     /// By WWID, the fewest snapshots that a schedule is to keep which was set at the volume's own site.

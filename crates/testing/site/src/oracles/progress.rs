@@ -77,10 +77,15 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
 pub fn overdue(view: &View, causes: &Causes, time_ms: u64) -> Vec<Violation> {
     let is_past = |time: &Value| time.as_u64().is_some_and(|own_ms| own_ms < time_ms);
     let check = |volume: &Volume| {
-        let is_served = !volume.is_deleted() && !volume.is_replica();
+        // The newest point of a window stays for as long as nothing is written.
+        let written_ms = causes.written_ms.get(volume.wwid()).filter(|own_ms| **own_ms < time_ms);
+        let keeps_overwritten = volume.facts["kept_since_ms"]
+            .as_u64()
+            .zip(written_ms)
+            .is_some_and(|(kept, written)| kept < *written);
         let work = [
             ("purge", is_past(&volume.facts["purge_ms"]) && volume.facts.text("needed_by").is_empty()),
-            ("expiry-of-window", is_served && is_past(&volume.facts["kept_since_ms"])),
+            ("expiry-of-window", keeps_overwritten && !volume.is_deleted() && !volume.is_replica()),
             (
                 "expiry-of-snapshots",
                 volume.snapshots.iter().any(|own| has_expired(view, volume, own, time_ms)),

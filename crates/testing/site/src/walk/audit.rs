@@ -28,9 +28,14 @@ impl Walk {
             let Some(point) = self.model.of(&volume).point.clone().filter(|_| !volume.is_replica()) else {
                 continue;
             };
-            // A gap may cover the idle time after the point (snapshots.md).
-            let time_ms = if point.precedes_gap { point.taken_ms } else { time_ms(&point.time) };
-            match self.restore(&volume, time_ms)? {
+            let mut restored = self.restore(&volume, &point.time)?;
+            // The gap may cover the idle time after the point (snapshots.md). The refusal then says where it begins.
+            let gap = restored.as_ref().err().and_then(|why| why.split_once("specify a time before "));
+            if let Some((_, begin)) = gap.filter(|_| point.precedes_gap) {
+                let before = UNIX_EPOCH + Duration::from_millis(time_ms(begin) - 1);
+                restored = self.restore(&volume, &humantime::format_rfc3339_millis(before).to_string())?;
+            }
+            match restored {
                 Ok((_, data)) => self.compare(
                     "recovery points",
                     volume.name(),
@@ -54,15 +59,15 @@ impl Walk {
         let Some(volume) = self.usable(act).filter(has_window) else { return Ok(Outcome::Inapplicable) };
         self.restore_redundancy()?;
         thread::sleep(Duration::from_millis(1500));
-        let now_ms = self.site.now_ms();
-        let Ok((taken_ms, data)) = self.restore(&volume, now_ms)? else { return Ok(Outcome::Refused) };
-        let contents = self.model.of(&volume).since(taken_ms);
+        let now = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.site.now_ms()));
+        let Ok((time, data)) = self.restore(&volume, &now.to_string())? else { return Ok(Outcome::Refused) };
+        let contents = self.model.of(&volume).since(time_ms(&time));
         self.compare("recovery points", volume.name(), &contents, volume.size_bytes(), &data)?;
         self.causes.were_near_quota.remove(volume.wwid());
+        let expires_ms = time_ms(&time) + MIN_WINDOW_MS;
         self.model.of(&volume).point = Some(RecoveryPoint {
-            time: humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(now_ms)).to_string(),
-            taken_ms,
-            expires_ms: taken_ms + MIN_WINDOW_MS,
+            time: now.to_string(),
+            expires_ms,
             contents,
             has_lost_policy: false,
             precedes_gap: false,
@@ -70,10 +75,10 @@ impl Walk {
         self.refresh().map(|()| Outcome::Accepted)
     }
 
-    /// The time and the data of a recovery point, from a temporary clone; or why that is refused.
-    fn restore(&mut self, volume: &Volume, time_ms: u64) -> Checked<Result<(u64, Vec<u8>), String>> {
+    /// The second and the data of a recovery point, from a temporary clone; or why that is refused.
+    fn restore(&mut self, volume: &Volume, time: &str) -> Checked<Result<(String, Vec<u8>), String>> {
         let (node, request) = (self.gateway, format!("POST /volumes/{}/clone", volume.wwid()));
-        let body = json!({ "name": "probe", "at_ms": time_ms, "if_not_exists": true });
+        let body = json!({ "name": "probe", "at_ms": time_ms(time), "if_not_exists": true });
         let send = |walk: &mut Self, request: &str, body| {
             walk.eventually(|walk, _| match walk.site.request(node, "administrator", request, body) {
                 (500.., answer) => Ok(Err(Violation::new("progress/restore", answer))),
@@ -81,17 +86,13 @@ impl Walk {
             })
         };
         let clone = send(self, &request, &body)?;
-        let Some((_, point)) = clone.text("origin").split_once('@') else {
+        let Some((_, time)) = clone.text("origin").split_once("@moment-") else {
             return Ok(Err(clone.text("error").to_owned()));
         };
         let data = self.read_through(node, &Volume { facts: clone.clone(), ..Volume::default() })?;
-        let listed =
-            send(self, &format!("GET /volumes/{}/snapshots", volume.wwid()), &serde_json::Value::Null)?;
-        let point = listed.list("snapshots").iter().find(|snapshot| snapshot["name"] == point);
-        let taken_ms = point.expect("a clone's origin is listed").number("taken_ms");
         send(self, "DELETE /volumes/probe?purge=true&force=true", &serde_json::Value::Null)?;
         self.causes.purged.insert(clone.text("wwid").to_owned());
-        Ok(Ok((taken_ms, data)))
+        Ok(Ok((time.to_owned(), data)))
     }
 
     /// Reads the volumes and their first and last snapshots with `gemeld rescue`, which cannot turn to the other node.
@@ -159,7 +160,7 @@ impl Walk {
         self.site.signal(node, Signal::STOP);
         let copies = Vec::from_iter(disks.iter().map(|disk| copy_sparse(disk, &folder).unwrap()));
         self.site.signal(node, Signal::CONT);
-        format!("--key-file pool.key --disk {}", copies.join(" "))
+        format!("--key-file pool.key --no-mmap --disk {}", copies.join(" "))
     }
 }
 

@@ -39,13 +39,14 @@ impl Walk {
             _ => bytes,
         };
         self.expect_growth(bytes);
-        let old = self.model.of(&volume).current.clone();
-        self.model.of(&volume).set(old.clone().with(&write), self.site.now_ms());
+        let (old, began_ms) = (self.model.of(&volume).current.clone(), self.site.now_ms());
+        self.model.of(&volume).set(old.clone().with(&write), began_ms);
         let is_acknowledged =
             self.on_any_path(self.portal_for(act, &volume), &volume, |path| path.write(&write))?.is_some();
         self.model.of(&volume).set(old.with(&Write { is_acknowledged, ..write }), self.site.now_ms());
         self.refresh()?;
         if is_acknowledged {
+            self.causes.written_ms.insert(volume.wwid().to_owned(), began_ms);
             self.check_served(&volume);
             return Ok(Outcome::Accepted);
         }

@@ -26,6 +26,8 @@ impl Walk {
         self.end_pipe(false)?;
         self.is_backup_current = false;
         self.restore_redundancy()?;
+        // Each window takes a point of the last writes.
+        thread::sleep(Duration::from_secs(3));
         simulator.skip(time);
         (self.causes.has_elapsed, self.is_disturbed) = (true, true);
         // Each program first has to notice that its leases and sessions are over.

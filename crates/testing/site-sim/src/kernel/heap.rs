@@ -1,0 +1,74 @@
+//! The heap of all processes: a list of free blocks for each small size, without locks. glibc has the large blocks.
+//!
+//! An allocator from a library would keep its state in static variables, of which each process has a copy.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicPtr, Ordering};
+
+struct Heap;
+
+struct Lists {
+    /// By size class. A free block begins with the address of the next.
+    free: [*mut u8; MAX_BYTES / STEP_BYTES + 1],
+    unused: *mut u8,
+    unused_bytes: usize,
+}
+
+#[global_allocator]
+static HEAP: Heap = Heap;
+/// The first allocation sets it, before the static variables are first copied.
+static LISTS: AtomicPtr<Lists> = AtomicPtr::new(null_mut());
+
+// SAFETY: there is one real thread, and no call ends a turn. A block is in use or in one list, and is aligned like its chunk.
+unsafe impl GlobalAlloc for Heap {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: see above. Zeros are valid `Lists`.
+        unsafe {
+            let Some(class) = class_of(layout) else { return System.alloc(layout) };
+            if LISTS.load(Ordering::Relaxed).is_null() {
+                LISTS.store(System.alloc_zeroed(Layout::new::<Lists>()).cast(), Ordering::Relaxed);
+            }
+            let (lists, bytes) = (&mut *LISTS.load(Ordering::Relaxed), class * STEP_BYTES);
+            let block = lists.free[class];
+            if !block.is_null() {
+                lists.free[class] = block.cast::<*mut u8>().read();
+                return block;
+            }
+            if lists.unused_bytes < bytes {
+                (lists.unused, lists.unused_bytes) = (libc::malloc(CHUNK_BYTES).cast(), CHUNK_BYTES);
+            }
+            lists.unused_bytes -= bytes;
+            lists.unused.add(lists.unused_bytes)
+        }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the block came from `alloc` with this layout.
+        unsafe {
+            let Some(class) = class_of(layout) else { return System.dealloc(block, layout) };
+            let first = &mut (*LISTS.load(Ordering::Relaxed)).free[class];
+            block.cast::<*mut u8>().write(std::mem::replace(first, block));
+        }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the block has this size.
+        unsafe {
+            if class_of(layout).is_none() {
+                return System.alloc_zeroed(layout);
+            }
+            let block = self.alloc(layout);
+            block.write_bytes(0, layout.size());
+            block
+        }
+    }
+}
+
+fn class_of(layout: Layout) -> Option<usize> {
+    (layout.size() <= MAX_BYTES && layout.align() <= STEP_BYTES).then(|| layout.size().div_ceil(STEP_BYTES))
+}
+
+const STEP_BYTES: usize = 16;
+const MAX_BYTES: usize = 4096;
+const CHUNK_BYTES: usize = 1 << 20;
