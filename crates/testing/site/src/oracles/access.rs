@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{Step, Violation};
-use crate::view::{Cluster, Fields, View};
+use crate::act::Act;
+use crate::view::{Cluster, Fields, View, Volume};
 
 /// One fact of the access rules.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,14 +37,26 @@ pub enum Grant {
 }
 
 pub fn check(step: &Step) -> Vec<Violation> {
-    let (act, verb, old) = (step.act, step.act.verb(), &step.before.grants);
-    let allows = |principal: &str, wwid: &str| {
-        let volumes = [step.before, step.after].into_iter().filter_map(|view| view.volumes.get(wwid));
-        let mut names = volumes.filter_map(|volume| volume.name().split('@').next());
-        verb == "access allow" && act.has(principal) && names.any(|name| act.mentions(name))
-    };
     let is_wrong = |grant: &&Grant| {
-        match grant {
+        [step.act].into_iter().chain(&step.causes.in_doubt).all(|act| is_unasked(step, act, grant))
+    };
+    let violation = |grant: &Grant| {
+        let kind = if matches!(grant, Grant::Lun { .. }) { "lun-given-twice" } else { "widened" };
+        Violation::new(format!("access/{kind}"), format!("{grant:?}"))
+    };
+    step.after.grants.difference(&step.before.grants).filter(is_wrong).map(violation).collect()
+}
+
+fn is_unasked(step: &Step, act: &Act, grant: &Grant) -> bool {
+    let (verb, old) = (act.verb(), &step.before.grants);
+    let allows = |principal: &str, wwid: &str| {
+        let mut volumes = [step.before, step.after].into_iter().filter_map(|view| view.volumes.get(wwid));
+        let is_named = |volume: &Volume| {
+            act.has(if volume.is_auxiliary() { volume.facts.text("origin") } else { volume.name() })
+        };
+        verb == "access allow" && act.has(principal) && volumes.any(is_named)
+    };
+    match grant {
         Grant::Reads { principal, wwid } => !allows(principal, wwid),
         Grant::Writes { principal, wwid } => !allows(principal, wwid) || act.has("--read-only"),
         Grant::Includes { principal, member } => {
@@ -57,12 +70,6 @@ pub fn check(step: &Step) -> Vec<Violation> {
             matches!(other, Grant::Lun { target: t, lun: l, wwid: w } if t == target && l == lun && w != wwid)
         }),
     }
-    };
-    let violation = |grant: &Grant| {
-        let kind = if matches!(grant, Grant::Lun { .. }) { "lun-given-twice" } else { "widened" };
-        Violation::new(format!("access/{kind}"), format!("{grant:?}"))
-    };
-    step.after.grants.difference(old).filter(is_wrong).map(violation).collect()
 }
 
 /// The facts in a cluster's lists of access entries, hosts and groups. The walk gives its own host whatever it needs.

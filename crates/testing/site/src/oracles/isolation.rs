@@ -18,7 +18,11 @@ pub fn check(step: &Step) -> Vec<Violation> {
             && (step.act.has("promote")
                 || step.act.has("--end")
                 || has_switch_promoted(step, volume.cluster));
+        // An incoming copy brings its labels.
+        let is_promoted = step.act.has("promote")
+            && step.act.option("--label").is_some_and(|label| volume.has_label(label));
         !(is_withdrawn
+            || is_promoted
             || volume.is_named_by(step.act)
             || volume.is_replica()
             || volume.is_deleted()

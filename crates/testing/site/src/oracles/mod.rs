@@ -78,6 +78,8 @@ pub struct Causes {
     pub has_single_path: bool,
     /// The nodes with an optional feature that cannot work.
     pub misconfigured: BTreeSet<String>,
+    /// The commands since the site last settled that have had no clear answer. One may take effect later.
+    pub in_doubt: Vec<Act>,
     pub has_dead_recipient: bool,
     pub has_switched: bool,
     /// Whether weeks have really passed, and not only on the wall clocks.

@@ -117,19 +117,29 @@ fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
         "received" => has_successor && step.after.now_ms > taken_ms + 86_400_000,
         _ => TEMPORARY.iter().any(|prefix| name.starts_with(prefix)),
     };
+    if may_be_unfinished(step, snapshot) {
+        return false;
+    }
     let was_deleted =
         step.causes.deleted_snapshots.contains(&(volume.wwid().to_owned(), name.to_owned(), taken_ms));
     is_still_protected(step, snapshot) || !(has_expired || was_deleted)
 }
 
+/// A consistent policy takes all snapshots or none, so it withdraws the first ones if a node fails to take the others.
+fn may_be_unfinished(step: &Step, snapshot: &Value) -> bool {
+    let is_its_policy = |policy: &Value| policy["name"] == snapshot["policy"] && policy["consistent"] == true;
+    let lacks_it = |volume: &Volume| {
+        step.before.policies_of(volume).any(is_its_policy) && volume.snapshot(snapshot.text("name")).is_none()
+    };
+    step.before.now_ms < snapshot.number("taken_ms") + 30_000 && step.before.live().any(lacks_it)
+}
+
 /// A scheduled snapshot goes only when there are as many as someone at this site has asked to keep.
 fn check_kept(step: &Step, old: &Volume, new: &Volume) -> Option<Violation> {
     let is_scheduled = |snapshot: &&Value| snapshot["kind"] == "schedule";
-    let gone = old
-        .snapshots
-        .iter()
-        .filter(is_scheduled)
-        .find(|snapshot| new.snapshot(snapshot.text("name")).is_none())?;
+    let gone = old.snapshots.iter().filter(is_scheduled).find(|snapshot| {
+        new.snapshot(snapshot.text("name")).is_none() && !may_be_unfinished(step, snapshot)
+    })?;
     let policies = step.before.policies_of(old).chain(step.after.policies_of(new));
     let own = new.facts.list("snapshot_schedules").iter().filter(|_| old.is_named_by(step.act));
     let keeps = policies

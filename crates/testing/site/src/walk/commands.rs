@@ -223,6 +223,7 @@ impl Walk {
     /// Remembers what a command was meant to do, if that may show only later.
     fn note_purpose(&mut self, act: &Act, outcome: Outcome) {
         let (verb, causes) = (act.verb(), &mut self.causes);
+        causes.in_doubt.extend((outcome == Outcome::Unknown).then(|| act.clone()));
         // A command for many volumes is refused if one of them is.
         if outcome == Outcome::Refused && !act.argument(0).starts_with("label:") {
             return;

@@ -61,7 +61,10 @@ impl Walk {
     fn portal_for(&self, act: &Act, volume: &Volume) -> &'static str {
         let floats = volume.facts["mirrored"] == true && volume.facts["protocol"] != "nvme";
         let has_address = act.caller.is_empty() && self.site.floating_holders().is_some();
-        if floats && has_address { FLOATING } else { self.node_for(act) }
+        // Then each node has only its own volumes (hosts.md).
+        let are_apart = self.unreachable.is_empty()
+            && self.site.links.iter().any(|link| link.ends == ["a", "b"] && link.is_cut());
+        if floats && has_address && !are_apart { FLOATING } else { self.node_for(act) }
     }
 
     /// During a fault, each node that has its links knows that a volume is served. That includes one that cannot store its state.

@@ -137,7 +137,8 @@ impl Walk {
                 .extend(self.view.of(Cluster::Far).map(|volume| (volume.wwid().to_owned(), volume.clone())));
         }
         // What an accident does to them shows after the next command.
-        view.grants = if calls[0].0.is_command() { self.grants(&view)? } else { self.view.grants.clone() };
+        let may_differ = calls[0].0.is_command() || !self.causes.in_doubt.is_empty();
+        view.grants = if may_differ { self.grants(&view)? } else { self.view.grants.clone() };
         view.now_ms = self.site.now_ms();
         Ok(view)
     }

@@ -44,6 +44,10 @@ impl Walk {
                     drop(walk.site.programs.run(&format!("{gemel} job cancel switch:app=epr")))
                 });
             }
+            if waited > Duration::from_secs(15) && !running.is_empty() {
+                walk.refresh()?;
+                walk.follow_advice(walk.may_need_space())?;
+            }
             Ok(running.first().map_or(Ok(()), |(_, job)| Err(Violation::new("progress/switch", job))))
         })
     }
@@ -80,6 +84,7 @@ impl Walk {
             Ok(truth::check_agreement([&a, &b]).map_or(Ok(()), Err))
         })?;
         self.record(truth::check_declarations(&self.view));
+        self.causes.in_doubt.clear();
         self.causes.was_short_of_space = CLUSTERS.map(|cluster| self.view.is_short_of_space(cluster, 0));
         self.causes
             .migrating
