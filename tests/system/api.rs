@@ -7,27 +7,10 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::support::service::{Service, errors};
+use crate::support::users::{script, script_of, token};
 use crate::support::web::Web;
 
 const HOST: &str = "iqn.2026-01.org:host";
-
-/// An API token of a new user with this role.
-fn token(service: &Service, role: &str) -> String {
-    service.succeed(&["user", "add", role, "--role", role, "--link"]);
-    service.json(&["user", "token", "create", role, "script"])[0]["token"].as_str().unwrap().to_owned()
-}
-
-pub fn script(service: &Service) -> impl FnMut(&str, &str, Value) -> (u16, Value) + use<> {
-    script_of(service, "administrator")
-}
-
-fn script_of(service: &Service, role: &str) -> impl FnMut(&str, &str, Value) -> (u16, Value) + use<> {
-    let address = SocketAddr::from(([127, 0, 0, 1], service.console));
-    let mut web = Web::new(address, &service.state_dir().join("console.pem")).script(&token(service, role));
-    move |method, path, body| {
-        web.json(method, &format!("/api/v1/{path}"), Some(&body).filter(|body| !body.is_null()))
-    }
-}
 
 #[test]
 fn an_operator_sets_no_limit_that_recovery_points_or_deleted_volumes_would_give_way_to() {

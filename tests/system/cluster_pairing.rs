@@ -189,7 +189,7 @@ fn an_unfinished_pairing_outlasts_the_witness_and_is_undone_without_quorum() {
     succeed(site.join("b", &tokens[1], false));
     start_new(&mut site, "b");
     site.wait_for("b");
-    let (image, data) = (site.file("a", "image.raw"), crate::replication::noise(1, 1 << 20));
+    let (image, data) = (site.file("a", "image.raw"), crate::support::replication::noise(1, 1 << 20));
     std::fs::write(&image, &data).unwrap();
     succeed(run(&site, "a", "volume create fresh --size 1M --primary b"));
     succeed(run(&site, "a", &format!("volume import {} fresh --confirm fresh", image.display())));

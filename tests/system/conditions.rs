@@ -59,7 +59,10 @@ fn a_lost_spare_is_an_alert_and_lost_parity_has_one_severity() {
 
     service.succeed(&["disk", "fail", "1"]);
     assert_eq!(alert(&service, "disk-out-of-service").unwrap()["severity"], "error");
-    assert_eq!(crate::api::script(&service)("GET", "checks", Value::Null).1["checks"][0]["state"], 2);
+    assert_eq!(
+        crate::support::users::script(&service)("GET", "checks", Value::Null).1["checks"][0]["state"],
+        2
+    );
     assert_eq!(service.gemel(&["status"]).status.code(), Some(1));
 }
 

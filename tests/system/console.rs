@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use crate::support::pair::Pair;
 use crate::support::service;
 use crate::support::service::Service;
+use crate::support::users::{PASSWORD, add_user, signed_in, web};
 use crate::support::web::Web;
 
-const PASSWORD: &str = "correct horse battery";
 const PAGES: [&str; 14] = [
     "/",
     "/volumes",
@@ -32,26 +32,6 @@ const PAGES: [&str; 14] = [
     "/users",
     "/account",
 ];
-
-fn web(service: &Service) -> Web {
-    let address = SocketAddr::from(([127, 0, 0, 1], service.console));
-    Web::new(address, &service.state_dir().join("console.pem"))
-}
-
-/// A user whose password is [`PASSWORD`].
-fn add_user(service: &Service, name: &str, role: &str) {
-    let file = service.folder.path().join("password");
-    std::fs::write(&file, format!("{PASSWORD}\n")).unwrap();
-    let file = file.display().to_string();
-    service.succeed(&["user", "add", name, "--role", role, "--password-file", &file]);
-}
-
-pub fn signed_in(service: &Service, role: &str) -> Web {
-    add_user(service, role, role);
-    let mut web = web(service);
-    web.sign_in(role, PASSWORD);
-    web
-}
 
 fn audit(service: &Service) -> Vec<String> {
     let events = service.json(&["event", "list", "--limit", "1000"]);
@@ -402,7 +382,7 @@ fn a_viewer_cannot_flood_the_log_or_read_credentials() {
 
 #[test]
 fn forms_that_show_settings_can_also_end_them() {
-    let (source, _remote) = crate::replication::paired(&[]);
+    let (source, _remote) = crate::support::replication::paired(&[]);
     let run = |line: &str| source.json(&Vec::from_iter(line.split(' ')));
     let mut web = signed_in(&source, "administrator");
     run("volume create lab --size 1M");

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use serde_json::Value;
 
-use crate::replication::noise;
 use crate::support::cluster::{Cluster, ClusterSettings, MEMBERS, NODES, Network};
 use crate::support::host::{BLOCK_BYTES, Host};
 use crate::support::node::target_name;
+use crate::support::replication::noise;
 use crate::support::rooms::Rooms;
 use crate::support::service::{Service, wait_until};
 

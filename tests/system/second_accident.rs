@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use crate::replication::noise;
 use crate::support::cluster::{Cluster, ClusterSettings};
 use crate::support::host::{Host, Load};
+use crate::support::replication::noise;
 use crate::support::service::{Service, create_disk, errors, wait_until};
 
 const MIB: usize = 1 << 20;

@@ -429,6 +429,9 @@ impl Cluster {
     pub fn pause(&self, member: &str) {
         let pid = self.pid(member);
         signal(pid, libc::SIGSTOP);
+        if programs::are_simulated() {
+            return;
+        }
         // One thread receives the signal and stops the others, which keep running until it is scheduled.
         self.wait_until("all threads have stopped", || {
             let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it runs");

@@ -66,7 +66,7 @@ impl Demo {
 impl Drop for Demo {
     fn drop(&mut self) {
         // Interrupt it rather than kill it, so that it stops its nodes.
-        if let Ok(None) = self.process.try_wait() {
+        if !programs::are_simulated() && matches!(self.process.try_wait(), Ok(None)) {
             signal("-INT", self.process.id());
             let _ = self.process.wait();
         }

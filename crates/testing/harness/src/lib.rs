@@ -15,8 +15,10 @@ pub mod node;
 pub mod pair;
 pub mod platform;
 pub mod programs;
+pub mod replication;
 pub mod service;
 pub mod site;
+pub mod users;
 pub mod visit;
 
 pub use gemel_counterparts::*;

@@ -25,6 +25,11 @@ pub fn of_release(variable: &str) -> PathBuf {
     std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set")).into()
 }
 
+/// Whether the test runs on the simulated kernel, which ends all processes with it.
+pub fn are_simulated() -> bool {
+    std::env::var_os("GEMEL_SIMULATED").is_some()
+}
+
 fn find(name: &str) -> String {
     let running = std::env::current_exe().unwrap();
     let program = running.ancestors().map(|folder| folder.join(name)).find(|path| path.is_file());

@@ -8,7 +8,7 @@ use gemel_site::{Simulator, Task, World};
 
 use crate::kernel;
 
-const PROGRAMS: &[kernel::Program] = &[
+pub const PROGRAMS: &[kernel::Program] = &[
     ("gemel", gemel_setup::run_command_line),
     ("gemeld", gemel_daemon::run),
     ("gemel-witness", gemel_witness::run),
@@ -50,9 +50,9 @@ impl Simulator for Machines {
     }
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn main() -> libc::c_int {
-    kernel::run(walk, PROGRAMS)
+/// The `main` of the simulator.
+pub fn run_walk() -> libc::c_int {
+    kernel::run(walk, kernel::Image::default(), PROGRAMS)
 }
 
 fn walk() -> ExitCode {

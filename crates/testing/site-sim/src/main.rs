@@ -1,15 +1,13 @@
-//! Runs one walk with all programs of the site in one thread, on a simulated kernel.
-//!
-//! It reads a task from standard input, and writes the report to standard output. `docs/internals/site-test.md` has the design.
+//! Reads a task from standard input, runs its walk, and writes the report to standard output.
 
 // Rust's own start would prepare the process for real threads.
 #![cfg_attr(target_arch = "x86_64", no_main)]
-#![allow(clippy::unwrap_used)] // what fails here fails the test
 
 #[cfg(target_arch = "x86_64")]
-mod kernel;
-#[cfg(target_arch = "x86_64")]
-mod machines;
+#[unsafe(no_mangle)]
+extern "C" fn main() -> libc::c_int {
+    gemel_site_sim::run_walk()
+}
 
 #[cfg(not(target_arch = "x86_64"))]
 fn main() {

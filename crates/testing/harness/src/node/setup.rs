@@ -36,7 +36,8 @@ impl Setup {
         let of_name =
             || name.bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % 251;
         let given = std::env::var("GEMEL_TEST_SETUP").map(|number| number.parse().expect("a number"));
-        Self::numbered(given.unwrap_or_else(|_| of_name()))
+        let setup = Self::numbered(given.unwrap_or_else(|_| of_name()));
+        Self { has_devices: setup.has_devices && !programs::are_simulated(), ..setup }
     }
 
     /// The same for a test that reads, damages or replaces the files of its disks.

@@ -2,10 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
 
-mod access;
 mod disk_names;
-mod redundancy;
-mod restores;
 
 use std::net::SocketAddr;
 

@@ -12,7 +12,7 @@ use libc::{c_int, pid_t};
 
 use super::polling::{Epoll, Watchers};
 use super::sockets::Socket;
-use super::{Outcome, Waiters, answer, disks, kernel, real};
+use super::{Outcome, Waiters, answer, disks, kernel, processes, real};
 
 /// By number.
 #[derive(Default)]
@@ -147,7 +147,12 @@ fn release(descriptor: c_int) -> Outcome {
 /// The path is a C string.
 unsafe fn open_file(path: *const c_char, flags: c_int, mode: c_int) -> Outcome {
     // SAFETY: by this function's condition.
-    let is_in = |folder: &&str| unsafe { CStr::from_ptr(path) }.to_bytes().starts_with(folder.as_bytes());
+    let name = unsafe { CStr::from_ptr(path) }.to_string_lossy();
+    let is_in = |folder: &&str| name.starts_with(folder);
+    if let Some(id) = name.strip_prefix("/proc/").and_then(|rest| rest.strip_suffix("/cmdline")?.parse().ok())
+    {
+        return real::file_with(&processes::command_line(id).ok_or(libc::ENOENT)?);
+    }
     if is_in(&"/sys/class/net/") {
         // SAFETY: it goes on after its first slash.
         return unsafe { open_file(path.add(1), flags, mode) };

@@ -28,6 +28,7 @@ use libc::c_int;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+pub use processes::{Image, copy_words};
 use threads::Thread;
 
 /// A program's file name, and its `main`.
@@ -73,7 +74,7 @@ type Outcome<T = usize> = Result<T, c_int>;
 static KERNEL: AtomicPtr<Kernel> = AtomicPtr::new(std::ptr::null_mut());
 
 /// Runs `first` as a process that can start the `programs`, and returns its exit code.
-pub fn run(first: fn() -> ExitCode, programs: &'static [Program]) -> c_int {
+pub fn run(first: fn() -> ExitCode, image: Image, programs: &'static [Program]) -> c_int {
     let created = Box::new(Kernel {
         now_ns: Cell::new(BOOT_NS),
         random: RefCell::new(SmallRng::seed_from_u64(0)),
@@ -93,7 +94,7 @@ pub fn run(first: fn() -> ExitCode, programs: &'static [Program]) -> c_int {
     });
     KERNEL.store(Box::into_raw(created), Ordering::Relaxed);
     let kernel = kernel();
-    let first = processes::start_first(first);
+    let first = processes::start_first(first, image);
     loop {
         if let Some(status) = first.status.get() {
             return if libc::WIFEXITED(status) {

@@ -4,6 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_void};
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::rc::Rc;
 
@@ -22,6 +24,8 @@ pub struct Processes {
 
 pub struct Process {
     pub id: pid_t,
+    parent: pid_t,
+    image: RefCell<Image>,
     /// The variable `HOSTNAME`.
     pub machine: String,
     /// The descriptors that it knows as 0, 1 and 2.
@@ -36,6 +40,14 @@ pub struct Process {
     parents: Waiters,
 }
 
+/// What a process is started with.
+#[derive(Clone, Default)]
+pub struct Image {
+    pub path: PathBuf,
+    pub arguments: Vec<CString>,
+    pub environment: Vec<CString>,
+}
+
 /// Strings, up to a null pointer.
 type Words = *const *const c_char;
 
@@ -47,13 +59,9 @@ impl Processes {
         Self { programs, all: RefCell::default(), next_id: Cell::new(FIRST_ID) }
     }
 
-    fn find(&self, path: &CStr) -> Outcome<fn() -> ExitCode> {
-        let name = path.to_str().ok().and_then(|path| path.rsplit('/').next());
-        self.programs
-            .iter()
-            .find(|program| Some(program.0) == name)
-            .map(|program| program.1)
-            .ok_or(libc::ENOENT)
+    fn find(&self, image: &Image) -> Outcome<fn() -> ExitCode> {
+        let program = self.programs.iter().find(|(name, _)| image.path.ends_with(name));
+        program.map(|(_, main)| *main).ok_or(libc::ENOENT)
     }
 
     fn get(&self, id: pid_t) -> Option<Rc<Process>> {
@@ -61,17 +69,37 @@ impl Processes {
     }
 }
 
-pub fn start_first(main: fn() -> ExitCode) -> Rc<Process> {
-    let process = Process::new(String::new());
-    process.run(main, Vec::new(), Vec::new());
+pub fn start_first(main: fn() -> ExitCode, image: Image) -> Rc<Process> {
+    let process = Process::new(0, String::new());
+    process.run(main, image);
     process
 }
 
+/// The contents of `/proc/ID/cmdline`.
+pub fn command_line(id: pid_t) -> Option<Vec<u8>> {
+    let process = kernel().processes.get(id).filter(|process| process.status.get().is_none())?;
+    Some(process.image.borrow().arguments.iter().flat_map(|word| word.to_bytes_with_nul()).copied().collect())
+}
+
+impl Image {
+    /// # Safety
+    /// The path and both lists are valid.
+    unsafe fn new(path: *const c_char, arguments: Words, environment: Words) -> Self {
+        // SAFETY: by this function's condition.
+        unsafe {
+            let path = CStr::from_ptr(path).to_str().unwrap().into();
+            Self { path, arguments: copy_words(arguments), environment: copy_words(environment) }
+        }
+    }
+}
+
 impl Process {
-    fn new(machine: String) -> Rc<Self> {
+    fn new(parent: pid_t, machine: String) -> Rc<Self> {
         let processes = &kernel().processes;
         let process = Rc::new(Self {
             id: processes.next_id.replace(processes.next_id.get() + 1),
+            parent,
+            image: RefCell::default(),
             machine,
             standard: Cell::new([0, 1, 2]),
             threads: RefCell::default(),
@@ -97,12 +125,13 @@ impl Process {
         unsafe { memory::environ = self.environment.get() };
     }
 
-    fn run(self: &Rc<Self>, main: fn() -> ExitCode, arguments: Vec<CString>, environment: Vec<CString>) {
+    fn run(self: &Rc<Self>, main: fn() -> ExitCode, image: Image) {
+        self.image.replace(image.clone());
         let leak = |words: Vec<CString>| {
             let pointers = words.into_iter().map(|word| word.into_raw().cast_const());
             &*Vec::from_iter(pointers.chain([std::ptr::null()])).leak()
         };
-        let (arguments, environment) = (leak(arguments), leak(environment).as_ptr());
+        let (arguments, environment) = (leak(image.arguments), leak(image.environment).as_ptr());
         self.environment.set(environment);
         Thread::spawn(self, move || {
             // SAFETY: both lists were made so.
@@ -121,6 +150,8 @@ impl Process {
         self.threads.take().iter().for_each(Thread::kill);
         descriptors::close_all(self.id, &[]);
         self.parents.wake();
+        let parent = kernel().processes.get(self.parent).filter(|parent| parent.status.get().is_none());
+        parent.inspect(|parent| parent.signal(libc::SIGCHLD));
         if kernel().current().process.id == self.id {
             threads::wait(None);
         }
@@ -129,7 +160,7 @@ impl Process {
     fn signal(self: &Rc<Self>, signal: c_int) {
         let handler = self.handlers.borrow().get(&signal).map_or(libc::SIG_DFL, |action| action.sa_sigaction);
         match (signal, handler) {
-            (0, _) | (_, libc::SIG_IGN) => {}
+            (0, _) | (_, libc::SIG_IGN) | (libc::SIGCHLD, libc::SIG_DFL) => {}
             (libc::SIGSTOP, _) => self.is_stopped.set(true),
             (libc::SIGCONT, _) => {
                 self.is_stopped.set(false);
@@ -147,9 +178,11 @@ impl Process {
     }
 }
 
+/// The strings of a list that ends with a null pointer.
+///
 /// # Safety
 /// The list is valid.
-unsafe fn copy(words: Words) -> Vec<CString> {
+pub unsafe fn copy_words(words: Words) -> Vec<CString> {
     // SAFETY: by this function's condition.
     let word =
         |index| unsafe { words.add(index).read().as_ref().map(|word| CStr::from_ptr(word).to_owned()) };
@@ -203,18 +236,18 @@ unsafe extern "C" fn posix_spawnp(
     environment: Words,
 ) -> c_int {
     // SAFETY: the caller passes a path and two lists.
-    let (path, arguments, environment) =
-        unsafe { (CStr::from_ptr(path), copy(arguments), copy(environment)) };
-    let main = match kernel().processes.find(path) {
+    let image = unsafe { Image::new(path, arguments, environment) };
+    let main = match kernel().processes.find(&image) {
         Ok(main) => main,
         Err(error) => return error,
     };
-    let machine = environment.iter().find_map(|variable| variable.to_str().ok()?.strip_prefix("HOSTNAME="));
-    let process = Process::new(machine.unwrap_or_default().to_owned());
+    let machine =
+        image.environment.iter().find_map(|variable| variable.to_str().ok()?.strip_prefix("HOSTNAME="));
+    let process = Process::new(getpid(), machine.unwrap_or_default().to_owned());
     process
         .standard
         .set(redirections.map(|inherited| descriptors::duplicate(inherited, process.id).unwrap()));
-    process.run(main, arguments, environment);
+    process.run(main, image);
     *id = process.id;
     0
 }
@@ -222,15 +255,14 @@ unsafe extern "C" fn posix_spawnp(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn execvp(path: *const c_char, arguments: Words) -> c_int {
     // SAFETY: the caller passes a path and a list, and has set the environment.
-    let (path, arguments, environment) =
-        unsafe { (CStr::from_ptr(path), copy(arguments), copy(memory::environ)) };
-    let outcome = kernel().processes.find(path).map(|main| {
+    let image = unsafe { Image::new(path, arguments, memory::environ) };
+    let outcome = kernel().processes.find(&image).map(|main| {
         let process = kernel().current().process.clone();
         process.threads.take().iter().for_each(Thread::kill);
         descriptors::close_all(process.id, &process.standard.get());
         process.handlers.take();
         process.statics.replace(Statics::new());
-        process.run(main, arguments, environment);
+        process.run(main, image);
         threads::wait(None);
         unreachable!("a killed thread gets no turn")
     });
@@ -281,6 +313,20 @@ extern "C" fn sigaction(
 #[unsafe(no_mangle)]
 extern "C" fn getpid() -> pid_t {
     kernel().current().process.id
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn readlink(path: *const c_char, room: *mut u8, length: usize) -> isize {
+    // SAFETY: the caller passes a path, and room for `length` bytes.
+    unsafe {
+        if CStr::from_ptr(path) != c"/proc/self/exe" {
+            return answer(real::call(libc::SYS_readlink, [path as usize, room as usize, length]));
+        }
+        let program = kernel().current().process.image.borrow().path.clone();
+        let bytes = program.as_os_str().as_bytes();
+        room.copy_from(bytes.as_ptr(), bytes.len().min(length));
+        bytes.len().min(length).cast_signed()
+    }
 }
 
 #[unsafe(no_mangle)]

@@ -42,6 +42,13 @@ pub fn placeholder_socket() -> Outcome {
     socket(libc::AF_UNIX, libc::SOCK_DGRAM)
 }
 
+/// A file without a name.
+pub fn file_with(contents: &[u8]) -> Outcome {
+    // SAFETY: the call gets a C string.
+    let descriptor = unsafe { call(libc::SYS_memfd_create, [c"".as_ptr() as usize]) }?;
+    write_at(descriptor as c_int, contents, 0).map(|_| descriptor)
+}
+
 pub fn duplicate(descriptor: c_int) -> Outcome {
     // SAFETY: no memory is passed.
     unsafe { call(libc::SYS_dup, [descriptor as usize]) }

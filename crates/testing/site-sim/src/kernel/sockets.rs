@@ -1,8 +1,8 @@
-//! Stream sockets and pipes. Bytes arrive in order, after a random delay. Datagrams are lost, and names do not resolve.
+//! Stream sockets and pipes. Bytes arrive in order, after a random delay. Datagrams are lost, and only `localhost` resolves.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::ffi::c_void;
+use std::ffi::{CStr, c_char, c_void};
 use std::io::{IoSlice, IoSliceMut, Read};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
@@ -458,8 +458,23 @@ unsafe extern "C" fn getsockopt(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn getaddrinfo() -> c_int {
-    libc::EAI_NONAME
+unsafe extern "C" fn getaddrinfo(
+    name: *const c_char,
+    _: usize,
+    _: usize,
+    list: &mut *mut libc::addrinfo,
+) -> c_int {
+    // SAFETY: the caller passes a name. Zeros are a valid entry, and `freeaddrinfo` frees it together with its address.
+    unsafe {
+        if CStr::from_ptr(name) != c"localhost" {
+            return libc::EAI_NONAME;
+        }
+        let address = SockAddr::from(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        *list = libc::calloc(1, size_of::<libc::addrinfo>() + address.len() as usize).cast();
+        ((**list).ai_addr, (**list).ai_addrlen) = (list.add(1).cast(), address.len());
+        write_address(&Some(address), (**list).ai_addr.cast(), &mut (**list).ai_addrlen);
+    }
+    0
 }
 
 /// What one direction holds, under way and unread.

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::recovery_by_label::{by_label, create, disks, protect, run, wait_for_plan};
-use crate::replication::{login, noise, paired};
+use crate::replication::login;
+use crate::support::replication::{noise, paired};
 use crate::support::service::{Service, errors, wait_until};
 
 const JOB: &str = "switch:platform=pve";

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::replication::{noise, paired};
+use crate::support::replication::{noise, paired};
 use crate::support::service::{Service, wait_until};
 
 pub fn run(node: &Service, command: &str) -> Vec<Value> {

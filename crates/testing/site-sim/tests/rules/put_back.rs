@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::replication::third_site;
 use crate::support::platform::Platform;
+use crate::support::replication::third_site;
 use crate::support::webhook::Webhook;
 
 #[test]

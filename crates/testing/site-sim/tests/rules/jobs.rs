@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::api::script;
-use crate::replication::{noise, paired};
+use crate::support::replication::{noise, paired};
 use crate::support::service::{Service, wait_until};
+use crate::support::users::script;
 
 fn run(service: &Service, line: &str) -> Value {
     service.json(&Vec::from_iter(line.split(' '))).pop().unwrap_or_default()
@@ -27,7 +27,7 @@ fn a_shrink_and_an_import_are_listed_paused_and_cancelled() {
     wait_until("the pause is a notice", || {
         run(&service, "status")["notices"].to_string().contains("job-paused")
     });
-    assert!(crate::console::signed_in(&service, "viewer").get("/jobs").body.contains("Paused"));
+    assert!(crate::support::users::signed_in(&service, "viewer").get("/jobs").body.contains("Paused"));
     let mut rest = script(&service);
     assert_eq!(rest("GET", "jobs", Value::Null).1["jobs"][0]["state"], "paused");
     assert_eq!(rest("POST", "jobs/shrink:a/control", json!({ "action": "cancel" })).0, 200);

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::api::script;
-use crate::replication::noise;
 use crate::support::cluster::{Cluster, ClusterSettings};
 use crate::support::host::Host;
 use crate::support::pair::Pair;
+use crate::support::replication::noise;
 use crate::support::service::{Service, create_disk, errors, wait_until};
+use crate::support::users::script;
 use crate::support::web::Web;
 
 fn words(line: &str) -> Vec<&str> {
