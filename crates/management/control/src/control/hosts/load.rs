@@ -202,6 +202,16 @@ mod tests {
     }
 
     #[test]
+    fn a_suspension_ages_the_samples_at_a_bounded_cost() {
+        let mut history = LoadHistory::default();
+        history.push([(("esx".to_owned(), VolumeId(1)), reads(10))].into());
+        history.skip(9);
+        assert_eq!(history.seconds.len(), 10);
+        history.skip(u64::MAX);
+        assert!(history.seconds.is_empty());
+    }
+
+    #[test]
     fn load_is_attributed_to_hosts_and_volumes_now_and_earlier() {
         let mut history = LoadHistory::default();
         let pair = |host: &str, volume, count| ((host.to_owned(), VolumeId(volume)), reads(count));
