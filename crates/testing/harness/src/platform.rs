@@ -7,6 +7,9 @@ use std::process::{Child, Command, Stdio};
 
 use gemel_csi::proto::controller_client::ControllerClient;
 use gemel_csi::proto::{self, Mode};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use sha2::{Digest, Sha256};
 use tonic::transport::{Channel, Endpoint};
 
 use super::pair::Pair;
@@ -112,10 +115,10 @@ pub fn start_driver(mut command: Command, dir: &Path, node: Option<&str>) -> (Pr
     (process, Endpoint::try_from(format!("unix://{}", socket.display())).unwrap().connect_lazy())
 }
 
+/// As `openssl x509 -fingerprint -sha256` prints it.
 pub fn fingerprint_of(certificate: &Path) -> String {
-    let mut openssl = Command::new("openssl");
-    openssl.args(["x509", "-noout", "-fingerprint", "-sha256", "-in"]).arg(certificate);
-    output(openssl).trim().rsplit('=').next().unwrap().to_owned()
+    let digest = Sha256::digest(CertificateDer::from_pem_file(certificate).unwrap());
+    Vec::from_iter(digest.iter().map(|byte| format!("{byte:02X}"))).join(":")
 }
 
 /// Makes a Linux host use NVMe/TCP. For [`Platform::host`].

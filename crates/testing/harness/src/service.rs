@@ -143,6 +143,10 @@ impl Service {
         status.and_then(|status| status.code())
     }
 
+    pub fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
     pub fn pid(&self) -> u32 {
         self.process.as_ref().unwrap().id()
     }

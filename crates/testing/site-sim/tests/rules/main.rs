@@ -7,6 +7,7 @@ use gemel_harness as support;
 gemel_site_sim::simulate_tests!();
 
 mod access;
+mod disasters;
 mod groups;
 mod hosts;
 mod impact;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::initiator::Session;
 use crate::support::pair::Pair;
+use crate::support::programs;
 use crate::support::service::{errors, finish, wait_until};
 
 fn create(pair: &Pair, names: &[&str], label: &str) {
@@ -153,7 +154,7 @@ fn a_pair_is_checked_and_restarted_member_by_member() {
     let node = |line: &str| {
         std::fs::write(pair.dir.join("a/new.toml"), text.replace("[iscsi]", &format!("[iscsi]\n{line}")))
             .unwrap();
-        check(env!("CARGO_BIN_EXE_gemeld"), "a/new.toml")
+        check(programs::gemeld(), "a/new.toml")
     };
     assert!(matches!(node(""), (0, said) if !said.contains("warning")));
     assert!(
@@ -165,15 +166,15 @@ fn a_pair_is_checked_and_restarted_member_by_member() {
         ("cluster = \"demo\"", "cluster = \"x\"", "on node b"),
     ] {
         std::fs::write(pair.dir.join("a/new.toml"), text.replace(from, to)).unwrap();
-        let (code, said) = check(env!("CARGO_BIN_EXE_gemeld"), "a/new.toml");
+        let (code, said) = check(programs::gemeld(), "a/new.toml");
         assert!(code == 1 && said.contains(why), "{code}: {said}");
     }
     assert_eq!(
-        ["w/witness.toml", "a/gemeld.toml"].map(|file| check(env!("CARGO_BIN_EXE_gemel-witness"), file).0),
+        ["w/witness.toml", "a/gemeld.toml"].map(|file| check(programs::witness(), file).0),
         [0, 1]
     );
 
-    let (gemel, dir) = (env!("CARGO_BIN_EXE_gemel"), pair.dir.display());
+    let (gemel, dir) = (programs::gemel(), pair.dir.display());
     let stop = format!(
         "pid=$(cat '{dir}'/{{node}}/*.pid); kill $pid; while grep -qs . /proc/$pid/cmdline; do sleep 0.1; done"
     );

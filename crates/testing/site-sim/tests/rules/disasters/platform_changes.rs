@@ -1,0 +1,175 @@
+//! One policy replicates a platform's disks, while they are created, recreated, moved, deleted and undeleted, and sites crash.
+//!
+//! Each machine becomes one group by itself. Each promotion and switch gives the platform exactly the disks that it had.
+
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::Value;
+
+use super::Place::{Campus, Third};
+use super::{PLACES, Place, Sites, text, wait_long};
+use crate::recovery_by_label::{by_label, create, disks, protect, run};
+use crate::support::replication::paired;
+
+#[test]
+fn a_changing_platform_fails_over_and_back() {
+    live(1);
+}
+
+#[test]
+fn a_changing_platform_switches_there_and_back() {
+    live(2);
+}
+
+#[test]
+#[ignore = "make test-full"]
+fn many_changing_platforms_keep_their_disks() {
+    (3..23).for_each(live);
+}
+
+struct Platform {
+    sites: Sites,
+    random: SmallRng,
+}
+
+fn live(seed: u64) {
+    println!("platform {seed}");
+    let mut platform = Platform { sites: Sites(paired(&[]).into()), random: SmallRng::seed_from_u64(seed) };
+    create(&platform.sites[Campus], "vm-9-a", 0);
+    protect(&platform.sites[Campus]);
+    run(&platform.sites[Campus], "policy set far --replicate-every 1m");
+    let mut points = vec![];
+    for _ in 0..12 {
+        platform.change_disks(Campus);
+        platform.disturb();
+        let third = &platform.sites[Third];
+        assert!(platform.sites.names(Third).is_empty(), "a replica has labels before its promotion");
+        points.extend(points_of(&run(third, "snapshot list")));
+    }
+    platform.until_protected();
+    platform.hand_over(Campus);
+    let kept = Vec::from_iter(points_of(&run(&platform.sites[Third], "snapshot list")));
+    assert!(points.iter().all(|point| kept.contains(point)), "a recovery point is lost: {points:?}, {kept:?}");
+    if seed.is_multiple_of(2) {
+        [Third, Campus].into_iter().for_each(|old| platform.switch(old));
+    } else {
+        platform.fail_back();
+    }
+    platform.sites.stop();
+}
+
+fn points_of(snapshots: &[Value]) -> impl Iterator<Item = Value> {
+    snapshots.iter().filter(|snapshot| snapshot["kind"] == "received").map(|snapshot| snapshot["name"].clone())
+}
+
+impl Platform {
+    /// Does one thing that a platform does, and writes to its disks.
+    fn change_disks(&mut self, place: Place) {
+        let [(name, machine), (other, other_machine)] = [(); 2].map(|()| {
+            let machine = self.random.random_range(1..3);
+            (format!("vm-{machine}-{}", ["a", "b"][self.random.random_range(0..2)]), machine)
+        });
+        let (sites, number) = (&self.sites, self.random.random());
+        let rename = |old: &str, new: &str, machine| {
+            if old == new || sites.attempt(place, &format!("volume rename {old} {new}")).status.success() {
+                run(&sites[place], &format!("volume set {new} --label vm={machine} --description moved-{number}"));
+            }
+        };
+        // A source sends a purged replica again.
+        let purge = if place == Campus && self.random.random_ratio(1, 3) { " --purge" } else { "" };
+        let delete = || run(&sites[place], &format!("volume delete {name} --force{purge}"));
+        let deleted = run(&sites[place], "volume list --deleted").pop().filter(|old| old["labels"]["platform"] == "pve");
+        let choice = (sites.names(place).contains(&name), deleted, self.random.random_range(0..3));
+        println!("{place:?}, {name}: {}, {}, {}", choice.0, choice.1.is_some(), choice.2);
+        match choice {
+            (false, Some(old), 0..2) => {
+                if sites.attempt(place, &format!("volume undelete {}", text(&old, "name"))).status.success() {
+                    let listed = run(&sites[place], "volume list");
+                    let back = listed.iter().find(|volume| volume["wwid"] == old["wwid"]).unwrap();
+                    rename(text(back, "name"), &name, machine);
+                }
+            }
+            // The replica of a former disk may have the name.
+            (false, ..) if sites.attempt(place, &format!("volume show {name}")).status.success() => {}
+            (false, ..) => create(&sites[place], &name, number),
+            (true, _, 0) => {
+                delete();
+                create(&sites[place], &name, number);
+            }
+            (true, _, 1) => rename(&name, &other, other_machine),
+            (true, ..) => _ = delete(),
+        }
+        sites.write_all(place, number as u8);
+    }
+
+    /// Lets some time pass, and may restart a site.
+    fn disturb(&mut self) {
+        thread::sleep(Duration::from_millis(self.random.random_range(0..3000)));
+        if let Some(place) = PLACES.get(self.random.random_range(0..5)) {
+            self.sites.restart(*place);
+        }
+    }
+
+    /// Waits until each machine is a group of its own, and the third site has a point of it that is newer than this call.
+    fn until_protected(&self) {
+        let now_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+        wait_long("every machine is protected", || {
+            thread::sleep(Duration::from_secs(3));
+            let all = run(&self.sites[Campus], "volume list --label platform=pve");
+            all.iter().all(|disk| {
+                let machine = Vec::from_iter(all.iter().filter(|other| other["labels"] == disk["labels"]));
+                let group = disk["replication"]["group"].as_array().cloned().unwrap_or_default();
+                disk["replication"]["last_point_ms"].as_u64() > Some(now_ms)
+                    && group.len() == machine.len()
+                    && machine.iter().all(|other| group.contains(&other["name"]))
+            })
+        });
+    }
+
+    fn hand_over(&mut self, old: Place) {
+        let expected = disks(&self.sites[old]);
+        by_label(&self.sites[old.other()], "promote");
+        self.disturb();
+        self.check(old.other(), &expected);
+    }
+
+    fn fail_back(&mut self) {
+        if self.random.random_ratio(2, 3) {
+            by_label(&self.sites[Campus], "accept --from dr");
+        }
+        for _ in 0..2 {
+            (0..3).for_each(|_| self.change_disks(Third));
+            by_label(&self.sites[Third], "reverse --wait");
+        }
+        self.hand_over(Third);
+        by_label(&self.sites[Third], "accept --from test");
+        by_label(&self.sites[Campus], "reverse --wait");
+        self.change_disks(Campus);
+        self.until_protected();
+        self.hand_over(Campus);
+    }
+
+    fn switch(&mut self, old: Place) {
+        (0..2).for_each(|_| self.change_disks(old));
+        let expected = disks(&self.sites[old]);
+        [old.other(), old].into_iter().for_each(|place| self.sites.agree_to_switch(place, old));
+        (0..6).for_each(|_| self.disturb());
+        for place in PLACES {
+            wait_long("the switch has ended", || {
+                thread::sleep(Duration::from_secs(2));
+                self.sites.switch_job(place)["state"] == "done"
+            });
+        }
+        self.check(old.other(), &expected);
+    }
+
+    fn check(&self, place: Place, expected: &[(String, Vec<u8>)]) {
+        let names = |all: &[(String, Vec<u8>)]| Vec::from_iter(all.iter().map(|(name, _)| name.clone()));
+        let found = disks(&self.sites[place]);
+        assert_eq!(names(&found), names(expected));
+        assert!(found == expected, "the contents differ");
+    }
+}
