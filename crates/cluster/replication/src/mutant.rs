@@ -24,7 +24,5 @@ seeded_bugs! {
         OwnChangesKept,
         /// A recovery point expires by its own age, although it was the newest until just now.
         AgedFromCreation,
-        /// A switch hands over without what hosts wrote after it had sent ahead.
-        LastWritesNotSent,
     }
 }

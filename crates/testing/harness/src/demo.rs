@@ -1,5 +1,6 @@
 //! A running `gemel demo`, stopped when the test ends.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -17,8 +18,9 @@ pub struct Demo {
 impl Demo {
     pub fn start(arguments: &[&str]) -> Self {
         let nodes: &[&str] = if arguments.contains(&"--nodes") { &[] } else { &["--nodes", "1"] };
+        let port = if programs::are_simulated() { claim_simulated_port() } else { 0 };
         let mut process = Command::new(programs::gemel())
-            .args(["demo", "--port", "0", "--size", "64M"])
+            .args(["demo", "--port", &port.to_string(), "--size", "64M"])
             .args(if arguments.contains(&"--disk-size") { &[][..] } else { &["--disk-size", "256M"] })
             .args(nodes)
             .args(arguments)
@@ -71,6 +73,16 @@ impl Drop for Demo {
             let _ = self.process.wait();
         }
     }
+}
+
+/// The sockets of all demos are files in one real folder, named after their ports. A simulated demo cannot see who has a port.
+fn claim_simulated_port() -> u16 {
+    let claim = |port: &u16| {
+        let file = File::create(std::env::temp_dir().join(format!("gemel-test-port-{port}"))).unwrap();
+        // Held to the end of the process.
+        file.try_lock().map(|()| std::mem::forget(file)).is_ok()
+    };
+    (62_000..65_000).step_by(10).find(claim).expect("a port is free")
 }
 
 pub fn signal(signal: &str, pid: u32) {

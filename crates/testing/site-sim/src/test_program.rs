@@ -75,14 +75,16 @@ fn run_tests() -> ExitCode {
     unsafe {
         // The standard library then leaves out its handler for stack overflows, which needs real threads.
         let ignore = libc::sigaction { sa_sigaction: libc::SIG_IGN, ..std::mem::zeroed() };
-        [libc::SIGSEGV, libc::SIGBUS].map(|signal| libc::sigaction(signal, &ignore, std::ptr::null_mut()));
+        for signal in [libc::SIGSEGV, libc::SIGBUS] {
+            libc::sigaction(signal, &ignore, std::ptr::null_mut());
+        }
     }
     let (main, arguments, _) = TESTS.get().unwrap();
     let pointers = Vec::from_iter(arguments.iter().map(|word| word.as_ptr()).chain([std::ptr::null()]));
     ExitCode::from(main(arguments.len() as c_int, pointers.as_ptr()) as u8)
 }
 
-const TOOLS: &[Program] = &[("kill", kill), ("setpriv", setpriv)];
+const TOOLS: &[Program] = &[("cp", cp), ("kill", kill), ("setpriv", wrapper), ("timeout", wrapper)];
 
 /// `kill [-SIGNAL] PROCESS`
 fn kill() -> ExitCode {
@@ -98,7 +100,25 @@ fn kill() -> ExitCode {
     if result == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// `setpriv --pdeathsig KILL PROGRAM…`
-fn setpriv() -> ExitCode {
-    panic!("{}", Command::new(env::args().nth(3).unwrap()).args(env::args().skip(4)).exec())
+/// Runs the program among its arguments, without a limit. All processes end with the test.
+fn wrapper() -> ExitCode {
+    let mut words = env::args().skip(1).skip_while(|word| !word.starts_with('/'));
+    panic!("{}", Command::new(words.next().unwrap()).args(words).exec())
+}
+
+/// `cp -a FROM TO`, with any further options first.
+fn cp() -> ExitCode {
+    fn copy(from: &Path, to: &Path) {
+        if !from.is_dir() {
+            return fs::copy(from, to).map(drop).unwrap();
+        }
+        fs::create_dir(to).unwrap();
+        fs::read_dir(from)
+            .unwrap()
+            .flatten()
+            .for_each(|entry| copy(&entry.path(), &to.join(entry.file_name())));
+    }
+    let [.., from, to] = &Vec::from_iter(env::args())[..] else { panic!("cp needs two paths") };
+    copy(from.as_ref(), to.as_ref());
+    ExitCode::SUCCESS
 }

@@ -8,7 +8,6 @@ use crate::catalog::{Announcement, as_deleted};
 use crate::frame::SwitchStatus;
 use crate::grouping::is_sent_to;
 use crate::incoming::copy_of;
-use crate::mutant::{self, Mutant};
 use crate::points::{self, cut_name};
 use crate::records::{Group, group_of, identity, superseded};
 use crate::recovery::Selection;
@@ -178,8 +177,7 @@ impl<S: Site> Replicator<S> {
             self.site.await_closed().await?;
             let mut changed = BTreeSet::new();
             for id in due {
-                let is_equal = self.equals_last_cut(id).await? || mutant::is(Mutant::LastWritesNotSent);
-                if is_equal {
+                if self.equals_last_cut(id).await? {
                     own.proven.insert(id)
                 } else {
                     changed.insert(id)

@@ -7,18 +7,12 @@
 //! - no transfer fails verification, and the last one arrives without intervention;
 //! - the reversal changes nothing at the pair until its administrator accepts or promotes;
 //! - what the pair had before the reversal remains in a snapshot.
-//!
-//! Every third seed runs a [`platform`] instead.
 
-mod acts;
 mod machines;
-mod platform;
 mod scenarios;
 mod site;
-mod switch;
 mod third;
 mod verification;
-mod walk;
 mod workload;
 
 use std::cell::{Cell, RefCell};
@@ -70,8 +64,6 @@ struct Sites {
     replicators: [RefCell<Option<SimReplicator>>; 3],
     workload: Workload,
     is_linked: Cell<bool>,
-    /// Whether hosts are logged in at the third site, at the pair, or nowhere.
-    machines_at: Cell<Option<bool>>,
     /// Setting a flag breaks that session.
     sessions: RefCell<Vec<Rc<Cell<bool>>>>,
     has_faults: Cell<bool>,
@@ -91,9 +83,7 @@ struct Sites {
 }
 
 fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
-    with_sites(seed, false, async |sites| {
-        if seed.is_multiple_of(3) { Box::pin(platform::live(sites)).await } else { live(sites).await }
-    })
+    with_sites(seed, false, live)
 }
 
 fn with_sites(
@@ -177,7 +167,6 @@ impl Sites {
             replicators: Default::default(),
             workload: Workload::default(),
             is_linked: Cell::new(true),
-            machines_at: Cell::default(),
             sessions: RefCell::default(),
             has_faults: Cell::default(),
             is_full: Cell::default(),
@@ -402,11 +391,6 @@ fn random_runs_of_two_sites_lose_nothing() {
         "incoming copies promoted",
         "incoming copies deleted",
         "crashes of the third site",
-        "disks recreated",
-        "disks undeleted",
-        "disks moved",
-        "failbacks by label",
-        "switches",
         "broken links",
         "failovers",
         "moves",

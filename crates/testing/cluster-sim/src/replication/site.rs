@@ -111,8 +111,8 @@ impl Site for SimSite {
         self.change(Command::Batch(commands)).await
     }
 
-    fn policy_groups(&self, state: &ControlState) -> Vec<PolicyGroup> {
-        if self.place == THIRD { Vec::new() } else { super::platform::policy_groups(state) }
+    fn policy_groups(&self, _: &ControlState) -> Vec<PolicyGroup> {
+        Vec::new()
     }
 
     fn volume(&self, id: VolumeId) -> Result<Served, Failure> {
@@ -223,21 +223,15 @@ impl Site for SimSite {
         }
     }
 
-    async fn in_use(&self, volumes: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure> {
-        Ok(volumes
-            .iter()
-            .copied()
-            .filter(|_| self.sites.machines_at.get() == Some(self.place == THIRD))
-            .collect())
+    async fn in_use(&self, _: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure> {
+        unreachable!("only the site's simulator switches")
     }
 
     async fn await_closed(&self) -> Result<(), Failure> {
-        Ok(())
+        unreachable!("only the site's simulator switches")
     }
 
-    fn log_switch(&self, _: &str, _: &RemoteName, phase: gemel_cluster::state::third_site::SwitchPhase) {
-        self.sites.cluster.trace(|| format!("{}: the switch enters {phase:?}", self.node));
-    }
+    fn log_switch(&self, _: &str, _: &RemoteName, _: gemel_cluster::state::third_site::SwitchPhase) {}
 
     async fn room(&self, _: &RemoteName) -> Result<u64, Failure> {
         let in_quota =

@@ -183,7 +183,11 @@ impl Socket {
                 wanted.ip().is_loopback() || addresses::holders(wanted.ip()).last() == Some(&self.machine)
             }
             Some((own, wanted)) => own.ip() == wanted.ip(),
-            None => own.is_unix() && own.as_pathname() == wanted.as_pathname() && own.len() == wanted.len(),
+            None => {
+                own.is_unix()
+                    && (own.as_pathname(), own.as_abstract_namespace())
+                        == (wanted.as_pathname(), wanted.as_abstract_namespace())
+            }
         }
     }
 }

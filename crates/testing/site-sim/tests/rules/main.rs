@@ -12,7 +12,6 @@ mod groups;
 mod hosts;
 mod impact;
 mod jobs;
-mod luns;
 mod operation;
 mod pair_management;
 mod pair_mirror_setting;

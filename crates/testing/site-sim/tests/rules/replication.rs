@@ -8,8 +8,7 @@ use serde_json::Value;
 
 use crate::support::initiator::Session;
 use crate::support::node::target_name;
-use crate::support::ports::free_port;
-use crate::support::replication::{noise, paired, third_site};
+use crate::support::replication::{noise, paired};
 use crate::support::service::{Service, copy, wait_until};
 
 const MIB: usize = 1 << 20;

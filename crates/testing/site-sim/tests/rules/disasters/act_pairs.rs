@@ -53,7 +53,8 @@ fn many_pairs_of_acts_end_in_a_working_state() {
 fn walk_each(stride: usize, first: usize) {
     let acts = || PLACES.into_iter().flat_map(|place| ACTS.map(|act| (place, act)));
     let pairs = || acts().flat_map(|first| acts().map(move |second| [first, second]));
-    let all = (0..=STAGES.len()).flat_map(|stage| pairs().map(move |pair| [&STAGES[..stage], &pair].concat()));
+    let all =
+        (0..=STAGES.len()).flat_map(|stage| pairs().map(move |pair| [&STAGES[..stage], &pair].concat()));
     for steps in all.skip(first).step_by(stride) {
         println!("{steps:?}");
         let mut walk = Walk::start();
@@ -75,26 +76,34 @@ impl Walk {
     fn start() -> Self {
         let sites = Sites(paired(&["--keep", "365days"]).into());
         let mut walk = Self { sites, wwids: Default::default(), writes: 0, owed: vec![] };
-        ["x", "y"].iter().for_each(|name| _ = run(&walk.sites[Campus], &format!("volume create {name} --size 1M")));
-        let wwids = |walk: &Self, place| Vec::from_iter(walk.volumes(place).iter().map(|own| text(own, "wwid").to_owned()));
+        ["x", "y"]
+            .iter()
+            .for_each(|name| _ = run(&walk.sites[Campus], &format!("volume create {name} --size 1M")));
+        let wwids = |walk: &Self, place| {
+            Vec::from_iter(walk.volumes(place).iter().map(|own| text(own, "wwid").to_owned()))
+        };
         walk.wwids[0] = wwids(&walk, Campus);
         let first = walk.write(Campus);
         walk.follow_advice();
         walk.wwids[1] = wwids(&walk, Third);
-        walk.owed.extend(walk.wwids[1].iter().zip(first).map(|(wwid, (_, _, data))| (Third, wwid.clone(), data)));
+        walk.owed
+            .extend(walk.wwids[1].iter().zip(first).map(|(wwid, (_, _, data))| (Third, wwid.clone(), data)));
         walk
     }
 
     fn act(&mut self, place: Place, act: &str) {
         let [own, others] = [place, place.other()].map(|place| self.write(place));
-        let roles = |walk: &Self| Vec::from_iter(walk.originals(place).map(|own| own["replication"]["role"].clone()));
+        let roles =
+            |walk: &Self| Vec::from_iter(walk.originals(place).map(|own| own["replication"]["role"].clone()));
         let (before, first) = (roles(self), self.find(place, &self.wwids[place as usize][0]));
         let refusal = self.step(place, act, first.as_ref().map_or("x", |first| text(first, "name")));
         assert!(refusal.is_none() || roles(self) == before, "a refusal has changed a role: {refusal:?}");
         for (place, wwid, data) in others {
             assert!(self.current(place, &wwid) == Some(data), "a volume of the other site has changed");
         }
-        let replaced = Vec::from_iter(own.into_iter().filter(|(_, wwid, data)| self.current(place, wwid).as_ref() != Some(data)));
+        let replaced = Vec::from_iter(
+            own.into_iter().filter(|(_, wwid, data)| self.current(place, wwid).as_ref() != Some(data)),
+        );
         self.owed.extend(replaced);
     }
 
@@ -106,13 +115,20 @@ impl Walk {
         self.follow_advice();
         for (place, wwid, data) in &self.owed {
             if self.find(*place, wwid).is_some_and(|volume| is_deleted(&volume)) {
-                run(&self.sites[*place], &format!("volume undelete {}", text(&self.find(*place, wwid).unwrap(), "name")));
+                run(
+                    &self.sites[*place],
+                    &format!("volume undelete {}", text(&self.find(*place, wwid).unwrap(), "name")),
+                );
             }
             let Some(volume) = self.find(*place, wwid) else { continue };
             let (node, name) = (&self.sites[*place], text(&volume, "name"));
             let snapshots = run(node, &format!("snapshot list {name}"));
-            let mut sources = snapshots.iter().map(|own| format!("{name}@{}", text(own, "name"))).chain([name.to_owned()]);
-            assert!(sources.any(|source| node.contents(&source) == *data), "{name} at {place:?} has lost data");
+            let mut sources =
+                snapshots.iter().map(|own| format!("{name}@{}", text(own, "name"))).chain([name.to_owned()]);
+            assert!(
+                sources.any(|source| node.contents(&source) == *data),
+                "{name} at {place:?} has lost data"
+            );
         }
         assert_eq!(run(&self.sites[Third], "remote list")[0]["keep_seconds"], 365 * 86_400);
         self.sites.stop();
@@ -167,13 +183,17 @@ impl Walk {
         let (own, theirs) = (Vec::from_iter(self.originals(Campus)), self.volumes(Third));
         let is_shown = |volume: &Value| {
             let name = text(&volume["replication"], "remote_volume");
-            let replica = theirs.iter().find(|other| other["name"] == name && other["replication"]["role"] == "replica");
-            replica.is_some_and(|replica| replica["replication"]["group"].as_array().unwrap().len() == own.len())
+            let replica = theirs
+                .iter()
+                .find(|other| other["name"] == name && other["replication"]["role"] == "replica");
+            replica
+                .is_some_and(|replica| replica["replication"]["group"].as_array().unwrap().len() == own.len())
                 && self.sites[Third].contents(name) == self.sites[Campus].contents(text(volume, "name"))
         };
         // The copy of a volume that its sender has purged is all that is left of that data.
         let is_copy = |volume: &Value| text(volume, "name").contains("-incoming-") && !is_deleted(volume);
-        let is_needless = |copy: &Value| own.iter().any(|volume| volume["name"] == copy["replication"]["remote_volume"]);
+        let is_needless =
+            |copy: &Value| own.iter().any(|volume| volume["name"] == copy["replication"]["remote_volume"]);
         own.iter().all(is_shown)
             && !self.volumes(Campus).iter().any(is_copy)
             && !theirs.iter().any(|volume| is_copy(volume) && is_needless(volume))
@@ -191,7 +211,8 @@ impl Walk {
         let is_settled = |place: Place| {
             let all = run(&self.sites[place], "replication list");
             all.iter().all(|own| {
-                let mut group = all.iter().filter(|other| own["group"].as_array().unwrap().contains(&other["volume"]));
+                let mut group =
+                    all.iter().filter(|other| own["group"].as_array().unwrap().contains(&other["volume"]));
                 let is_busy = own["role"] == "source" && own["requests"] != own["completed_requests"];
                 own["role"] != "promoting" && (!is_busy || group.any(|other| other["problem"] != ""))
             })
@@ -205,7 +226,10 @@ impl Walk {
         self.writes += 1;
         let write = |volume: Value| {
             let name = text(&volume, "name");
-            assert!(self.sites.write(place, name, self.writes.into(), self.writes).is_some(), "{name} takes no writes");
+            assert!(
+                self.sites.write(place, name, self.writes.into(), self.writes).is_some(),
+                "{name} takes no writes"
+            );
             (place, text(&volume, "wwid").to_owned(), self.sites[place].contents(name))
         };
         self.originals(place).filter(is_writable).map(write).collect()
@@ -213,7 +237,9 @@ impl Walk {
 
     /// The contents of a volume that hosts may write.
     fn current(&self, place: Place, wwid: &str) -> Option<Vec<u8>> {
-        self.find(place, wwid).filter(is_writable).map(|volume| self.sites[place].contents(text(&volume, "name")))
+        self.find(place, wwid)
+            .filter(is_writable)
+            .map(|volume| self.sites[place].contents(text(&volume, "name")))
     }
 
     /// Including the deleted ones.
@@ -246,9 +272,17 @@ fn advice(refusal: &str) -> (Place, &'static str, &str) {
     let advised = [
         (Campus, "volume delete NAME --force", word_before(" declines it")),
         (Third, "remote set REMOTE --quota 1G", word_before(" --quota SIZE")),
-        (Third, UNDELETE, word_before(" has been deleted there").or(word_after("a deleted volume is named "))),
+        (
+            Third,
+            UNDELETE,
+            word_before(" has been deleted there").or(word_after("a deleted volume is named ")),
+        ),
         (Third, ACCEPT, word_after("`gemel replication accept ")),
-        (Third, ACCEPT, word_before(" has been promoted there").or(word_before(" is a writable source there"))),
+        (
+            Third,
+            ACCEPT,
+            word_before(" has been promoted there").or(word_before(" is a writable source there")),
+        ),
     ];
     let found = advised.into_iter().find_map(|(place, act, name)| Some((place, act, name?)));
     found.unwrap_or_else(|| panic!("no advice: {refusal}"))

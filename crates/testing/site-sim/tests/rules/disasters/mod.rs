@@ -79,13 +79,16 @@ impl Sites {
         let target = run(node, &format!("volume show {name}")).remove(0);
         let settings = LoginSettings::normal(HOST, text(&target, "target"));
         let mut session = Session::open(SocketAddr::from(([127, 0, 0, 1], node.iscsi)), settings).ok()?;
-        let mut write = || session.write(0, block * 8, vec![byte; 4096].into()).is_ok_and(|outcome| outcome.is_good());
+        let mut write =
+            || session.write(0, block * 8, vec![byte; 4096].into()).is_ok_and(|outcome| outcome.is_good());
         (0..4).any(|_| write()).then_some(session)
     }
 
     /// Writes to each disk of the platform, and returns the sessions.
     fn write_all(&self, place: Place, byte: u8) -> Vec<Session> {
-        let write = |name: &String| self.write(place, name, byte.into(), byte).unwrap_or_else(|| panic!("{name} takes no writes"));
+        let write = |name: &String| {
+            self.write(place, name, byte.into(), byte).unwrap_or_else(|| panic!("{name} takes no writes"))
+        };
         self.names(place).iter().map(write).collect()
     }
 
@@ -95,7 +98,8 @@ impl Sites {
     }
 
     fn switch_job(&self, place: Place) -> Value {
-        serde_json::from_slice(&self.attempt(place, &format!("--json job show {SWITCH}")).stdout).unwrap_or_default()
+        serde_json::from_slice(&self.attempt(place, &format!("--json job show {SWITCH}")).stdout)
+            .unwrap_or_default()
     }
 }
 

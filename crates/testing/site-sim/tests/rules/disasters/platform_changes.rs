@@ -52,7 +52,10 @@ fn live(seed: u64) {
     platform.until_protected();
     platform.hand_over(Campus);
     let kept = Vec::from_iter(points_of(&run(&platform.sites[Third], "snapshot list")));
-    assert!(points.iter().all(|point| kept.contains(point)), "a recovery point is lost: {points:?}, {kept:?}");
+    assert!(
+        points.iter().all(|point| kept.contains(point)),
+        "a recovery point is lost: {points:?}, {kept:?}"
+    );
     if seed.is_multiple_of(2) {
         [Third, Campus].into_iter().for_each(|old| platform.switch(old));
     } else {
@@ -62,7 +65,10 @@ fn live(seed: u64) {
 }
 
 fn points_of(snapshots: &[Value]) -> impl Iterator<Item = Value> {
-    snapshots.iter().filter(|snapshot| snapshot["kind"] == "received").map(|snapshot| snapshot["name"].clone())
+    snapshots
+        .iter()
+        .filter(|snapshot| snapshot["kind"] == "received")
+        .map(|snapshot| snapshot["name"].clone())
 }
 
 impl Platform {
@@ -75,13 +81,18 @@ impl Platform {
         let (sites, number) = (&self.sites, self.random.random());
         let rename = |old: &str, new: &str, machine| {
             if old == new || sites.attempt(place, &format!("volume rename {old} {new}")).status.success() {
-                run(&sites[place], &format!("volume set {new} --label vm={machine} --description moved-{number}"));
+                run(
+                    &sites[place],
+                    &format!("volume set {new} --label vm={machine} --description moved-{number}"),
+                );
             }
         };
         // A source sends a purged replica again.
         let purge = if place == Campus && self.random.random_ratio(1, 3) { " --purge" } else { "" };
         let delete = || run(&sites[place], &format!("volume delete {name} --force{purge}"));
-        let deleted = run(&sites[place], "volume list --deleted").pop().filter(|old| old["labels"]["platform"] == "pve");
+        let deleted = run(&sites[place], "volume list --deleted")
+            .pop()
+            .filter(|old| old["labels"]["platform"] == "pve");
         let choice = (sites.names(place).contains(&name), deleted, self.random.random_range(0..3));
         println!("{place:?}, {name}: {}, {}, {}", choice.0, choice.1.is_some(), choice.2);
         match choice {

@@ -22,7 +22,8 @@ enum Story {
 type Disks = Vec<(String, Vec<u8>)>;
 
 /// As `gemel job show` names them. The new site has the last three.
-const PHASES: [&str; 8] = ["preparing", "copying", "stopping", "comparing", "finishing", "promoting", "reversing", ""];
+const PHASES: [&str; 8] =
+    ["preparing", "copying", "stopping", "comparing", "finishing", "promoting", "reversing", ""];
 const COPYING: usize = 1;
 const STOPPING: usize = 2;
 const CLOSED: usize = 3;
@@ -92,16 +93,25 @@ fn lose(story: Story, phase: usize, survivor: Place) {
     // Only data from before the first disaster needs that confirmation.
     let is_partial = story == Story::Failback && survivor != old && phase <= COPYING;
     let promote = "replication promote --label platform=pve --confirm platform=pve";
-    let promoted = sites.attempt(survivor, &format!("{promote}{}", if is_partial { " --partial" } else { "" }));
+    let promoted =
+        sites.attempt(survivor, &format!("{promote}{}", if is_partial { " --partial" } else { "" }));
     // The switch may have ended, or have left the machines where they were.
     wait_until(&format!("the machines can start: {}", errors(&promoted)), || {
         let volumes = run(&sites[survivor], "volume list --label platform=pve");
-        volumes.len() == 3 && volumes.iter().all(|own| !["replica", "promoting"].contains(&text(&own["replication"], "role")))
+        volumes.len() == 3
+            && volumes
+                .iter()
+                .all(|own| !["replica", "promoting"].contains(&text(&own["replication"], "role")))
     });
-    let oldest = if survivor == old || phase >= HANDED_OVER { states.len() - 1 } else { usize::from(phase >= STOPPING) };
+    let oldest = if survivor == old || phase >= HANDED_OVER {
+        states.len() - 1
+    } else {
+        usize::from(phase >= STOPPING)
+    };
     let found = disks(&sites[survivor]);
     for machine in ["\"vm-1", "\"vm-2"] {
-        let of = |all: &Disks| Vec::from_iter(all.iter().filter(|(name, _)| name.starts_with(machine)).cloned());
+        let of =
+            |all: &Disks| Vec::from_iter(all.iter().filter(|(name, _)| name.starts_with(machine)).cloned());
         assert!(states[oldest..].iter().any(|state| of(state) == of(&found)), "{machine} has older data");
     }
     sites.write_all(survivor, 1);
@@ -115,7 +125,9 @@ fn prepare(story: Story) -> Sites {
     wait_for_plan(&sites[Third], "ready ready, ready");
     if story == Story::PlannedReturn {
         switch_until(&sites, Campus, DONE);
-        PLACES.into_iter().for_each(|place| wait_until("no alert is left", || sites.attempt(place, "status").status.success()));
+        PLACES.into_iter().for_each(|place| {
+            wait_until("no alert is left", || sites.attempt(place, "status").status.success())
+        });
     } else if story == Story::Failback {
         by_label(&sites[Third], "promote");
         sites.write_all(Campus, 5);
