@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::support::initiator::Session;
 use crate::support::pair::Pair;
-use crate::support::service::{errors, wait_until};
+use crate::support::service::wait_until;
 
 fn create(pair: &Pair, names: &[&str], label: &str) {
     for (name, node) in names.iter().zip(["b", "a"].iter().cycle()) {

@@ -141,7 +141,7 @@ impl Walk {
         println!("    {place:?}: {line}: {}", errors(&output).trim());
         assert!(matches!(output.status.code(), Some(0 | 65)), "{output:?}");
         if act == PAIR_AGAIN {
-            let token = run(&self.sites[Third], "remote token --address localhost").remove(0);
+            let token = run(&self.sites[Third], "remote token --name test --address localhost").remove(0);
             run(&self.sites[Campus], &format!("remote add dr {}", text(&token, "token")));
         }
         self.settle();
@@ -186,9 +186,10 @@ impl Walk {
             let replica = theirs
                 .iter()
                 .find(|other| other["name"] == name && other["replication"]["role"] == "replica");
-            replica
-                .is_some_and(|replica| replica["replication"]["group"].as_array().unwrap().len() == own.len())
-                && self.sites[Third].contents(name) == self.sites[Campus].contents(text(volume, "name"))
+            let group = replica.and_then(|replica| replica["replication"]["group"].as_array());
+            group.is_some_and(|group| {
+                own.iter().all(|member| group.contains(&member["replication"]["remote_volume"]))
+            }) && self.sites[Third].contents(name) == self.sites[Campus].contents(text(volume, "name"))
         };
         // The copy of a volume that its sender has purged is all that is left of that data.
         let is_copy = |volume: &Value| text(volume, "name").contains("-incoming-") && !is_deleted(volume);
@@ -244,7 +245,10 @@ impl Walk {
 
     /// Including the deleted ones.
     fn volumes(&self, place: Place) -> Vec<Value> {
-        ["volume list", "volume list --deleted"].map(|line| run(&self.sites[place], line)).concat()
+        let mut all =
+            ["volume list", "volume list --deleted"].map(|line| run(&self.sites[place], line)).concat();
+        all.sort_by_cached_key(|volume| text(volume, "name").to_owned());
+        all
     }
 
     fn originals(&self, place: Place) -> impl Iterator<Item = Value> {

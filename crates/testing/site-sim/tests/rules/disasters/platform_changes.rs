@@ -41,6 +41,7 @@ fn live(seed: u64) {
     create(&platform.sites[Campus], "vm-9-a", 0);
     protect(&platform.sites[Campus]);
     run(&platform.sites[Campus], "policy set far --replicate-every 1m");
+    run(&platform.sites[Campus], "remote set dr --quota 1G");
     let mut points = vec![];
     for _ in 0..12 {
         platform.change_disks(Campus);
