@@ -82,6 +82,7 @@ steps() {
     site_sim="$programs $(crates site-sim)"
     check sim-site site_simulator "$site_sim $search scripts/site-profile.toml" "COVERAGE=1 $make sim WORLD=site SEEDS=$((seeds / 4))"
     check sim-site-saved tests "$site_sim" "$ignored 'binary(simulated)'"
+    check sim-site-rules tests "$site_sim" "$ignored 'binary(rules)'"
     check sim-parts tests "$parts" \
         "SEEDS=$((seeds / 4)) $nextest -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'"
     mutants='test(/every_.*_is_(found|caught)/)'
@@ -91,7 +92,7 @@ steps() {
     check model tests "$model" "$ignored 'package(gemel-protocol-model) - $mutants'"
     # The last exclusion is the child process of another test.
     check long-tests tests "$parts $store_sim $cluster_sim" \
-        "$ignored 'not (binary(system) | binary(walks) | binary(simulated) | package(gemel-protocol-model) | $mutants | test(holds_a_disk_for_another_test))'"
+        "$ignored 'not (binary(system) | binary(walks) | binary(simulated) | binary(rules) | package(gemel-protocol-model) | $mutants | test(holds_a_disk_for_another_test))'"
     check cost cost "$programs scripts/cost.sh scripts/cost-profile.toml $(crates cost)" "$make cost"
 
     # The steps `soak` and `upgrade` run these. Each group adds its own, and the last one takes the rest.

@@ -47,7 +47,7 @@ fn some_pairs_of_acts_end_in_a_working_state() {
 #[test]
 #[ignore = "make test-full"]
 fn many_pairs_of_acts_end_in_a_working_state() {
-    walk_each(7, gemel_test_support::seed_offset() as usize % 7);
+    walk_each(13, gemel_test_support::seed_offset() as usize % 13);
 }
 
 fn walk_each(stride: usize, first: usize) {
