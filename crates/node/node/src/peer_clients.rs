@@ -3,10 +3,10 @@
 //! Every call has a deadline for its response. Pings end all calls and streams of a connection whose other end is silent. A stream
 //! that must keep answering is read with [`next_answer`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
@@ -28,15 +28,25 @@ pub struct PeerClients {
     keys: Keys,
     nodes: Vec<PeerAddress>,
     health: LinkHealth,
-    /// The connections that queries share.
-    shared: Arc<Mutex<BTreeMap<NodeName, ManagementClient<Channel>>>>,
+    idle: IdleConnections,
 }
+
+/// A connection that has at most one query at a time, so that a slow one holds up no other.
+pub struct QueryConnection {
+    /// For that query.
+    pub client: ManagementClient<Channel>,
+    node: NodeName,
+    expiry: Instant,
+}
+
+#[derive(Clone, Default)]
+struct IdleConnections(Arc<Mutex<Vec<QueryConnection>>>);
 
 impl PeerClients {
     /// Clients for the nodes in the configuration.
     pub fn new(settings: &PeerSettings, keys: Keys) -> Self {
         let nodes = settings.peers.iter().filter(|peer| !peer.witness).cloned().collect();
-        Self { keys, nodes, health: LinkHealth::default(), shared: Arc::default() }
+        Self { keys, nodes, health: LinkHealth::default(), idle: IdleConnections::default() }
     }
 
     /// The same clients, which try a bad link last.
@@ -75,21 +85,19 @@ impl PeerClients {
         Err(rpc::error::status(Code::FailedPrecondition, unreachable))
     }
 
-    /// A client for a query with a short timeout. One request makes many of those, so they share a connection for a moment.
+    /// A connection for one query with a short timeout. One request makes many of those, so this takes an idle one if it can.
     ///
-    /// Other calls need their own: a stream that is not read would hold up the rest, and only a new connection can show that a
-    /// change has not reached the node.
-    pub async fn query_client(&self, name: &NodeName) -> Result<ManagementClient<Channel>, Status> {
-        if let Some(client) = self.shared.lock().get(name) {
-            return Ok(client.clone());
+    /// A change needs [`Self::client`], because only a new connection can show that it has not reached the node.
+    pub async fn query_connection(&self, name: &NodeName) -> Result<QueryConnection, Status> {
+        match self.idle.take(name) {
+            Some(connection) => Ok(connection),
+            None => Ok(self.idle.admit(name, self.client(name).await?)),
         }
-        let (client, shared, name) = (self.client(name).await?, self.shared.clone(), name.clone());
-        shared.lock().insert(name.clone(), client.clone());
-        tokio::spawn(async move {
-            tokio::time::sleep(SHARING_TIME).await;
-            shared.lock().remove(&name);
-        });
-        Ok(client)
+    }
+
+    /// Keeps a connection for the next query, once its own has been answered.
+    pub fn keep(&self, connection: QueryConnection) {
+        self.idle.keep(connection);
     }
 
     /// A node's status, as reported by that node.
@@ -118,6 +126,28 @@ impl PeerClients {
     async fn connect(&self, name: &NodeName, address: &str) -> Result<Channel, Message> {
         dial(&self.keys, (name, SeatKind::Node), address, |endpoint| with_deadlines(endpoint, CALL_TIMEOUT))
             .await
+    }
+}
+
+impl IdleConnections {
+    fn admit(&self, node: &NodeName, client: ManagementClient<Channel>) -> QueryConnection {
+        let (idle, expiry) = (self.0.clone(), Instant::now() + REUSE_TIME);
+        tokio::spawn(async move {
+            tokio::time::sleep_until(expiry).await;
+            idle.lock().retain(|connection| connection.expiry > expiry);
+        });
+        QueryConnection { client, node: node.clone(), expiry }
+    }
+
+    fn take(&self, node: &NodeName) -> Option<QueryConnection> {
+        self.0.lock().extract_if(.., |connection| connection.node == *node).next()
+    }
+
+    fn keep(&self, connection: QueryConnection) {
+        let mut idle = self.0.lock();
+        if Instant::now() < connection.expiry {
+            idle.push(connection);
+        }
     }
 }
 
@@ -155,11 +185,27 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a status query.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The next connection checks the node's key again, and chooses the best link.
-const SHARING_TIME: Duration = Duration::from_secs(1);
+const REUSE_TIME: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_connection_has_one_query_at_a_time_and_expires() {
+        let (idle, node) = (IdleConnections::default(), "b".parse().unwrap());
+        let connect =
+            || idle.admit(&node, rpc::client(Endpoint::from_static("http://127.0.0.1:1").connect_lazy()));
+        idle.keep(connect());
+        let busy = idle.take(&node).unwrap();
+        assert!(idle.take(&node).is_none());
+        idle.keep(connect());
+        while !idle.0.lock().is_empty() {
+            tokio::time::sleep(REUSE_TIME / 10).await;
+        }
+        idle.keep(busy);
+        assert!(idle.take(&node).is_none());
+    }
 
     #[tokio::test]
     async fn a_silent_connection_ends_before_its_calls_time_out() {

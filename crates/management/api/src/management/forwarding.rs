@@ -90,7 +90,11 @@ impl ManagementService {
     /// Asks `node`. `None` if that is this node, or if it refuses or does not respond in time.
     pub(super) async fn ask<C: Rpc>(&self, node: &NodeName, message: C) -> Option<Response<C::Response>> {
         let others = self.others.as_ref().filter(|_| node != self.control.core.node())?;
-        let asked = async { message.forward(others.query_client(node).await?).await };
+        let asked = async {
+            let connection = others.query_connection(node).await?;
+            let answer = message.forward(connection.client.clone()).await;
+            answer.inspect(|_| others.keep(connection))
+        };
         tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()?.ok()
     }
 
