@@ -13,14 +13,16 @@ pub struct Demo {
     pub process: Child,
     lines: mpsc::Receiver<String>,
     seen: Vec<String>,
+    /// Its first port, if it is simulated.
+    claimed_port: Option<u16>,
 }
 
 impl Demo {
     pub fn start(arguments: &[&str]) -> Self {
         let nodes: &[&str] = if arguments.contains(&"--nodes") { &[] } else { &["--nodes", "1"] };
-        let port = if programs::are_simulated() { claim_simulated_port() } else { 0 };
+        let claimed_port = programs::are_simulated().then(claim_simulated_port);
         let mut process = Command::new(programs::gemel())
-            .args(["demo", "--port", &port.to_string(), "--size", "64M"])
+            .args(["demo", "--port", &claimed_port.unwrap_or(0).to_string(), "--size", "64M"])
             .args(if arguments.contains(&"--disk-size") { &[][..] } else { &["--disk-size", "256M"] })
             .args(nodes)
             .args(arguments)
@@ -33,7 +35,7 @@ impl Demo {
         std::thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        let mut demo = Self { process, lines, seen: Vec::new() };
+        let mut demo = Self { process, lines, seen: Vec::new(), claimed_port };
         demo.wait_for("ready");
         demo
     }
@@ -67,8 +69,20 @@ impl Demo {
 
 impl Drop for Demo {
     fn drop(&mut self) {
-        // Interrupt it rather than kill it, so that it stops its nodes.
-        if !programs::are_simulated() && matches!(self.process.try_wait(), Ok(None)) {
+        if let Some(port) = self.claimed_port {
+            // Its nodes end with the test, and would leave these behind.
+            let user = rustix::process::geteuid().as_raw();
+            for folder in [
+                "/run/gemel-demo".to_owned(),
+                format!("/run/user/{user}/gemel-demo"),
+                format!("/tmp/gemel-demo-{user}"),
+            ] {
+                for host in 1..=2 {
+                    let _ = std::fs::remove_file(format!("{folder}/127.0.0.{host}:{}.sock", port + 1));
+                }
+            }
+        } else if let Ok(None) = self.process.try_wait() {
+            // Interrupt it rather than kill it, so that it stops its nodes.
             signal("-INT", self.process.id());
             let _ = self.process.wait();
         }
@@ -78,7 +92,9 @@ impl Drop for Demo {
 /// The sockets of all demos are files in one real folder, named after their ports. A simulated demo cannot see who has a port.
 fn claim_simulated_port() -> u16 {
     let claim = |port: &u16| {
-        let file = File::create(std::env::temp_dir().join(format!("gemel-test-port-{port}"))).unwrap();
+        let file =
+            File::create(format!("/tmp/gemel-test-port-{}-{port}", rustix::process::geteuid().as_raw()))
+                .unwrap();
         // Held to the end of the process.
         file.try_lock().map(|()| std::mem::forget(file)).is_ok()
     };

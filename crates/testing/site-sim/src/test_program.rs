@@ -93,7 +93,8 @@ fn kill() -> ExitCode {
         "-INT" => libc::SIGINT,
         "-STOP" => libc::SIGSTOP,
         "-CONT" => libc::SIGCONT,
-        _ => libc::SIGTERM,
+        word if word == "-TERM" || !word.starts_with('-') => libc::SIGTERM,
+        other => panic!("the signal {other} is not simulated"),
     };
     // SAFETY: no memory is passed.
     let result = unsafe { libc::kill(env::args().next_back().unwrap().parse().unwrap(), signal) };

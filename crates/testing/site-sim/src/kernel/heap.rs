@@ -2,8 +2,8 @@
 //!
 //! An allocator from a library would keep its state in static variables, of which each process has a copy.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::ptr::null_mut;
+use std::alloc::{GlobalAlloc, Layout, System, handle_alloc_error};
+use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 struct Heap;
@@ -27,7 +27,7 @@ unsafe impl GlobalAlloc for Heap {
         unsafe {
             let Some(class) = class_of(layout) else { return System.alloc(layout) };
             if LISTS.load(Ordering::Relaxed).is_null() {
-                LISTS.store(System.alloc_zeroed(Layout::new::<Lists>()).cast(), Ordering::Relaxed);
+                LISTS.store(zeroed(size_of::<Lists>()).cast(), Ordering::Relaxed);
             }
             let (lists, bytes) = (&mut *LISTS.load(Ordering::Relaxed), class * STEP_BYTES);
             let block = lists.free[class];
@@ -36,7 +36,7 @@ unsafe impl GlobalAlloc for Heap {
                 return block;
             }
             if lists.unused_bytes < bytes {
-                (lists.unused, lists.unused_bytes) = (libc::malloc(CHUNK_BYTES).cast(), CHUNK_BYTES);
+                (lists.unused, lists.unused_bytes) = (zeroed(CHUNK_BYTES), CHUNK_BYTES);
             }
             lists.unused_bytes -= bytes;
             lists.unused.add(lists.unused_bytes)
@@ -52,6 +52,24 @@ unsafe impl GlobalAlloc for Heap {
         }
     }
 
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_bytes: usize) -> *mut u8 {
+        // SAFETY: the block came from `alloc` with this layout, and the caller's new size is valid for its alignment.
+        unsafe {
+            let new_layout = Layout::from_size_align_unchecked(new_bytes, layout.align());
+            match (class_of(layout), class_of(new_layout)) {
+                (None, None) => return System.realloc(block, layout, new_bytes),
+                (old, new) if old == new => return block,
+                _ => {}
+            }
+            let moved = self.alloc(new_layout);
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(block, layout.size().min(new_bytes));
+                self.dealloc(block, layout);
+            }
+            moved
+        }
+    }
+
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the block has this size.
         unsafe {
@@ -63,6 +81,15 @@ unsafe impl GlobalAlloc for Heap {
             block
         }
     }
+}
+
+/// Memory that is never freed.
+fn zeroed(bytes: usize) -> *mut u8 {
+    let layout = Layout::from_size_align(bytes, STEP_BYTES).unwrap();
+    // SAFETY: the size is not zero.
+    NonNull::new(unsafe { System.alloc_zeroed(layout) })
+        .unwrap_or_else(|| handle_alloc_error(layout))
+        .as_ptr()
 }
 
 fn class_of(layout: Layout) -> Option<usize> {

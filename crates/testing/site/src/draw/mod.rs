@@ -124,7 +124,8 @@ impl Drawing {
             let member =
                 if act.cluster() == Cluster::Far { "far".to_owned() } else { self.pick(&["a", "b"]) };
             // A command starts within 10 ms in the simulator, and most take as long again.
-            let delay_us = self.random.random_range(3_000..25_000);
+            let end_us = if self.random.random_ratio(1, 5) { 400_000 } else { 25_000 };
+            let delay_us = self.random.random_range(3_000..end_us);
             self.acts.push(Act::new(&format!("kill {member} {delay_us}us")));
         } else if self.doubles && self.random.random_ratio(2, 3) {
             if let Some(both) = self.acts.last().and_then(|last| Act::together(last, &act)) {

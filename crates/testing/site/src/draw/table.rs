@@ -217,18 +217,24 @@ const OPERATIONS: Subject = Subject {
     percent: 30,
     opening: "",
     generators: &[
-        (4, "", "begin-import $volume; meanwhile; (end-pipe|end-pipe|break-pipe); read $volume"),
+        (
+            4,
+            "",
+            "begin-import $volume; (|write $volume 0 4K text); meanwhile; (end-pipe|end-pipe|break-pipe); read $volume",
+        ),
         (2, "", "begin-export $volume; write $volume $range $pattern; meanwhile; end-pipe"),
         (
             3,
             "",
             "gemel snapshot create $volume@$day; write $volume 0 1M $pattern; slow-disks; \
-             gemel snapshot rollback $volume@$day --confirm $volume --force; meanwhile; end-faults",
+             gemel snapshot rollback $volume@$day --confirm $volume --force; meanwhile; \
+             (end-faults|gemel job wait rollback:$volume)",
         ),
         (
             2,
             "",
-            "gemel volume clone $volume $new_name; slow-disks; gemel volume detach $new_name; meanwhile; end-faults",
+            "gemel volume clone $volume $new_name; slow-disks; gemel volume detach $new_name; meanwhile; \
+             (end-faults|gemel job wait detach:$new_name)",
         ),
         (2, "", "kill $node; write $volume 0 1M $pattern; end-faults; slow-disks; meanwhile; end-faults"),
         (
@@ -258,7 +264,7 @@ const LAST_RESORTS: Subject = Subject {
             3,
             "",
             "gemel snapshot window $volume 8h; write $volume 0 1M random; note-point $volume; write $volume 0 1M sealed; \
-             (operator|operator|administrator|b): gemel volume set $volume --quota 1M --accept-loss; \
+             (operator|operator|administrator|b): gemel volume set $volume --quota 1M (|--accept-loss|--accept-loss); \
              gemel volume set $volume --quota 0",
         ),
         (

@@ -37,8 +37,13 @@ pub enum Grant {
 }
 
 pub fn check(step: &Step) -> Vec<Violation> {
+    check_beside(step, step.act)
+}
+
+/// The same if another command was given at the same time.
+pub fn check_beside(step: &Step, other: &Act) -> Vec<Violation> {
     let is_wrong = |grant: &&Grant| {
-        [step.act].into_iter().chain(&step.causes.in_doubt).all(|act| is_unasked(step, act, grant))
+        [step.act, other].into_iter().chain(&step.causes.in_doubt).all(|act| is_unasked(step, act, grant))
     };
     let violation = |grant: &Grant| {
         let kind = if matches!(grant, Grant::Lun { .. }) { "lun-given-twice" } else { "widened" };
@@ -60,7 +65,8 @@ fn is_unasked(step: &Step, act: &Act, grant: &Grant) -> bool {
         Grant::Reads { principal, wwid } => !allows(principal, wwid),
         Grant::Writes { principal, wwid } => !allows(principal, wwid) || act.has("--read-only"),
         Grant::Includes { principal, member } => {
-            !(act.has(member) && principal.split_once(':').is_some_and(|(_, name)| act.has(name)))
+            let is_added = act.option("--add") == Some(member) || verb == "host add" && act.has(member);
+            !(is_added && principal.split_once(':').is_some_and(|(_, name)| act.has(name)))
         }
         Grant::Chap { principal, is_required } => {
             let was_required = old.contains(&Grant::Chap { principal: principal.clone(), is_required: true });

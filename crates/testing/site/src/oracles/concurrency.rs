@@ -1,6 +1,6 @@
 //! Rule 10, concurrency: two commands that are given at once act as if one had followed the other.
 
-use super::{Step, Violation, truth};
+use super::{Step, Violation, access, truth};
 use crate::act::{Act, size};
 use crate::model::Outcome;
 use crate::view::Volume;
@@ -11,6 +11,7 @@ pub fn check([one, other]: [&Step; 2]) -> Vec<Violation> {
     let [mut found, unexplained] = [(one, other), (other, one)]
         .map(|(step, beside)| Step::check_side_effects(&Step { act: &step.act.beside(beside.act), ..*step }));
     found.retain(|own| unexplained.iter().any(|theirs| own.detail == theirs.detail));
+    found.extend(access::check_beside(one, other.act));
     for (step, beside) in [(one, other), (other, one)] {
         if beside.answer.outcome == Outcome::Refused || !may_undo(beside.act, step.act) {
             found.extend(truth::check(step));
@@ -24,11 +25,16 @@ pub fn check([one, other]: [&Step; 2]) -> Vec<Violation> {
 }
 
 fn may_undo(later: &Act, earlier: &Act) -> bool {
+    let is_selected = |act: &Act| act.selector().is_some() || act.restores_group();
+    let has_same_subject = is_selected(later)
+        || is_selected(earlier)
+        || later.arguments().flat_map(|word| word.split('@')).any(|name| earlier.mentions(name));
     let is_shared = |word: &String| word.starts_with("--") && earlier.has(word);
-    ["delete", "purge", "rename", "undelete"].iter().any(|word| later.has(word))
-        || later.has("--remove-label")
-        || later.words.iter().any(is_shared)
-        || earlier.restores_group()
+    let overrides =
+        ["delete", "purge", "rename", "undelete", "--remove-label"].iter().any(|word| later.has(word))
+            || later.words.iter().any(is_shared)
+            || earlier.restores_group();
+    has_same_subject && overrides
 }
 
 fn could_both_succeed(one: &Step, other: &Step) -> bool {

@@ -21,18 +21,29 @@ use crate::view::{View, Volume};
 
 /// The signatures of faults that are not fixed yet. Walks count them, and do not fail.
 pub const TOLERATED: &[&str] = &[
+    // The dry run succeeds, and the command is refused.
     "prediction/refusal-not-announced/cluster-shutdown",
     "prediction/refusal-not-announced/replication-promote",
     "prediction/refusal-not-announced/replication-reverse",
+    // A failback brings the third site's schedule, which deletes the main site's snapshots.
     "protection/fewer-snapshots-than-asked",
+    // A policy that is not consistent has snapshots of one name and different instants, which are restored as a group.
     "restore/machine-not-of-one-instant",
+    // `promote --at` with a time during which the machines ran at the third site gives older data.
     "restore/promotion-at-gives-another-time",
+    // A promotion leaves out a disk that the source has deleted since the recovery point.
     "restore/promotion-lacks-disk-of-its-point",
+    // A promotion by name makes a replica writable that has received nothing.
     "restore/promotion-without-a-point",
+    // A consistent policy's volumes are in different replication groups.
     "truth/group-replicated-apart",
+    // The check `paths` is ok while a host that has a volume is turned away.
     "truth/paths-ok-while-host-refused",
+    // A volume of the fast tier lies on the capacity disks, and nothing says so.
     "truth/pinned-volume-spills-silently",
+    // A node that cannot write its Raft log calls the other node's volumes offline.
     "truth/served-volume-called-offline",
+    // `job wait` ends with an earlier transfer than the requested one.
     "truth/wait-ends-before-transfer",
 ];
 
@@ -80,6 +91,8 @@ pub struct Causes {
     pub misconfigured: BTreeSet<String>,
     /// The commands since the site last settled that have had no clear answer. One may take effect later.
     pub in_doubt: Vec<Act>,
+    /// Whether there was an accident since the site last settled.
+    pub was_disturbed: bool,
     pub has_dead_recipient: bool,
     pub has_switched: bool,
     /// Whether weeks have really passed, and not only on the wall clocks.
@@ -113,14 +126,14 @@ impl Violation {
 
 impl Step<'_> {
     pub fn check(&self) -> Vec<Violation> {
-        [data::check, truth::check, restore::check, authority::check, Self::check_side_effects]
+        [data::check, truth::check, restore::check, authority::check, access::check, Self::check_side_effects]
             .iter()
             .flat_map(|check| check(self))
             .collect()
     }
 
     fn check_side_effects(step: &Step) -> Vec<Violation> {
-        [protection::check(step), isolation::check(step), access::check(step)].concat()
+        [protection::check(step), isolation::check(step)].concat()
     }
 
     fn is_accepted(&self) -> bool {

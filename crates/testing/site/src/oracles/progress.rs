@@ -75,7 +75,7 @@ pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
 
 /// What should have expired by a time that has passed.
 pub fn overdue(view: &View, causes: &Causes, time_ms: u64) -> Vec<Violation> {
-    let is_past = |time: &Value| time.as_u64().is_some_and(|own_ms| own_ms < time_ms);
+    let is_past = |time: &Value| time.as_u64().is_some_and(|own_ms| own_ms + MAX_HOLD_MS < time_ms);
     let check = |volume: &Volume| {
         // The newest point of a window stays for as long as nothing is written.
         let written_ms = causes.written_ms.get(volume.wwid()).filter(|own_ms| **own_ms < time_ms);
@@ -84,7 +84,7 @@ pub fn overdue(view: &View, causes: &Causes, time_ms: u64) -> Vec<Violation> {
             .zip(written_ms)
             .is_some_and(|(kept, written)| kept < *written);
         let work = [
-            ("purge", is_past(&volume.facts["purge_ms"]) && volume.facts.text("needed_by").is_empty()),
+            ("purge", is_past(&volume.facts["deleted_ms"]) && volume.facts.text("needed_by").is_empty()),
             ("expiry-of-window", keeps_overwritten && !volume.is_deleted() && !volume.is_replica()),
             (
                 "expiry-of-snapshots",
@@ -98,7 +98,9 @@ pub fn overdue(view: &View, causes: &Causes, time_ms: u64) -> Vec<Violation> {
 
 /// snapshots.md, Schedules; disaster-recovery.md, What the third site keeps.
 fn has_expired(view: &View, volume: &Volume, snapshot: &Value, time_ms: u64) -> bool {
-    let is_held = snapshot.number("protected_until_ms") >= time_ms || !snapshot.list("clones").is_empty();
+    let is_held = snapshot.number("protected_until_ms").min(snapshot.number("taken_ms") + MAX_HOLD_MS)
+        >= time_ms
+        || !snapshot.list("clones").is_empty();
     let successors_before = |time_ms: u64| {
         let is_successor = |other: &&Value| {
             ["kind", "policy", "every_seconds"].iter().all(|key| other[key] == snapshot[key])
@@ -144,6 +146,8 @@ fn unfinished(work: &[(&str, bool)], subject: &str) -> Vec<Violation> {
     pending.map(|(kind, _)| Violation::new(format!("progress/{kind}"), subject)).collect()
 }
 
+/// No walk keeps a deleted volume or protects a snapshot for longer.
+const MAX_HOLD_MS: u64 = 8 * 86_400_000;
 const RECOVERY_ALERTS: &[&str] =
     &["member-unreachable", "not-redundant", "link-lost", "vote-lost", "no-majority", "data-unrecoverable"];
 
@@ -175,6 +179,22 @@ mod tests {
             let view = view(json!({ "snapshots": snapshots, "snapshot_schedules": [{ "keep": keep }] }));
             assert_eq!(signatures(overdue(&view, &Causes::default(), 10)), expected);
         }
+    }
+
+    #[test]
+    fn a_deleted_volume_a_window_or_a_received_point_that_stays_is_found() {
+        let causes = Causes { written_ms: [("1".to_owned(), 5)].into(), ..Causes::default() };
+        let found = |view: &View| signatures(overdue(view, &causes, 2 * MAX_HOLD_MS));
+        assert_eq!(found(&view(json!({ "deleted_ms": 1, "purge_ms": u64::MAX }))), "progress/purge");
+        assert_eq!(
+            [4, 6].map(|since| found(&view(json!({ "kept_since_ms": since })))),
+            ["progress/expiry-of-window", ""]
+        );
+        let snapshots = [1, 2].map(|taken_ms| json!({ "kind": "received", "taken_ms": taken_ms }));
+        let mut replica = view(json!({ "snapshots": snapshots, "replication": { "role": "replica" } }));
+        replica.volumes.get_mut("1").unwrap().cluster = Cluster::Far;
+        replica.remotes.push(json!({ "keep_seconds": 1 }));
+        assert_eq!(found(&replica), "progress/expiry-of-snapshots");
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub fn check(step: &Step) -> Vec<Violation> {
             found.push(Violation::new("protection/snapshot-lost", detail));
         }
         found.extend(check_kept(step, old, new));
+        found.extend(check_quota(step, old, new));
         let is_withdrawn = old.rehearsed_label().is_some() && step.act.has("promote");
         // A promoted disk takes the settings of its source.
         let is_promoted = old.role() == "replica" && new.role() != "replica";
@@ -117,7 +118,7 @@ fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
         "received" => has_successor && step.after.now_ms > taken_ms + 86_400_000,
         _ => TEMPORARY.iter().any(|prefix| name.starts_with(prefix)),
     };
-    if may_be_unfinished(step, snapshot) {
+    if may_be_unfinished(step, volume, snapshot) {
         return false;
     }
     let was_deleted =
@@ -126,19 +127,39 @@ fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
 }
 
 /// A consistent policy takes all snapshots or none, so it withdraws the first ones if a node fails to take the others.
-fn may_be_unfinished(step: &Step, snapshot: &Value) -> bool {
-    let is_its_policy = |policy: &Value| policy["name"] == snapshot["policy"] && policy["consistent"] == true;
-    let lacks_it = |volume: &Volume| {
-        step.before.policies_of(volume).any(is_its_policy) && volume.snapshot(snapshot.text("name")).is_none()
+fn may_be_unfinished(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
+    let lacks_it = |other: &Volume| {
+        let joins_both = |policy: &Value| {
+            let key = policy.text("group_by");
+            policy["name"] == snapshot["policy"]
+                && policy["consistent"] == true
+                && other.facts["labels"][key] == volume.facts["labels"][key]
+        };
+        step.before.policies_of(other).any(joins_both) && other.snapshot(snapshot.text("name")).is_none()
     };
-    step.before.now_ms < snapshot.number("taken_ms") + 30_000 && step.before.live().any(lacks_it)
+    step.causes.was_disturbed
+        && !is_protected(snapshot)
+        && step.before.now_ms < snapshot.number("taken_ms") + 30_000
+        && step.before.live().any(lacks_it)
+}
+
+/// A quota that leaves no room for what a window holds is a loss, which an administrator has to accept (operation.md).
+fn check_quota(step: &Step, old: &Volume, new: &Volume) -> Option<Violation> {
+    let [before, after] = [old, new].map(|volume| volume.facts.number("quota_bytes"));
+    let has_only_window = old.snapshots.is_empty()
+        && old.facts.number("retention_seconds") > 0
+        && old.facts.number("snapshot_bytes") > 0;
+    let cuts_into_it = (1..old.space_bytes()).contains(&after) && !(1..old.space_bytes()).contains(&before);
+    let is_accepted = step.act.has("--accept-loss") && step.act.may_accept_loss();
+    (step.act.has("--quota") && has_only_window && cuts_into_it && !is_accepted)
+        .then(|| Violation::new("protection/quota-takes-points-unasked", old.name()))
 }
 
 /// A scheduled snapshot goes only when there are as many as someone at this site has asked to keep.
 fn check_kept(step: &Step, old: &Volume, new: &Volume) -> Option<Violation> {
     let is_scheduled = |snapshot: &&Value| snapshot["kind"] == "schedule";
     let gone = old.snapshots.iter().filter(is_scheduled).find(|snapshot| {
-        new.snapshot(snapshot.text("name")).is_none() && !may_be_unfinished(step, snapshot)
+        new.snapshot(snapshot.text("name")).is_none() && !may_be_unfinished(step, old, snapshot)
     })?;
     let policies = step.before.policies_of(old).chain(step.after.policies_of(new));
     let own = new.facts.list("snapshot_schedules").iter().filter(|_| old.is_named_by(step.act));
@@ -259,6 +280,18 @@ mod tests {
             judge(check, "gemel volume delete db", &bare, &View::default()),
             "protection/purged-early"
         );
+    }
+
+    #[test]
+    fn a_quota_that_takes_recovery_points_unasked_is_found() {
+        let [before, after] = [0, 5]
+            .map(|quota| view(json!({ "quota_bytes": quota, "retention_seconds": 60, "snapshot_bytes": 9 })));
+        let found = |line| judge(check, line, &before, &after);
+        assert_eq!(found("gemel volume set db --quota 5 --accept-loss"), "");
+        for line in ["gemel volume set db --quota 5", "operator: gemel volume set db --quota 5 --accept-loss"]
+        {
+            assert_eq!(found(line), "protection/quota-takes-points-unasked");
+        }
     }
 
     #[test]

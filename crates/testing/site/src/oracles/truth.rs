@@ -48,8 +48,15 @@ pub fn check(step: &Step) -> Vec<Violation> {
     Vec::from_iter((step.is_accepted() && !has_effect).then(|| Violation::new("truth/no-effect", act)))
 }
 
-/// A wait for a transfer succeeds only when the third site has what was written before the request.
+/// A wait succeeds only when its work has ended: for a transfer, when the third site has what was written before the request.
 fn check_wait(step: &Step) -> Option<Violation> {
+    let job =
+        step.act.argument(0).split_once(':').filter(|_| step.act.verb() == "job wait" && step.is_accepted());
+    if let Some((kind @ ("detach" | "rollback"), name)) = job {
+        let facts = &step.after.find(step.act.cluster(), name)?.facts;
+        let is_running = !facts[if kind == "detach" { "detach" } else { "rollback_percent" }].is_null();
+        return is_running.then(|| Violation::new(format!("truth/wait-ends-before-{kind}"), step.act));
+    }
     let name = match step.act.verb().as_str() {
         "job wait" => step.act.argument(0).strip_prefix("replication:")?,
         "replication run" if step.act.has("--wait") => step.act.argument(0),

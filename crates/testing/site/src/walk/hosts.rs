@@ -22,7 +22,7 @@ impl Walk {
         let Some(volume) =
             self.usable(act).filter(|volume| !volume.is_replica() && offset < volume.size_bytes())
         else {
-            return Ok(Outcome::Inapplicable);
+            return self.write_during_import(act);
         };
         let pattern = match act.argument(3) {
             "zeros" => Pattern::Zeros,

@@ -28,6 +28,8 @@ impl Walk {
         })?;
         let before = std::mem::replace(&mut self.view, after);
         self.expect_growth(0);
+        self.causes.was_disturbed |= self.is_disturbed;
+        self.note_for_pipe(calls);
         for (act, answer) in calls {
             self.model.follow(act, answer.outcome, ended_ms, &before, &self.view);
         }
@@ -136,8 +138,8 @@ impl Walk {
             view.volumes
                 .extend(self.view.of(Cluster::Far).map(|volume| (volume.wwid().to_owned(), volume.clone())));
         }
-        // What an accident does to them shows after the next command.
-        let may_differ = calls[0].0.is_command() || !self.causes.in_doubt.is_empty();
+        // What an accident does to them shows after the next command, or when the site settles.
+        let may_differ = calls[0].0.verb() != "wait" || !self.causes.in_doubt.is_empty();
         view.grants = if may_differ { self.grants(&view)? } else { self.view.grants.clone() };
         view.now_ms = self.site.now_ms();
         Ok(view)

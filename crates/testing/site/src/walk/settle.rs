@@ -84,6 +84,9 @@ impl Walk {
             Ok(truth::check_agreement([&a, &b]).map_or(Ok(()), Err))
         })?;
         self.record(truth::check_declarations(&self.view));
+        if std::mem::take(&mut self.causes.was_disturbed) {
+            self.observe(&[(&Act::new("settle"), &Outcome::Accepted.into())])?;
+        }
         self.causes.in_doubt.clear();
         self.causes.was_short_of_space = CLUSTERS.map(|cluster| self.view.is_short_of_space(cluster, 0));
         self.causes

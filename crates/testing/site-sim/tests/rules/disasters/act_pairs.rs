@@ -41,21 +41,21 @@ const STAGES: [(Place, &str); 4] = [(Third, PROMOTE), (Third, REVERSE), (Campus,
 
 #[test]
 fn some_pairs_of_acts_end_in_a_working_state() {
-    walk_each(251, 0);
+    walk_each(251);
 }
 
 #[test]
 #[ignore = "make test-full"]
 fn many_pairs_of_acts_end_in_a_working_state() {
-    walk_each(13, gemel_test_support::seed_offset() as usize % 13);
+    walk_each(13);
 }
 
-fn walk_each(stride: usize, first: usize) {
+fn walk_each(stride: usize) {
     let acts = || PLACES.into_iter().flat_map(|place| ACTS.map(|act| (place, act)));
     let pairs = || acts().flat_map(|first| acts().map(move |second| [first, second]));
     let all =
         (0..=STAGES.len()).flat_map(|stage| pairs().map(move |pair| [&STAGES[..stage], &pair].concat()));
-    for steps in all.skip(first).step_by(stride) {
+    for steps in all.skip(gemel_test_support::seed_offset() as usize % stride).step_by(stride) {
         println!("{steps:?}");
         let mut walk = Walk::start();
         steps.into_iter().for_each(|(place, act)| walk.act(place, act));

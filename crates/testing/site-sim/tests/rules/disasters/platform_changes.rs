@@ -2,6 +2,7 @@
 //!
 //! Each machine becomes one group by itself. Each promotion and switch gives the platform exactly the disks that it had.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,6 +14,7 @@ use super::Place::{Campus, Third};
 use super::{PLACES, Place, Sites, text, wait_long};
 use crate::recovery_by_label::{by_label, create, disks, protect, run};
 use crate::support::replication::paired;
+use crate::support::service::Service;
 
 #[test]
 fn a_changing_platform_fails_over_and_back() {
@@ -42,21 +44,21 @@ fn live(seed: u64) {
     protect(&platform.sites[Campus]);
     run(&platform.sites[Campus], "policy set far --replicate-every 1m");
     run(&platform.sites[Campus], "remote set dr --quota 1G");
-    let mut points = vec![];
+    let mut points = BTreeSet::new();
     for _ in 0..12 {
         platform.change_disks(Campus);
         platform.disturb();
-        let third = &platform.sites[Third];
         assert!(platform.sites.names(Third).is_empty(), "a replica has labels before its promotion");
-        points.extend(points_of(&run(third, "snapshot list")));
+        points.extend(points_of(&platform.sites[Third]));
     }
     platform.until_protected();
     platform.hand_over(Campus);
-    let kept = Vec::from_iter(points_of(&run(&platform.sites[Third], "snapshot list")));
-    assert!(
-        points.iter().all(|point| kept.contains(point)),
-        "a recovery point is lost: {points:?}, {kept:?}"
-    );
+    let third = &platform.sites[Third];
+    let volumes = run(third, "volume list");
+    for (wwid, point) in points {
+        let volume = volumes.iter().find(|volume| volume["wwid"] == wwid).expect("no replica is lost");
+        third.contents(&format!("{}@{point}", text(volume, "name")));
+    }
     if seed.is_multiple_of(2) {
         [Third, Campus].into_iter().for_each(|old| platform.switch(old));
     } else {
@@ -65,11 +67,16 @@ fn live(seed: u64) {
     platform.sites.stop();
 }
 
-fn points_of(snapshots: &[Value]) -> impl Iterator<Item = Value> {
-    snapshots
-        .iter()
-        .filter(|snapshot| snapshot["kind"] == "received")
-        .map(|snapshot| snapshot["name"].clone())
+/// The WWID of each replica, with the name of the recovery point that it shows.
+fn points_of(third: &Service) -> Vec<(String, String)> {
+    let (volumes, snapshots) = (run(third, "volume list"), run(third, "snapshot list"));
+    let point = |snapshot: &Value| {
+        let volume = volumes.iter().find(|volume| {
+            volume["name"] == snapshot["volume"] && volume["replication"]["snapshot"] == snapshot["name"]
+        })?;
+        Some((text(volume, "wwid").to_owned(), text(snapshot, "name").to_owned()))
+    };
+    snapshots.iter().filter_map(point).collect()
 }
 
 impl Platform {
@@ -166,8 +173,12 @@ impl Platform {
 
     fn switch(&mut self, old: Place) {
         (0..2).for_each(|_| self.change_disks(old));
-        let expected = disks(&self.sites[old]);
+        let hosts = self.sites.write_all(old, 1);
         [old.other(), old].into_iter().for_each(|place| self.sites.agree_to_switch(place, old));
+        wait_long("the switch waits for the hosts", || self.sites.switch_job(old)["phase"] == "stopping");
+        self.sites.write_all(old, 2);
+        let expected = disks(&self.sites[old]);
+        drop(hosts);
         (0..6).for_each(|_| self.disturb());
         for place in PLACES {
             wait_long("the switch has ended", || {

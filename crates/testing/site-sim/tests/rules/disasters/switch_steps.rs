@@ -3,8 +3,6 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use super::Place::{Campus, Third};
 use super::{PLACES, Place, SWITCH, Sites, text, wait_long};
 use crate::recovery_by_label::{by_label, create, disks, protect, run, wait_for_plan};
@@ -23,7 +21,7 @@ type Disks = Vec<(String, Vec<u8>)>;
 
 /// As `gemel job show` names them. The new site has the last three.
 const PHASES: [&str; 8] =
-    ["preparing", "copying", "stopping", "comparing", "finishing", "promoting", "reversing", ""];
+    ["preparing", "copying", "stopping", "comparing", "finishing", "promoting", "reversing", "done"];
 const COPYING: usize = 1;
 const STOPPING: usize = 2;
 const CLOSED: usize = 3;
@@ -86,8 +84,8 @@ fn lose(story: Story, phase: usize, survivor: Place) {
     let (mut sites, old) = (prepare(story), if story == Story::PlannedMove { Campus } else { Third });
     let first = if story == Story::PlannedReturn { Third } else { Campus };
     let states = [vec![disks(&sites[first])], switch_until(&sites, old, phase)].concat();
-    if phase > HANDED_OVER {
-        assert!(sites.write(old, "vm-1-a", 0, 1).is_none(), "both sites are writable");
+    if phase >= CLOSED {
+        assert!(sites.write(old, "vm-1-a", 0, 1).is_none(), "the old site is writable after it has closed");
     }
     sites.kill(survivor.other());
     // Only data from before the first disaster needs that confirmation.
@@ -156,9 +154,15 @@ fn switch_until(sites: &Sites, old: Place, phase: usize) -> Vec<Disks> {
     }
     // Some phases are short.
     let (place, began) = (if phase <= HANDED_OVER { old } else { old.other() }, Instant::now());
-    let reached = |job: Value| PHASES.iter().position(|known| *known == text(&job, "phase"));
-    while reached(sites.switch_job(place)) < Some(phase) {
-        assert!(began.elapsed() < Duration::from_secs(120), "it does not go on: {}", sites.switch_job(place));
+    loop {
+        let job = sites.switch_job(place);
+        let word = if job["state"] == "done" { "done" } else { text(&job, "phase") };
+        match PHASES.iter().position(|known| *known == word) {
+            Some(reached) if reached >= phase => {
+                break assert_eq!(word, PHASES[phase], "it has gone too far");
+            }
+            _ => assert!(began.elapsed() < Duration::from_secs(120), "it does not go on: {job}"),
+        }
         thread::sleep(Duration::from_millis(50));
     }
     states
