@@ -1,6 +1,5 @@
 //! The REST API as a provisioning tool uses it: retries, reading back, paging, and a client generated from its schema.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -8,7 +7,6 @@ use serde_json::{Value, json};
 
 use crate::support::service::{Service, errors};
 use crate::support::users::{script, script_of, token};
-use crate::support::web::Web;
 
 const HOST: &str = "iqn.2026-01.org:host";
 

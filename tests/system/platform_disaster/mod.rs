@@ -7,8 +7,8 @@ mod proxmox;
 mod site;
 mod workload;
 
-use crate::replication::{noise, third_site};
 use crate::support::platform::Platform;
+use crate::support::replication::{noise, third_site};
 use crate::support::service::wait_until;
 use site::{Disk, LABEL, Site};
 use workload::{USED_BYTES, Workload, completed_steps};
