@@ -36,7 +36,7 @@ verify:
 
 # The tests on real processes (tests/system) and on the simulated kernel (`rules`) whose names contain one of the words in ONLY.
 system:
-	@. scripts/steps.sh && timed system cargo nextest run --locked $(TUNING) --workspace --test system --test rules --test csi_program --no-fail-fast $(ONLY)
+	@. scripts/steps.sh && timed system cargo nextest run --locked $(TUNING) --workspace --test system --test rules $(if $(ONLY),--test simulated) --test csi_program --no-fail-fast $(ONLY)
 
 # Random walks over a pair, a witness and a third site for MINUTES. SEED=n runs one seed, or starts there if MINUTES is
 # given too. WALK=file replays a saved walk. docs/internals/site-test.md has the other variables.

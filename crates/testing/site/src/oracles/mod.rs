@@ -25,6 +25,8 @@ pub const TOLERATED: &[&str] = &[
     "prediction/refusal-not-announced/cluster-shutdown",
     "prediction/refusal-not-announced/replication-promote",
     "prediction/refusal-not-announced/replication-reverse",
+    // The same, because a transfer has changed the record meanwhile.
+    "prediction/refusal-not-announced/replication-add",
     // A failback brings the third site's schedule, which deletes the main site's snapshots.
     "protection/fewer-snapshots-than-asked",
     // A policy that is not consistent has snapshots of one name and different instants, which are restored as a group.
