@@ -224,11 +224,11 @@ impl Site for SimSite {
     }
 
     async fn in_use(&self, _: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure> {
-        unreachable!("only the site's simulator switches")
+        Ok(BTreeSet::new())
     }
 
     async fn await_closed(&self) -> Result<(), Failure> {
-        unreachable!("only the site's simulator switches")
+        Ok(())
     }
 
     fn log_switch(&self, _: &str, _: &RemoteName, _: gemel_cluster::state::third_site::SwitchPhase) {}
