@@ -5,7 +5,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::OnceLock;
-use std::{env, fs};
+use std::time::Duration;
+use std::{env, fs, thread};
 
 use libc::c_int;
 
@@ -84,7 +85,7 @@ fn run_tests() -> ExitCode {
     ExitCode::from(main(arguments.len() as c_int, pointers.as_ptr()) as u8)
 }
 
-const TOOLS: &[Program] = &[("cp", cp), ("kill", kill), ("setpriv", wrapper), ("timeout", wrapper)];
+const TOOLS: &[Program] = &[("cp", cp), ("kill", kill), ("setpriv", setpriv), ("timeout", timeout)];
 
 /// `kill [-SIGNAL] PROCESS`
 fn kill() -> ExitCode {
@@ -101,10 +102,22 @@ fn kill() -> ExitCode {
     if result == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs the program among its arguments, without a limit. All processes end with the test.
-fn wrapper() -> ExitCode {
-    let mut words = env::args().skip(1).skip_while(|word| !word.starts_with('/'));
-    panic!("{}", Command::new(words.next().unwrap()).args(words).exec())
+/// `setpriv --pdeathsig KILL PROGRAM…`. All processes end with the test anyway.
+fn setpriv() -> ExitCode {
+    panic!("{}", Command::new(env::args().nth(3).unwrap()).args(env::args().skip(4)).exec())
+}
+
+/// `timeout --signal KILL SECONDS PROGRAM…`
+fn timeout() -> ExitCode {
+    let limit = Duration::from_secs(env::args().nth(3).unwrap().parse().unwrap());
+    let mut child = Command::new(env::args().nth(4).unwrap()).args(env::args().skip(5)).spawn().unwrap();
+    let id = child.id().cast_signed();
+    thread::spawn(move || {
+        thread::sleep(limit);
+        // SAFETY: no memory is passed.
+        unsafe { libc::kill(id, libc::SIGKILL) };
+    });
+    ExitCode::from(child.wait().unwrap().code().unwrap_or(128 + libc::SIGKILL) as u8)
 }
 
 /// `cp -a FROM TO`, with any further options first.
