@@ -68,6 +68,20 @@ fn start(source: &Service) -> Vec<u8> {
 }
 
 #[test]
+fn a_transfer_names_the_volume_of_its_group_that_it_waits_for() {
+    let (source, _third) = paired(&[]);
+    for name in ["db", "log"] {
+        source.succeed(&["volume", "create", name, "--size", "8M"]);
+    }
+    write(&source, &mut vec![0; 8 * MIB], 0, &noise(1, 8 * MIB));
+    source.succeed(&["remote", "set", "dr", "--bandwidth", "1M"]);
+    source.succeed(&["replication", "add", "db", "log", "--to", "dr", "--every", "1h"]);
+    let job = || source.json(&["job", "list"]).into_iter().find(|job| job["subject"] == "log");
+    wait_until("log is sent", || job().is_some_and(|job| job["phase"] == "finishing"));
+    assert_eq!(job().unwrap()["waiting"], "waiting for replication:db");
+}
+
+#[test]
 fn a_replica_shows_whole_recovery_points_and_a_transfer_resumes() {
     let (mut source, mut third) = paired(&[]);
     let mut expected = start(&source);

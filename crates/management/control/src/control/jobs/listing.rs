@@ -83,7 +83,8 @@ impl Jobs {
 
     /// A transfer to a remote. Replication has alerts of its own.
     fn transfer(&self, state: &ControlState, record: &VolumeRecord) -> Option<Job> {
-        let source = state.replication(record.id)?.source().filter(|_| !record.is_retired());
+        let replication = state.replication(record.id)?;
+        let source = replication.source().filter(|_| !record.is_retired());
         let source = source.filter(|source| source.pending.is_some() || source.is_requested)?;
         let (id, activity) = (
             JobKind::Replication.of(record.id, source.last.map_or(0, |cut| cut.unix_ms)),
@@ -94,8 +95,18 @@ impl Jobs {
             Some(transfer) => ("copying", transfer.position_bytes),
             None => ("preparing", 0),
         };
+        // A recovery point needs the whole group.
+        let awaited = source.is_sent.then(|| {
+            state.replication_group(replication).find(|(_, member)| {
+                member.source().is_some_and(|member| member.pending.is_some() && !member.is_sent)
+            })
+        });
+        let for_group = awaited.flatten().map(|(member, _)| {
+            let members = format!("replication:{}", member.name);
+            Remedy::None.because(message!("job-waits-for-members", members))
+        });
         Some(Job {
-            wait: activity.problem.map(|problem| problem.message.into()),
+            wait: activity.problem.map(|problem| problem.message.into()).or(for_group),
             ..Job::new(id, &record.name, phase).at(done_bytes, record.size_bytes)
         })
     }
