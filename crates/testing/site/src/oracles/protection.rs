@@ -113,9 +113,11 @@ fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
         .snapshots
         .iter()
         .any(|newer| newer["kind"] == snapshot["kind"] && newer.number("taken_ms") > taken_ms);
+    let is_sent_back =
+        volume.role() == "source" && volume.facts["replication"].number("last_point_ms") > taken_ms;
     let has_expired = match snapshot.text("kind") {
         "schedule" => has_successor,
-        "received" => has_successor && step.after.now_ms > taken_ms + 86_400_000,
+        "received" => (has_successor || is_sent_back) && step.after.now_ms > taken_ms + 86_400_000,
         _ => TEMPORARY.iter().any(|prefix| name.starts_with(prefix)),
     };
     if may_be_unfinished(step, volume, snapshot) {
