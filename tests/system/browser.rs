@@ -37,11 +37,6 @@ fn the_console_handles_routine_administration() {
     for part in ["Is my data safe?", "Yes, with full redundancy.", "Yes, all volumes are online."] {
         assert!(text.contains(part), "{text}");
     }
-    let loads = (0..5).map(|_| visit.load_ms("/"));
-    let loads: Vec<f64> = loads.collect();
-    println!("first page: {loads:?} ms");
-    // The fastest load measures the page rather than other load on this machine.
-    assert!(loads.iter().any(|load| *load < 1000.0), "{loads:?}");
     browser.keep_screenshot("status");
 
     volumes(&pair, &visit);

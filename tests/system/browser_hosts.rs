@@ -230,16 +230,17 @@ fn failures(pair: &Pair, visit: &Visit) {
     visit.goto("/users");
     pair.kill(other);
     browser.find("#bar .state.down");
+    // The hosts come first, because this one answers no ping and is soon logged out.
+    for page in ["/hosts", "/", "/disks", "/nodes", "/volumes/demo"] {
+        visit.goto(page);
+        assert!(browser.try_find("main .state.down").is_some(), "{page} leaves the node out");
+    }
     for page in &PAGES[1..] {
         visit.goto(page);
         assert!(
             browser.try_find("#bar .state.down").is_some() && browser.try_find("#bar .strip").is_some(),
             "{page}"
         );
-    }
-    for page in ["/", "/disks", "/nodes", "/hosts", "/volumes/demo"] {
-        visit.goto(page);
-        assert!(browser.try_find("main .state.down").is_some(), "{page} leaves the node out");
     }
     visit.goto("/nodes");
     assert!(browser.text().contains("is the only node running"));
