@@ -80,7 +80,7 @@ steps() {
         check sim-$world simulators "$cluster_sim $search" "COVERAGE=1 $make sim WORLD=$world SEEDS=$((seeds * 3 / 10))"
     done
     site_sim="$programs $(crates site-sim)"
-    check sim-site site_simulator "$site_sim $search scripts/site-profile.toml" "COVERAGE=1 $make sim WORLD=site SEEDS=$((seeds / 4))"
+    check sim-site site_simulator "$site_sim $search scripts/site-profile.toml" "COVERAGE=1 $make sim WORLD=site SEEDS=$((seeds / 2))"
     check sim-site-saved tests "$site_sim" "$ignored 'binary(simulated)'"
     check sim-site-rules tests "$site_sim" "$ignored 'binary(rules)'"
     check sim-parts tests "$parts" \

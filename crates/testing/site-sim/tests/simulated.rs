@@ -8,7 +8,7 @@ use gemel_site::{ACTS, Candidate, Runner, variable};
 use gemel_test_support::sources::{files, root};
 
 /// The seeds of `make test`, from 1 on.
-const SEEDS: usize = 200;
+const SEEDS: usize = 50;
 
 #[test]
 fn random_runs_of_the_site_lose_nothing() {
